@@ -1,15 +1,15 @@
-"""Whole Kafka nodes (``kafka.node``) on virtual machines, with producers and consumers that speak the wire protocol.
+"""The Kafka simulation: complete nodes (``kafka.node``) on virtual machines, with clients that use the wire protocol.
 
 ``world``
-    the nodes, their disks, and when a broker may lose data;
+    the nodes and their disks, and the conditions under which a broker may lose data;
 ``client``
-    a client's way to the brokers: metadata, connections;
+    a client's metadata and connections, and the admin client;
 ``producers``, ``consumers``
-    what they do, as a history;
+    the workload, which records a history;
 ``transactions``, ``groups``
-    transactional producers and members of a consumer group, each with what they may rely on;
-``faults``
-    what goes wrong only with Kafka: wiped disks, rolling restarts, reassignments;
+    transactional producers and consumer group members, with their invariants;
+``faults``, ``byzantine``
+    Kafka's own faults, such as wiped disks, rolling restarts, reassignments and forged fetches;
 ``run``
-    a run, judged by the rules of Jepsen's Kafka checker (``verification.checkers.kafka``).
+    the phases of a run, checked by the rules of Jepsen's Kafka checker (``verification.checkers.kafka``).
 """

@@ -1,6 +1,6 @@
-"""The lies of a broker (see ``simulation.engine.byzantine``): in its fetches as a follower, and in its answers to them as a leader.
+"""The forged Fetch requests and responses of a broker (see ``simulation.engine.byzantine``).
 
-Controllers speak Paxos among themselves, which has a liar in its own simulation.
+Controllers use Paxos among themselves, and the Paxos simulation has its own faulty peer.
 """
 
 from collections.abc import Callable
@@ -25,20 +25,23 @@ from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
 from quorate.simulation.engine.scheduler import RandomStream
 
 _SHARE: Final = 0.3
-"""Of the liar's fetches and answers."""
+"""The fraction of the faulty peer's Fetch requests and responses that are forged."""
 _FRAME_MAX: Final = 1 << 30
 _UNKNOWN_ERROR: Final = 30_000
 _NEGATIVE: Final = -2
-"""-1 means that a number is not known."""
+"""An invalid negative number. -1 would be valid, and means unknown."""
 _ATTRIBUTES, _LAST_OFFSET_DELTA, _PRODUCER = 5, 6, 9
-"""Places among the fields of a batch's header."""
+"""Indexes into the fields of a batch header."""
 
 ByzantineStream = Callable[[], RandomStream | None]
-"""The stream of a broker's lies, while it is the liar."""
+"""Returns the stream for a broker's forgeries, or None unless it is the faulty peer."""
 
 
 class FetchForger:
-    """One connection between two brokers. ``forge_requests`` and ``forge_responses`` take the bytes that each end writes, and return the bytes that are sent."""
+    """Forges messages on one connection between two brokers.
+
+    ``forge_requests`` and ``forge_responses`` take the bytes that each end writes, and return the bytes to send.
+    """
 
     def __init__(self, caller: ByzantineStream, callee: ByzantineStream) -> None:
         self._caller = caller
@@ -46,7 +49,7 @@ class FetchForger:
         self._requests = FrameReader(_FRAME_MAX)
         self._responses = FrameReader(_FRAME_MAX)
         self._fetches: dict[int, RequestHeader] = {}
-        """Those without an answer, by correlation id."""
+        """The Fetch requests without a response, by correlation id."""
 
     def forge_requests(self, data: bytes) -> bytes:
         return _each(self._requests, data, self._request)
@@ -73,13 +76,13 @@ class FetchForger:
         response = decode_response(header.api, header.version, frame)[1]
         rows = [row for topic in response["responses"] for row in topic["partitions"]]
         if not rows:
-            return 2 * encode_response(header, response)  # the second one answers no request
+            return 2 * encode_response(header, response)  # The second response matches no request.
         _change_row(stream, stream.choice(rows))
         return encode_response(header, response)
 
 
 def _each(frames: FrameReader, data: bytes, forge: Callable[[bytes], bytes | None]) -> bytes:
-    """The frames that ``data`` completes, each with its length. ``forge`` returns None to leave a frame as it is."""
+    """Return the frames that ``data`` completes, with length prefixes. ``forge`` returns None to keep a frame."""
     frames.add(data)
     sent = b""
     while frames.complete:
@@ -134,7 +137,7 @@ def _damaged(stream: RandomStream, records: bytes) -> bytes:
 
 
 def _resealed(batch: bytes, changes: dict[int, int]) -> bytes:
-    """With other fields in its header, and a checksum that fits them."""
+    """Return the batch with changed header fields and a matching checksum."""
     fields = [changes.get(place, field) for place, field in enumerate(HEADER.unpack_from(batch))]
     checked = HEADER.pack(*fields)[CRC_FROM:] + batch[HEADER_SIZE:]
     return batch[: MAGIC_AT + 1] + crc32c(checked).to_bytes(4) + checked

@@ -1,4 +1,4 @@
-"""A client's way to the brokers: who leads what, as the last Metadata said, and one connection to each broker that was asked."""
+"""A simulated client's access to the brokers: the leaders from the latest Metadata, and one connection per broker."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -10,11 +10,11 @@ from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.kafka.world import TOPIC, World
 
 _TIMEOUT: Final = 3000 * MILLISECOND
-"""Longer than a broker may take for any answer here."""
+"""The request timeout. It is longer than any broker may take in this simulation."""
 
 
 class KafkaClient:
-    """``leaders``: (broker, leader epoch) by partition."""
+    """The connections and metadata of one client. ``leaders`` maps each partition to (broker, leader epoch)."""
 
     def __init__(self, world: World, env: SimulatedEnvironment, name: str, topic: str = TOPIC) -> None:
         self.world = world
@@ -27,10 +27,14 @@ class KafkaClient:
         self._refreshing = False
 
     def later(self, mean: int, call: Callable[[], None]) -> None:
+        """Schedule ``call`` after a random delay with this mean, in nanoseconds."""
         self.env.call_at(self.env.now() + 1 + self.stream.around(mean), call)
 
     def send(self, broker: int, api: Api, version: int, message: Message, callback: ResponseHandler) -> None:
-        """``callback`` gets None if the answer is lost; a broker below 0 stands for any."""
+        """Send a request to ``broker``, or to any broker if it is negative.
+
+        ``callback`` gets None if the request fails.
+        """
         sid = broker if broker >= 0 else self.stream.choice(self.world.nodes)
         connection = self._connections.get(sid)
         if connection is None:
@@ -44,7 +48,7 @@ class KafkaClient:
             del self._connections[sid]
 
     def refresh(self) -> None:
-        """Ask anybody who leads, unless that is asked already."""
+        """Request metadata from any broker, unless such a request is outstanding."""
         if not self._refreshing:
             self._refreshing = True
             request = {"topics": [{"name": self.topic}], "allow_auto_topic_creation": False}
@@ -59,7 +63,7 @@ class KafkaClient:
 
 
 class AdminClient:
-    """Asks for changes of the cluster until they are made, or once."""
+    """Sends administrative requests. Topic creation is retried until it succeeds; the others are sent once."""
 
     def __init__(self, client: KafkaClient) -> None:
         self.client = client
@@ -89,6 +93,6 @@ class AdminClient:
         self.client.send(-1, Api.ALTER_PARTITION_REASSIGNMENTS, 0, request, lambda response: None)
 
     def elect_preferred_leaders(self) -> None:
-        """Each partition's first replica is to lead it."""
+        """Request the election of each partition's first replica."""
         request = {"election_type": 0, "topic_partitions": None, "timeout_ms": 1000}
         self.client.send(-1, Api.ELECT_LEADERS, 2, request, lambda response: None)

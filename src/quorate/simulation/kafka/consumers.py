@@ -1,6 +1,6 @@
-"""Consumers: they read partitions in order from the leader or any replica, commit how far they are, and begin anew from there.
+"""The consumer workload: consumers fetch from the leader or any replica, commit offsets, and restart from them.
 
-Those that read at the end are there for the judge: each reads one partition from one replica, from its beginning to its end.
+The final readers serve the checker: each reads one whole partition from one replica at the end of the run.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ Records = list[tuple[int, str]]
 
 
 class PartitionFetcher:
-    """One partition: what comes from ``position`` on."""
+    """Fetches one partition, starting at ``position``."""
 
     def __init__(self, client: KafkaClient, partition: int) -> None:
         self.partition = partition
@@ -27,7 +27,7 @@ class PartitionFetcher:
         self._client = client
 
     def fetch(self, broker: int, callback: Callable[[Records | None], None]) -> None:
-        """Ask ``broker``, or the leader if that is -1; None: nothing came of it."""
+        """Fetch from ``broker``, or from the leader if it is -1. ``callback`` gets None if the fetch fails."""
         client = self._client
         leader, epoch = client.leaders.get(self.partition, (-1, -1))
         if broker < 0 and leader < 0:
@@ -64,7 +64,7 @@ class PartitionFetcher:
             check_crc(data, at, batch)
             if batch.last_offset >= row["high_watermark"]:
                 client.world.report_violation(
-                    f"commitment: partition {self.partition} gives offset {batch.last_offset} to a consumer, and {row['high_watermark']} is not committed"
+                    f"commitment: partition {self.partition} returns offset {batch.last_offset} to a consumer, but the high watermark is {row['high_watermark']}"
                 )
             for record in records(data, at, batch, _LIMIT):
                 if record.offset >= self.position:
@@ -74,7 +74,7 @@ class PartitionFetcher:
 
 
 class Consumer:
-    """Reads all partitions in turns until it is stopped. ``committed``: what the coordinator has confirmed, by partition."""
+    """Reads random partitions until it is stopped. ``committed`` has the offsets that the coordinator acknowledged."""
 
     def __init__(self, client: KafkaClient, history: History) -> None:
         self.stopped = False
@@ -117,7 +117,7 @@ class Consumer:
     def _send_to_coordinator(
         self, api: Api, version: int, message: Message, callback: Callable[[Message | None], None]
     ) -> None:
-        """Ask the group's coordinator, which may have to be found first."""
+        """Send a request to the group coordinator, and find the coordinator first if necessary."""
         client = self._client
 
         def found(response: Message | None) -> None:
@@ -149,7 +149,7 @@ class Consumer:
         self._send_to_coordinator(Api.OFFSET_COMMIT, 8, request, callback)
 
     def _restart(self) -> None:
-        """From where it committed."""
+        """Restart from the committed offsets, and check that none of them was lost."""
         wanted = {"name": TOPIC, "partition_indexes": list(range(len(self._readers)))}
         request = {"groups": [{"group_id": self._group, "topics": [wanted]}], "require_stable": True}
 
@@ -160,14 +160,14 @@ class Consumer:
                 found = {row["partition_index"]: row["committed_offset"] for row in group["topics"][0]["partitions"]}
             late = [number for number, offset in self.committed.items() if found and found[number] < offset]
             if not found or (late and self._coordinator != self._client.world.coordinator(self._group)):
-                # whoever was deposed while nobody heard it does not know that yet, and answers in good faith, as with Kafka
+                # A deposed coordinator that does not know it yet may return stale offsets, as in Apache Kafka.
                 self._coordinator = -1
                 self._next()
                 return
             for number, offset in self.committed.items():
                 if found[number] < offset:
                     self._client.world.report_violation(
-                        f"committed offsets: {self._group} committed {offset} of partition {number}, and finds {found[number]}"
+                        f"committed offsets: {self._group} committed {offset} of partition {number}, but fetches {found[number]}"
                     )
             self._client.world.probe("a consumer goes on from its committed offsets")
             self._begin(found)
@@ -176,7 +176,7 @@ class Consumer:
 
 
 class FinalReader:
-    """Reads a partition from its beginning to the end that its leader tells, all from one replica. ``done`` when it is through."""
+    """Reads a partition from one replica, up to the end offset that the leader reports. It then sets ``done``."""
 
     def __init__(self, client: KafkaClient, history: History, partition: int, broker: int) -> None:
         self.done = False

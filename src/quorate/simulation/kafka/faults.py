@@ -1,4 +1,4 @@
-"""What goes wrong only with Kafka, and the limits of what it promises (see ``world``): a strike that goes beyond them does nothing."""
+"""Kafka's own faults. A fault that would exceed Kafka's durability guarantees (see ``world``) is skipped."""
 
 from collections.abc import Callable
 from functools import partial
@@ -11,7 +11,7 @@ from quorate.simulation.kafka.client import AdminClient
 from quorate.simulation.kafka.world import STOPPED, NodeIncarnation, World
 
 _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
-"""The process ends, the machine goes on."""
+"""The faults that end the process but keep the machine running."""
 
 
 class Nemesis(nemesis.Nemesis):
@@ -33,7 +33,7 @@ class Nemesis(nemesis.Nemesis):
         if world.options["fsync"] and kind == "blackout":
             return all(map(world.may_stop_uncleanly, world.nodes))
         if kind in ("power", "wipe", "failing_sync", "bit_rot"):
-            # a failed sync drops what was written before it
+            # A failed sync drops earlier writes.
             return world.may_lose(arguments[0])
         if kind == "crash_at_disk":
             return world.may_stop_uncleanly(arguments[0]) if arguments[2] else world.may_lose(arguments[0])
@@ -44,7 +44,7 @@ class Nemesis(nemesis.Nemesis):
     _draw_wipe = nemesis.Nemesis._draw_crash
 
     def _wipe(self, sid: int, down: int) -> None:
-        """The disk with the logs is replaced by an empty one."""
+        """Replace the log disk with an empty one."""
         self._cluster.kill(sid, powered=True, reason="its logs are gone")
         self._world.disks[sid].logs.wipe()
         self._restart_after(sid, down)
@@ -57,7 +57,7 @@ class Nemesis(nemesis.Nemesis):
         return arguments if sid in self._world.nodes else None
 
     def _bit_rot(self, sid: int, clean: int, seed: int, down: int) -> None:
-        """The broker stops, cleanly or not, and then files of some partitions are damaged, one in each."""
+        """Stop the broker, cleanly or not, and then damage one file in each of some partitions."""
         world = self._world
         world.unscrubbed = sid
 
@@ -98,7 +98,10 @@ class Nemesis(nemesis.Nemesis):
         return [others, leader, duration, stream.between(0, 2), self._downtime(stream)] if leader else None
 
     def _lagging(self, slow: list[int], leader: int, duration: int, end: int, down: int) -> None:
-        """Some disks are too slow for their brokers to follow, maybe all but the leader's, which is left alone in sync; then the leader may be killed, or stop."""
+        """Slow some log disks until their brokers leave the ISR, which may leave only the leader in it.
+
+        Afterwards the leader is killed if ``end`` is 1, or stopped cleanly if it is 2.
+        """
         world = self._world
         for sid in world.nodes:
             world.disks[sid].slow_logs(sid in slow)
@@ -118,7 +121,7 @@ class Nemesis(nemesis.Nemesis):
         return [self._downtime(stream)]
 
     def _rolling(self, down: int) -> None:
-        """Restart one broker after the other, in the proper way."""
+        """Do a rolling restart with controlled shutdowns."""
         self._restart_next(list(self._world.nodes), down)
 
     def _restart_next(self, rest: list[int], down: int) -> None:
@@ -133,7 +136,7 @@ class Nemesis(nemesis.Nemesis):
             self._stop_cleanly(incarnation, down, then)
 
     def _stop_cleanly(self, incarnation: NodeIncarnation, down: int, then: Callable[[], None]) -> None:
-        """``then`` is called when the process has ended, unless something else ends it first."""
+        """Stop a node cleanly. ``then`` is called when the process has ended, unless another fault ends it first."""
         world = self._world
         assert incarnation.node is not None
         incarnation.stopping = True

@@ -1,6 +1,10 @@
-"""Members of a consumer group, with the classic protocol or the newer one, and what they may rely on: who owns a partition goes on from where its last owner committed, and who owned it can't commit any more.
+"""The consumer group workload, with the classic protocol and with that of KIP-848.
 
-They read nothing: each owner fetches the committed offset once, and then commits one more at a time. So offsets of a partition only grow, unless the coordinator lets in a member that it has given up.
+The invariants are that a partition's new owner continues from the previous owner's commit, and that a previous owner
+can no longer commit.
+
+The members read no records. Each owner fetches the committed offset once, and then commits one more each time. So a
+partition's offset only grows, unless the coordinator accepts a commit from a member that it has removed.
 """
 
 from collections.abc import Callable
@@ -16,20 +20,23 @@ SESSION_MS: Final = 1500
 _BACKOFF: Final = 50 * MILLISECOND
 _WRONG_COORDINATOR: Final = frozenset((ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE))
 _LOST: Final = frozenset((ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION))
-"""The group goes on without the member, which has to join again."""
+"""The errors that say that the member was removed from the group and must rejoin."""
 _STALE: Final = _LOST | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.STALE_MEMBER_EPOCH}
 _ASSIGNMENT: Final = "ConsumerProtocolAssignment"
 
 
 class ClassicGroupMember:
-    """With the classic protocol. ``committed`` is common to all members: what any of them was told to be committed, by partition."""
+    """A member that uses the classic protocol.
+
+    All members share ``committed``, which has the highest acknowledged commit of each partition.
+    """
 
     def __init__(self, client: KafkaClient, committed: dict[int, int]) -> None:
         self.stopped = False
         self.steady = False
-        """It neither leaves nor falls silent any more."""
+        """If True, the member no longer leaves the group or falls silent."""
         self.owned: dict[int, int] | None = None
-        """The next offset of each partition that it has; None while it has no assignment."""
+        """The next offset of each owned partition, or None while the member has no assignment."""
         self.generation = -1
         self._client = client
         self._committed = committed
@@ -39,7 +46,11 @@ class ClassicGroupMember:
         self._join()
 
     def _send(self, api: Api, version: int, message: Message, callback: Callable[[Message | None], None]) -> None:
-        """None: no answer, or not from the coordinator; it is looked for then."""
+        """Send a request to the coordinator.
+
+        ``callback`` gets None if there is no response or the coordinator is unknown or wrong. It is then looked up
+        again.
+        """
 
         def found(response: Message | None) -> None:
             row = None if response is None else response["coordinators"][0]
@@ -123,7 +134,7 @@ class ClassicGroupMember:
         self._client.later(_BACKOFF, self._join)
 
     def _begin(self, partitions: list[int]) -> None:
-        """Go on from what is committed."""
+        """Fetch the committed offsets of newly assigned partitions, and check that none was lost."""
         before = {partition: self._committed.get(partition, -1) for partition in partitions}
         topics = [{"name": TOPIC, "partition_indexes": partitions}]
         request = {"groups": [{"group_id": GROUP, "topics": topics}], "require_stable": True}
@@ -140,13 +151,13 @@ class ClassicGroupMember:
             for row in group["topics"][0]["partitions"]:
                 partition, offset = row["partition_index"], row["committed_offset"]
                 if offset < before[partition] and coordinator != self._client.world.coordinator(GROUP):
-                    # from one that was deposed; see Consumer._restart
+                    # The response is from a deposed coordinator; see Consumer._restart.
                     self._coordinator = -1
                     self._client.later(_BACKOFF, self._join)
                     return
                 if offset < before[partition]:
                     self._client.world.report_violation(
-                        f"groups: generation {self.generation} finds offset {offset} of partition {partition}, and {before[partition]} was committed"
+                        f"groups: generation {self.generation} finds offset {offset} of partition {partition}, but {before[partition]} was committed"
                     )
                 owned[partition] = offset + 1
             self._client.world.probe("a member of a group gets its partitions")
@@ -154,7 +165,7 @@ class ClassicGroupMember:
 
         self._send(Api.OFFSET_FETCH, 8, request, callback)
 
-    # ---- work
+    # ---- workload
 
     def _work(self) -> None:
         if self.stopped:
@@ -210,14 +221,14 @@ class ClassicGroupMember:
 
 
 class ModernGroupMember(ClassicGroupMember):
-    """With the newer protocol, in which the coordinator assigns."""
+    """A member that uses the protocol of KIP-848, in which the coordinator assigns the partitions."""
 
     def _join(self) -> None:
         self._id = self._client.name
         self.generation = 0
         self.owned = {}
         self._partitions: set[int] = set()
-        """Those that the coordinator was last told of; ``owned`` has them when their offsets are known."""
+        """The partitions that heartbeats report as owned. They enter ``owned`` once their offsets are known."""
         self._topic = b""
         self._heartbeat()
 
@@ -266,7 +277,7 @@ class ModernGroupMember(ClassicGroupMember):
 
 
 def assignment_problem(members: list[ClassicGroupMember], partitions: int) -> str:
-    """What keeps the members from sharing all partitions in one generation."""
+    """Return "" if the members share all partitions in one generation, and otherwise a description of their state."""
     owned = sorted(partition for member in members for partition in member.owned or ())
     if len({member.generation for member in members}) > 1 or owned != list(range(partitions)):
         return f"the group's members have partitions {owned} in generations {[member.generation for member in members]}"

@@ -1,4 +1,7 @@
-"""What one run is like, drawn from its seed: nodes, their timing, the topic, its clients, and which faults there are. Times are nanoseconds."""
+"""The options of a run, drawn from its seed: nodes and their timing, the topic, clients and enabled faults.
+
+Times are nanoseconds. The option ``"patience"`` is the producers' delivery timeout.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -47,7 +50,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     reductions = swarm.Reductions(options)
     change = reductions.add
     change("three nodes", nodes=3)
-    change("no controllers apart", apart=False)
+    change("no dedicated controllers", apart=False)
     change("one partition", partitions=1)
     if options["duration"] > 2 * SECOND:
         change("half as long", duration=options["duration"] // 2)
@@ -58,7 +61,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("only classic members", assigned=0)
     change("no classic members", members=0)
     if options["producers"] > 1:
-        change("one producer less", producers=options["producers"] - 1)
+        change("one producer fewer", producers=options["producers"] - 1)
     change("fewer writes", think=200 * MILLISECOND)
     change("one segment", segment=3600 * SECOND)
     change("no drift", drift_ppm=0)

@@ -1,7 +1,11 @@
-"""Producers, as the Java client is one: each partition has its batches in order, up to five of them under way; one that fails is sent again, and so is all behind it.
+"""The producer workload, modeled on the Java client.
 
-An idempotent producer numbers its batches for each partition. One that gave up on a batch gets another producer id, as nobody knows whether its number was used.
-Another waits for all in-sync replicas too, but sends nothing twice; a third wants the leader's word only, which promises nothing.
+Each partition has an ordered queue of batches, with up to five in flight. There are three kinds of producer:
+
+- An idempotent producer numbers the batches of each partition, and resends a failed batch and all later ones. After a
+  delivery timeout it gets a new producer id, because it cannot know whether the sequence number was used.
+- A producer with acks=all also waits for all in-sync replicas, but never retries.
+- A producer with acks=1 waits only for the leader, which guarantees nothing.
 """
 
 from collections import deque
@@ -22,7 +26,7 @@ _IN_FLIGHT_MAX: Final = 5
 _BACKOFF: Final = 50 * MILLISECOND
 _CODECS: Final = (0, 0, 1, 2, 3, 4)
 _NOT_WRITTEN: Final = frozenset((ErrorCode.NOT_ENOUGH_REPLICAS,))
-"""Surely nothing was written."""
+"""The errors that guarantee that nothing was written."""
 _RETRIABLE: Final = _NOT_WRITTEN | {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -30,11 +34,11 @@ _RETRIABLE: Final = _NOT_WRITTEN | {
     ErrorCode.REQUEST_TIMED_OUT,
     ErrorCode.KAFKA_STORAGE_ERROR,
 }
-"""Worth another try. Any other error is a fault of the broker's."""
+"""The retriable errors. Any other error is a bug in the broker."""
 
 
 class _Batch:
-    """``first``: when it was sent last, all before it were acknowledged."""
+    """A record batch. ``first`` is True if all earlier batches were acknowledged when it was last sent."""
 
     __slots__ = ("data", "finished", "first", "in_flight", "operations", "sequence", "tried")
 
@@ -47,7 +51,7 @@ class _Batch:
 
 
 class _PartitionQueue:
-    """One partition of one producer."""
+    """The batches of one producer for one partition."""
 
     def __init__(self, producer: "Producer", partition: int) -> None:
         self.partition = partition
@@ -61,7 +65,7 @@ class _PartitionQueue:
         self._in_flight = 0
         self._backing_off = False
         self._retrying = False
-        """A batch failed: nothing is sent until all that are under way came back, then everything from the first on."""
+        """True after a batch has failed. Sending pauses until no batch is in flight, and restarts from the first."""
 
     def add(self, operations: list[Operation]) -> None:
         producer, client = self._producer, self._client
@@ -88,7 +92,7 @@ class _PartitionQueue:
 
     @property
     def ready(self) -> bool:
-        """Whether it takes another batch. Asks for a producer id if it has to."""
+        """Whether the queue accepts another batch. This requests a producer id if one is needed."""
         if self._producer.kind != IDEMPOTENT:
             return not self.batches
         if self._id < 0 and not self._requesting_id:
@@ -154,7 +158,7 @@ class _PartitionQueue:
             if code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
                 if batch.first:
                     self._client.world.report_violation(
-                        f"sequence: partition {self.partition} does not know the batch before number {batch.sequence} of producer {self._id}, which was acknowledged"
+                        f"sequence: partition {self.partition} lacks the acknowledged batch before sequence {batch.sequence} of producer {self._id}"
                     )
             else:
                 self._unexpected(code, _RETRIABLE)
@@ -165,7 +169,7 @@ class _PartitionQueue:
             self._client.world.report_violation(f"refused: a batch for partition {self.partition} gets {code.name}")
 
     def _fail(self) -> None:
-        """Look for the leader, and try again after a while."""
+        """Refresh the metadata, and retry after a backoff."""
         self._retrying = True
         if not self._backing_off:
             self._backing_off = True
@@ -191,7 +195,7 @@ class _PartitionQueue:
             self._producer.history.end(operation, "fail" if outcome == "fail" else "unknown")
 
     def _on_delivery_timeout(self, batch: _Batch) -> None:
-        """Give up on it, and on all that is behind it."""
+        """Abandon the batch and all others in the queue."""
         if batch.finished:
             return
         self._client.world.probe("a producer gives up")
@@ -202,7 +206,7 @@ class _PartitionQueue:
 
 
 class Producer:
-    """Sends messages to any partition until it is stopped. ``acknowledged``: how many."""
+    """Sends messages to random partitions until it is stopped. ``acknowledged`` counts the acknowledged messages."""
 
     def __init__(self, client: KafkaClient, history: History, kind: str) -> None:
         self.client = client
@@ -215,10 +219,10 @@ class Producer:
         self._next()
 
     def identified(self, producer_id: int) -> None:
-        """Raises a violation if another has the id."""
+        """Record a new producer id. It is a violation if the id was issued before."""
         world = self.client.world
         if producer_id in world.producer_ids:
-            world.report_violation(f"producer ids: {producer_id} is given twice")
+            world.report_violation(f"producer ids: {producer_id} was issued twice")
         world.producer_ids.add(producer_id)
 
     def _next(self) -> None:
@@ -236,5 +240,5 @@ class Producer:
 
     @property
     def idle(self) -> bool:
-        """Whether all that was sent has come to an end."""
+        """Whether every send has completed."""
         return not any(queue.batches for queue in self._queues)

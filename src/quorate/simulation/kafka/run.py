@@ -1,5 +1,7 @@
-"""One run from one seed: producers and consumers while anything may happen, then a time without faults in which the cluster must become whole, then every partition
-is read from every replica, and the history of it all is judged."""
+"""One run of a Kafka cluster: a phase with faults, and then a phase in which the cluster must recover fully.
+
+Finally every partition is read from every replica, and the whole history is checked.
+"""
 
 from collections.abc import Callable
 from random import Random
@@ -27,7 +29,7 @@ from quorate.verification.checkers.kafka import check
 from quorate.verification.history import History
 
 EVENTS_MAX: Final = 600_000
-"""Of the phase with faults; a run that needs more is cut short, not failed."""
+"""The event limit of the fault phase. A run that reaches it is cut short and does not fail."""
 _POLL_INTERVAL: Final = 50 * MILLISECOND
 _KINDS: Final = (IDEMPOTENT, PLAIN, IDEMPOTENT, LEADER)
 
@@ -51,7 +53,7 @@ class Run(run.Run[World]):
         other = AdminClient(self._client("admin-x", TRANSACTIONS))
         other.create_topic()
         self._until(
-            lambda: "" if admin.created and other.created else "there is no topic", "the cluster does not begin"
+            lambda: "" if admin.created and other.created else "there is no topic", "the cluster does not start"
         )
         self._phase("clients begin")
         producers = [
@@ -90,7 +92,8 @@ class Run(run.Run[World]):
         for client in working:
             client.stopped = True
         self._until(
-            lambda: "" if all(writer.idle for writer in writers) else "sends are open", "the producers do not end"
+            lambda: "" if all(writer.idle for writer in writers) else "sends are outstanding",
+            "the producers do not finish",
         )
         if not world.failure:
             self._read_all()
@@ -112,13 +115,16 @@ class Run(run.Run[World]):
         self.world.trace.note(self.world.scheduler.now, kinds.PHASE, "", text=text)
 
     def _until(self, problem: Callable[[], str], what: str) -> None:
-        """``problem`` says what is still not as it must be."""
+        """Wait until ``problem`` returns "".
+
+        After the timeout, report ``what`` and the problem as a liveness violation.
+        """
         options = self.world.options
         timeout = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options["patience"]
         self.wait_until(lambda: not problem(), timeout, _POLL_INTERVAL, lambda: f"{what}: {problem()}")
 
     def _read_all(self) -> None:
-        """Everybody must have the same records, and all that were acknowledged."""
+        """Read every replica into the history. All must have the same records, including every acknowledged one."""
         self._phase("everything is read")
         image = self.world.image()
         assert image is not None
@@ -128,7 +134,9 @@ class Run(run.Run[World]):
             for broker in state.replicas:
                 client = self._client(f"r{number}.{broker}")
                 readers.append(FinalReader(client, self.history, number, broker))
-        self._until(lambda: next((str(reader) for reader in readers if not reader.done), ""), "not all can be read")
+        self._until(
+            lambda: next((str(reader) for reader in readers if not reader.done), ""), "the final read does not finish"
+        )
 
     def _read_transactions(self, transactors: list[TransactionalProducer]) -> None:
         image = self.world.image()
@@ -138,7 +146,9 @@ class Run(run.Run[World]):
             for number, state in enumerate(image.topics[TRANSACTIONS].partitions)
             for broker in state.replicas
         ]
-        self._until(lambda: next((str(reader) for reader in readers if not reader.done), ""), "not all can be read")
+        self._until(
+            lambda: next((str(reader) for reader in readers if not reader.done), ""), "the final read does not finish"
+        )
         if not self.world.failure:
             check_transactions(transactors, readers, self.world.report_violation)
 

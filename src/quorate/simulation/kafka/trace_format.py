@@ -1,4 +1,4 @@
-"""The bytes between brokers and clients in words, for a trace: the requests' names, and how large answers are."""
+"""Formats the Kafka protocol for the trace: the API and correlation id of each request, and the id of each response."""
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import read_header
@@ -9,7 +9,9 @@ _FRAME_MAX = 1 << 30
 
 
 class KafkaFormatter:
-    """One direction of one connection. Controllers among themselves speak Paxos on the same port as Kafka: only its size is told."""
+    """Formats one direction of one connection. Traffic on the controller port, which may be Paxos, shows only its
+    size.
+    """
 
     def __init__(self, port: int, toward_server: bool) -> None:
         self._frames = FrameReader(_FRAME_MAX)
@@ -23,8 +25,8 @@ class KafkaFormatter:
         parts = []
         while self._frames.complete:
             frame = self._frames.complete.popleft()
-            parts.append(_request(frame) if self._requests else f"answer {int.from_bytes(frame[:4])}")
-        return "; ".join(parts) or f"a part of {len(data)} bytes"
+            parts.append(_request(frame) if self._requests else f"response {int.from_bytes(frame[:4])}")
+        return "; ".join(parts) or f"partial frame, {len(data)} bytes"
 
 
 def _request(frame: bytes) -> str:

@@ -1,7 +1,8 @@
-"""Transactional producers (``transaction.version`` 2), and the judge of what consumers with isolation level read_committed see of them.
+"""The transactional workload (``transaction.version`` 2), and the check of what read_committed consumers see.
 
-Each one writes a few messages to some partitions and commits, aborts, or dies and is replaced. Sometimes a message of a dead one arrives late. Of a committed transaction every message
-must be there once, of any other none; and no transaction may stay open for ever.
+Each producer writes a few messages to some partitions, and then commits, aborts, or dies and is replaced. Sometimes a
+message of a dead producer arrives late. Every message of a committed transaction must be visible exactly once, and no
+message of any other. No transaction may stay open forever.
 """
 
 from collections import Counter
@@ -14,7 +15,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import KafkaClient
 
 TRANSACTIONS: Final = "x"
-"""The topic that only they write to."""
+"""The topic that only the transactional producers write to."""
 _BACKOFF: Final = 50 * MILLISECOND
 _COMMITTED: Final = 1
 _LIMIT: Final = 1 << 20
@@ -33,24 +34,24 @@ _RETRIABLE: Final = frozenset(
         ErrorCode.CONCURRENT_TRANSACTIONS,
     )
 )
-"""Worth another try."""
+"""The retriable errors."""
 _ABORTED: Final = frozenset((ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_ABORTABLE))
-"""The coordinator has aborted the transaction, because it took too long."""
+"""The errors that say that the coordinator aborted the transaction after its timeout."""
 
 
 class ProducerTransaction:
-    """``committed``: whether it must be there; None if that is not known."""
+    """One transaction. ``committed`` says whether its messages must be visible, and is None if that is unknown."""
 
     __slots__ = ("committed", "messages")
 
     def __init__(self) -> None:
         self.messages: dict[int, list[str]] = {}
-        """By partition."""
+        """The messages, by partition."""
         self.committed: bool | None = False
 
 
 class TransactionalProducer:
-    """``idle`` when it is stopped and its last transaction has ended."""
+    """Runs transactions until it is stopped. It sets ``idle`` when its last transaction has ended."""
 
     def __init__(self, client: KafkaClient) -> None:
         self.client = client
@@ -68,7 +69,7 @@ class TransactionalProducer:
     def _send_to_coordinator(
         self, api: Api, version: int, message: Message, callback: Callable[[Message], None]
     ) -> None:
-        """Ask until there is an answer that means something."""
+        """Send a request to the transaction coordinator, and retry until the response is not a retriable error."""
 
         def again() -> None:
             self.client.later(_BACKOFF, lambda: self._send_to_coordinator(api, version, message, callback))
@@ -94,7 +95,7 @@ class TransactionalProducer:
             self.client.send(self._coordinator, api, version, message, on_response)
 
     def _init_producer_id(self) -> None:
-        """A new process begins, which fences the one before."""
+        """Start a new incarnation of the producer, which fences the previous one."""
         request = {"transactional_id": self.client.name, "transaction_timeout_ms": _TIMEOUT_MS}
 
         def callback(response: Message) -> None:
@@ -227,7 +228,10 @@ class TransactionalProducer:
 
 
 class CommittedReader:
-    """Reads a partition of the transactions' topic from one replica, as consumers with isolation level read_committed do, when no transaction is open there. ``done`` when it is through."""
+    """Reads a partition of the transactional topic from one replica, with the isolation level read_committed.
+
+    It starts when no transaction is open in the partition, and sets ``done`` at the end.
+    """
 
     def __init__(self, client: KafkaClient, partition: int, broker: int) -> None:
         self.done = False
@@ -246,7 +250,7 @@ class CommittedReader:
         return f"transactions in partition {self.partition} at broker {self._broker}: {self._position} of {self._end}"
 
     def _request_end_offset(self) -> None:
-        """All transactions are over when both isolation levels have the same end."""
+        """Wait until both isolation levels have the same end offset, which means that all transactions have ended."""
         client = self._client
         client.refresh()
         leader, epoch = client.leaders.get(self.partition, (-1, -1))
@@ -307,7 +311,7 @@ class CommittedReader:
 def check_transactions(
     transactors: list[TransactionalProducer], readers: list[CommittedReader], report_violation: Callable[[str], None]
 ) -> None:
-    """Each reader has read one replica of one partition."""
+    """Check the atomicity of all transactions. Each reader has read one replica of one partition."""
     for reader in readers:
         left = reader.found.copy()
         for producer in transactors:
@@ -317,10 +321,12 @@ def check_transactions(
                     continue
                 counts = {left.pop(message, 0) for message in messages}
                 if transaction.committed is None:
-                    # Whether it counts, the first partition tells for all.
+                    # The first partition that is read decides an unknown outcome for all the others.
                     transaction.committed = counts == {1}
                 if counts != {int(transaction.committed)}:
                     state = "committed" if transaction.committed else "aborted"
-                    report_violation(f"torn transaction: {reader}: of {state} {messages} there are {sorted(counts)}")
+                    report_violation(
+                        f"torn transaction: {reader}: the {state} messages {messages} occur {sorted(counts)} times"
+                    )
         if left:
             report_violation(f"aborted read: {reader}: {sorted(left)}")

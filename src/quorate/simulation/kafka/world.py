@@ -1,14 +1,15 @@
-"""The nodes: brokers and controllers, in the same processes or apart, that run the production code, on machines and disks of their own.
+"""The Kafka nodes: production brokers and controllers, combined or dedicated, each with its own machine and disks.
 
-When nothing that was acknowledged may be lost (topics with ``min.insync.replicas=2`` and three replicas, producers with acks=all):
+With three replicas, ``min.insync.replicas=2`` and acks=all, no acknowledged record may be lost under these faults:
 
-- with ``flush.messages=1``: whatever happens to processes, machines and the network. One broker's log disk may be lost, if no other broker has stopped uncleanly since all replicas
-  were in sync, or does so before they are again: controllers cannot tell a killed process from a machine that lost its records, and trust neither;
-- without it, as Kafka is by default: the same, and a broker that loses power counts as one whose disk is lost, as what it had not synced is gone.
+- With ``flush.messages=1``: any fault of processes, machines or the network. One broker may also lose its log disk, if
+  no other broker stops uncleanly between the last and the next time that all replicas are in sync. Controllers cannot
+  distinguish a killed process from a machine that lost its records, and trust neither.
+- Without it, which is Kafka's default: the same, but a power loss counts as a lost disk, because unsynced data is gone.
 
-A broker whose files are damaged counts as one whose disk is lost, until its scrubber has read them all.
+A broker with damaged files counts as having lost its disk until its scrubber has read all of them.
 
-The nemesis keeps to that (``may_lose``, ``may_stop_uncleanly``), so that every loss is a bug.
+The nemesis stays within these limits (``may_lose``, ``may_stop_uncleanly``), so every loss is a bug.
 """
 
 from functools import partial
@@ -37,14 +38,14 @@ CONTROLLER_PORT: Final = 9093
 LOGS: Final = "logs"
 METADATA: Final = "metadata"
 STOPPED: Final = "stopped"
-"""Why a process ended that was asked to."""
+"""The reason for the end of a process that was stopped cleanly."""
 _SCRUBBING: Final = {"log.initial.task.delay.ms": 300, "replica.high.watermark.checkpoint.interval.ms": 1000}
 _DISKS: Final = 6
-"""A process may open so many on one folder."""
+"""The number of disks that a process may open on one folder."""
 
 
 class NodeVolumes(Volumes):
-    """A volume for each folder that a node asks for. Nobody ever writes to Apache Kafka's metadata."""
+    """One volume for each folder that a node opens. The folder for Apache Kafka's metadata is never written."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
@@ -70,7 +71,9 @@ class NodeVolumes(Volumes):
         self._opened = dict.fromkeys(self._opened, 0)
 
     def slow_logs(self, slow: bool) -> None:
-        """So slow that no follower keeps up, or as fast as ever. The metadata's disk goes on."""
+        """Make the log disks so slow that no follower keeps up, or restore their speed. Metadata disks are
+        unaffected.
+        """
         for disk in self._by_folder[LOGS]:
             if slow:
                 disk.slowdown = 1 + 20 * SECOND // disk.latency
@@ -78,13 +81,13 @@ class NodeVolumes(Volumes):
                 disk.restore_speed()
 
     def open_disk(self, folder: str) -> VirtualDisk:
-        """kafka.node.Disks."""
+        """Return an unused disk on ``folder``. This implements ``kafka.node.Disks``."""
         self._opened[folder] += 1
         return self._by_folder[folder][self._opened[folder] - 1]
 
 
 class NodeIncarnation:
-    """``node`` is None until it has begun."""
+    """One process of a node. ``node`` is None until it has started."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.sid = sid
@@ -106,18 +109,20 @@ class NodeIncarnation:
 
 
 class World(Cluster[NodeIncarnation, NodeVolumes]):
+    """A Kafka cluster."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["session"])
         self.nodes = tuple(range(1, options["nodes"] + 1))
-        """The brokers."""
+        """The ids of the brokers."""
         self.controllers = (11, 12, 13) if options["apart"] else self.nodes
         self.producer_ids: set[int] = set()
         self.lossy = 0
-        """The broker that may have lost records, until all replicas are in sync again; 0 if there is none."""
+        """The broker that may have lost records, until all replicas are in sync again; 0 for none."""
         self.unscrubbed = 0
-        """The broker whose files may have damage that it has not found yet; 0 if there is none."""
+        """The broker whose files may have undetected damage; 0 for none."""
         self._unclean: dict[int, int] = {}
-        """Brokers that were killed since all replicas were in sync, and their broker epochs then."""
+        """The brokers that were killed since all replicas were last in sync, with their broker epochs at that time."""
         for sid in self.member_ids:
             machine = self.machine(f"n{sid}", self.address(sid)[0], f"machine {sid}")
             self.register_member(sid, machine, NodeVolumes(self, sid, machine))
@@ -163,14 +168,14 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
                 "transaction.abort.timed.out.transaction.cleanup.interval.ms": 500,
                 "min.insync.replicas": 2,
                 "log.flush.interval.messages": 1 if options["fsync"] else (1 << 63) - 1,
-                # A fault may set the wall clock a year ahead. Nothing may expire by that, so that every loss is a bug.
+                # A fault may move the wall clock by a year. Nothing may expire then, so that every loss is a bug.
                 "log.retention.ms": -1,
                 "offsets.retention.minutes": (1 << 31) - 1,
                 **(_SCRUBBING if "bit_rot" in options["enabled"] else {}),
             },
         )
 
-    # ---- lies
+    # ---- Byzantine faults
 
     def _on_connection(self, caller: ConnectionEnd, callee: ConnectionEnd) -> None:
         if caller.machine in self._names and callee.local[1] == PORT:
@@ -180,7 +185,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
             caller.forge, callee.forge = forger.forge_requests, forger.forge_responses
 
     def stepped(self, machine: Machine) -> None:
-        """No log takes an offset from the liar. A damaged batch shows in the end, when every replica is read."""
+        """Check that no log has taken a forged offset. A corrupt batch shows up in the final read of every replica."""
         incarnation = None if self.faulty_peer is None else self.incarnations.get(self._names.get(machine, 0))
         if incarnation is None or incarnation.node is None or incarnation.node.broker is None:
             return
@@ -190,21 +195,21 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
                     f"lies: {replica.log.folder} of broker {incarnation.sid} ends at {replica.log.end_offset}"
                 )
 
-    # ---- the cluster as it is
+    # ---- cluster state
 
     def image(self) -> MetadataImage | None:
-        """The newest metadata that any node has."""
+        """Return the newest metadata image of any node."""
         nodes = [incarnation.node for incarnation in self.incarnations.values() if incarnation.node is not None]
         return max((node.metadata.image for node in nodes), key=lambda image: image.offset, default=None)
 
     def leader(self) -> int:
-        """The broker that leads the first partition."""
+        """Return the leader of the first partition, or 0 if there is none."""
         image = self.image()
         state = None if image is None else image.partition(TOPIC, 0)
         return 0 if state is None or state.leader < 0 else state.leader
 
     def coordinator(self, group: str) -> int:
-        """The broker that coordinates a consumer group; -1 if there is none."""
+        """Return the coordinator of a consumer group, or -1 if there is none."""
         image = self.image()
         topic = None if image is None else image.topics.get(OFFSETS_TOPIC)
         if topic is None:
@@ -212,7 +217,9 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
         return topic.partitions[partition_of(group, len(topic.partitions))].leader
 
     def health_problem(self) -> str:
-        """What keeps the cluster from being whole: every broker is there, every partition has a leader and all its replicas in sync."""
+        """Return "" if every broker serves and every partition has a leader and a full ISR, and otherwise the
+        problem.
+        """
         image = self.image()
         if image is None:
             return "no node is up"
@@ -237,7 +244,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
             return f"broker {sid} has not verified its logs"
         return next((f"{log.folder} of broker {sid} is damaged" for log in directory.logs.values() if log.damaged), "")
 
-    # ---- what the nemesis may do
+    # ---- the limits of the nemesis
 
     def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
         if sid in self.incarnations and sid in self.nodes and reason != STOPPED:
@@ -245,29 +252,32 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
         super().kill(sid, powered, reason)
 
     def _registration(self, sid: int) -> int:
-        """The broker epoch of its life."""
+        """Return the broker epoch of the current incarnation."""
         node = self.incarnations[sid].node
         if node is not None and node.broker is not None and node.broker.epoch() >= 0:
             return node.broker.epoch()
         return self._registered(sid)
 
     def _registered(self, sid: int) -> int:
-        """The broker epoch that the metadata has."""
+        """Return the broker epoch in the metadata."""
         image = self.image()
         return image.brokers[sid].epoch if image is not None and sid in image.brokers else -1
 
     def _update_recovery_state(self) -> None:
-        """Whether everything that was committed has all its copies again. Until a broker has registered anew, the metadata tells of its life before."""
+        """Forget past losses and unclean stops once all committed records are fully replicated again.
+
+        Until a broker has registered again, the metadata describes its previous incarnation.
+        """
         if any(self._registered(sid) <= epoch for sid, epoch in self._unclean.items()):
             return
         if any(self.disks[sid].logs.syncs_to_fail or self.disks[sid].crashing for sid in self.nodes):
-            return  # what it will lose is still to come
+            return  # A data loss is still pending.
         if (self.lossy or self._unclean) and not self.health_problem():
             self.lossy = self.unscrubbed = 0
             self._unclean.clear()
 
     def may_lose(self, sid: int) -> bool:
-        """Whether a broker may lose records now; it is taken to do so then."""
+        """Return whether a broker may lose records now. If so, record that it does."""
         if sid not in self.nodes:
             return True
         self._update_recovery_state()
@@ -277,7 +287,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
         return True
 
     def may_stop_uncleanly(self, sid: int) -> bool:
-        """Whether a broker may be killed, now or soon; it is taken to be."""
+        """Return whether a broker may be killed, now or soon. If so, record that it is."""
         if sid not in self.nodes:
             return True
         self._update_recovery_state()

@@ -1,16 +1,18 @@
-"""Whole members of Paxos groups, with the key-value store on them, on virtual machines, network and disks.
+"""The Paxos simulation: complete members of Paxos groups with the key-value store, on virtual machines.
 
 ``options``
-    what a run is like, drawn from its seed;
+    the configuration of a run, drawn from its seed;
 ``world``
-    members' lives, and the judge of what they do at every step;
-``clients``
-    sessions that write, read, and send again what was not answered;
-``faults``
-    what goes wrong;
+    the members' incarnations, and the invariants that are checked at every step;
+``clients``, ``lease_workload``, ``add_member``
+    the workloads: reads and writes with retries, leases and locks, and a final membership change;
+``faults``, ``byzantine``
+    the nemesis, and the forged messages of a faulty peer;
+``invariants``
+    the check of the clients' history against the chosen log;
 ``run``
-    a run from its seed to its verdict.
+    the phases of a run.
 
-The journal, snapshots, links, the host, the core and the state machine are the production code. Clients call the members' services directly:
-what is between a client's socket and its service is not simulated.
+The journal, snapshots, links, host, core and state machine are the production code. Clients call the members' services
+directly, so the path from a client's socket to the service is not simulated.
 """

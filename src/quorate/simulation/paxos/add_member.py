@@ -1,4 +1,4 @@
-"""A new member for every group, at the end of a run, when all is calm: whoever leads by then and whatever happened before, it can be added."""
+"""Adds a new member to every group at the end of a run. This must succeed under any leader and after any faults."""
 
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
@@ -6,25 +6,25 @@ from quorate.errors import QuorateError
 from quorate.simulation.paxos.world import World
 
 _CATCH_UP_TIMEOUT = 20
-"""Election timeouts that it may take to catch up, before it is asked for again."""
+"""The time that the new member has to catch up before the request is repeated, in election timeouts."""
 
 
 class MemberAddition:
-    """An operator who asks for one new member, and again if that came to nothing."""
+    """An operator who requests one new member, and retries until it is added."""
 
     def __init__(self, world: World, sid: int) -> None:
         self.sid = sid
         self._world = world
         self._pending: dict[int, Host] = {}
-        """Who was asked to add it to a group and has not answered yet."""
+        """For each group, the host with an outstanding request to add the member."""
 
     def begin(self) -> None:
-        """Start it; its file names the members that the groups began with."""
+        """Start the new member. Its configuration lists the groups' initial members."""
         self._world.started.add(self.sid)
         self._world.start(self.sid)
 
     def done(self) -> bool:
-        """Whether it is a member of every group; asks for what is lacking."""
+        """Return whether the member is in every group, and request its addition where it is not."""
         added = [self._added(group) for group in self._world.groups]
         return all(added)
 

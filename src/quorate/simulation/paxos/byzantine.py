@@ -1,10 +1,12 @@
-"""What a member says that lies within its rights: messages of its own, well-formed, that no honest member would send at this time.
+"""The forged messages of a Paxos member: they are well-formed, but no correct member would send them at this time.
 
-It repeats itself, gives one number of what it said an absurd value, or runs for leader with a ballot far ahead of all others. It does not say that it holds
-what it does not hold, and does not forget what it promised: no protocol for members that fail by silence bears that.
+The faulty peer replays a message, sets one of its numbers to an absurd value, or campaigns with a ballot far ahead of
+all others. It never claims entries that it lacks and never forgets a promise, because no crash-fault-tolerant protocol
+survives that.
 
-The judge asks for all that it asks for without liars. So nobody stops because of a lie, whatever is acknowledged stays, and the groups recover when the liar is honest
-again. In the end no disk may hold a number that a cluster cannot go on from (``World.check_no_absurd_state``).
+All invariants must still hold: no member stops because of a forged message, no acknowledged write is lost, and the
+groups recover when the fault ends. At the end, no disk may hold a number that the cluster cannot continue from
+(``World.check_no_absurd_state``).
 """
 
 import copy
@@ -27,16 +29,16 @@ from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.paxos.world import SentMessage
 
 REPLAY_BUFFER_SIZE = 40
-"""Messages that it can repeat."""
+"""The number of recent messages that the faulty peer can replay."""
 _ROUND_JUMP_MAX = 1 << 32
-"""Elections that it pretends to know of, at most."""
+"""The maximum number of rounds that the faulty peer pretends to be ahead."""
 _ABSURD = (1 << 40, 1 << 47, (1 << 48) - 1, (1 << 63) - 1)
-"""Each fits its field."""
+"""Absurd numbers that still fit their fields."""
 _BALLOTS = ("ballot", "accepted", "promised", "released")
 
 
 def forge(stream: RandomStream, host: Host, sent: Sequence[SentMessage]) -> SentMessage | None:
-    """To whom, of which group, and what; None if it has nothing to say yet."""
+    """Return a forged (recipient, group, message), or None if the member has sent nothing yet."""
     if not sent:
         return None
     to, group, message = stream.choice(sent)

@@ -1,7 +1,7 @@
-"""Clients of the store: each has one operation open at a time, and sends again what was not answered. Some share a session, which then has several open.
+"""The key-value workload. Each client has one outstanding operation, and retries it until it gets a response.
 
-What they did and saw is a history, judged by the log that was chosen, and key by key as linearizable. Values are unique, so that a second effect of a
-write, or a lost one, cannot be explained.
+Some clients share a session, which then has several outstanding commands. The history is checked against the chosen
+log, and for linearizability per key. Values are unique, so a duplicated or lost write is detected.
 """
 
 from quorate.kv.protocol import commands
@@ -25,11 +25,11 @@ from quorate.verification.history import History, Operation
 
 SESSION_MS = 3_600_000
 _ATTEMPTS_MAX = 12
-"""Attempts, after which an operation ends as unknown."""
+"""The number of attempts after which an operation's outcome is recorded as unknown."""
 
 
 class KvSession:
-    """``id`` is 0 until it is open."""
+    """A client session. ``id`` is 0 until the session is open."""
 
     def __init__(self, group: int) -> None:
         self.group = group
@@ -37,10 +37,12 @@ class KvSession:
         self.opening = False
         self.seq = 0
         self.open: dict[int, None] = {}
-        """Commands whose answers are awaited, in their order."""
+        """The sequence numbers of the outstanding commands, in order."""
 
 
 class KvClient:
+    """A client that reads and writes random keys of one group."""
+
     def __init__(
         self, world: World, history: History, seen: dict[int, GroupHistory], number: int, shared: KvSession | None
     ) -> None:
@@ -54,22 +56,22 @@ class KvClient:
         self._seen = seen[self._group]
         self._keys = [b"k%d" % key for key in range(world.options["keys"])]
         self._seq = 0
-        """Of its write; 0 if it reads."""
+        """The sequence number of the outstanding write, or 0."""
         self._operation: Operation | None = None
         self._command = b""
         self._attempt = 0
-        """Counts everything sent: an answer to an older one comes too late."""
+        """The number of the current attempt. Responses to older attempts are ignored."""
         self._tries = 0
         self._last_version = 0
         self._value = 0
         self.active = True
         self.writes = 0
-        """Writes that were acknowledged."""
+        """The number of acknowledged writes."""
 
     # ---- operations
 
     def next(self) -> None:
-        """Begin another operation, if none is open."""
+        """Start the next operation, unless one is outstanding."""
         world = self._world
         if self._operation is not None or world.failure:
             return
@@ -112,7 +114,7 @@ class KvClient:
         argument: object = value
         kind = stream.between(0, 9)
         if kind < 4:
-            # what it saw last is a good guess, and often wrong
+            # The last version seen is a good guess, and often wrong.
             name, argument = "cas", {"version": self._last_version or None, "value": value}
             conditions = [Condition(VERSION, key, self._last_version)]
         elif kind == 4:
@@ -149,7 +151,7 @@ class KvClient:
         world.enter(sid, self._submit, sid, attempt)
 
     def _submit(self, sid: int, attempt: int) -> None:
-        """In the member's process."""
+        """Submit the operation inside the member's process."""
         service = self._world.service(sid, self._group)
         if service is None:
             return
@@ -157,7 +159,7 @@ class KvClient:
             operation = self._operation
             assert operation is not None
             key = str(operation.key).partition("/")[2].encode()
-            # a service that is gone by then answers nobody
+            # If the process dies first, the callback is never called.
             service.read(
                 lambda ready: self._on_read(
                     attempt,
@@ -183,10 +185,10 @@ class KvClient:
             return
         self._send(self._stream.around(self._world.options["heartbeat"]))
 
-    # ---- answers
+    # ---- responses
 
     def _on_read(self, attempt: int, item: StoredItem | None, index: int) -> None:
-        """As of ``index``; -1 if it could not be read."""
+        """Handle a read that was served at log ``index``; -1 means that it failed."""
         if attempt != self._attempt:
             return
         if index < 0:
@@ -231,7 +233,7 @@ class KvClient:
                 )
         else:
             self._world.report_violation(
-                f"sessions: {self._name} is told {commands.MESSAGES[result.status]!r} of command {self._seq}"
+                f"sessions: {self._name} gets {commands.MESSAGES[result.status]!r} for command {self._seq}"
             )
 
     def _end(self, outcome: str, result: object) -> None:
@@ -242,7 +244,7 @@ class KvClient:
         self._seq = 0
         if operation.name == "open":
             self.session.opening = False
-            # sessions are not a key's
+            # The history contains only operations on keys.
             self._history.operations.remove(operation)
         else:
             self._history.end(operation, "ok" if outcome == "ok" else "unknown", result)
@@ -254,6 +256,8 @@ class KvClient:
 
 
 class KvClients:
+    """All clients of a run, with their shared history."""
+
     def __init__(self, world: World) -> None:
         self.history = History(lambda: world.scheduler.now, model="kv")
         self.seen = {group: GroupHistory() for group in world.groups}
@@ -267,7 +271,7 @@ class KvClients:
             client.next()
 
     def quiesce(self) -> None:
-        """No more operations but those that are open."""
+        """Stop starting operations. Outstanding operations still complete."""
         for client in self.clients:
             client.active = False
 

@@ -1,7 +1,6 @@
-"""The faults that only Paxos groups have: at the adoption of a log, at words that are lost or late, to leaders that do not know that they are none any more;
-and operators who change members.
+"""The faults of Paxos groups: crashes during log adoption, lost or late messages, stale leaders and reconfiguration.
 
-The judge reads for itself after each strike, preferably where a stale answer could come from.
+After each fault the checker issues its own reads, preferably at a member that could serve a stale one.
 """
 
 from collections import deque
@@ -20,9 +19,9 @@ from quorate.simulation.paxos.lease_workload import TTL_MAX
 from quorate.simulation.paxos.world import AcceptorPromises, World
 
 _READ_CHECKS = 3
-"""Reads of the judge's own after each strike."""
+"""The number of checker reads after each fault."""
 _STALE_READ_CHECKS = 12
-"""The same, where a stale read is looked for."""
+"""The number of checker reads after a fault that aims at a stale read."""
 
 
 class Nemesis(nemesis.Nemesis):
@@ -43,7 +42,7 @@ class Nemesis(nemesis.Nemesis):
         super().stop(up)
 
     def _check_read(self) -> None:
-        """Somewhere, preferably at who was a leader and may not know that it is none any more."""
+        """Read at a random member, preferably a deposed leader that may not know it yet."""
         world = self._world
         group = self._read_stream.choice(world.groups)
         former = [
@@ -54,12 +53,12 @@ class Nemesis(nemesis.Nemesis):
         world.check_read(self._read_stream.choice(former or sorted(world.started)), group)
 
     def _check_stale_reads(self, sid: int, group: int, duration: int) -> None:
-        """More at the beginning, where old answers are still believed."""
+        """Schedule checker reads over ``duration``, most of them early, while old responses are still trusted."""
         for part in range(1, _STALE_READ_CHECKS + 1):
             self._world.scheduler.after(duration * part**2 // _STALE_READ_CHECKS**2, self._world.check_read, sid, group)
 
     def _draw_clock(self, stream: RandomStream) -> list[int]:
-        # a lease rests on the rates that are promised, and on nothing jumping
+        # Leases assume bounded drift and no clock jumps.
         jump = stream.log_uniform(MILLISECOND, 4 * self._world.time_unit) if stream.chance(0.3) else 0
         bound = self._options["clock_error"] // 3
         return [
@@ -73,7 +72,7 @@ class Nemesis(nemesis.Nemesis):
         return [stream.choice(sorted(self._world.started)), stream.between(0, 3), self._downtime(stream)]
 
     def _crash_at_adoption(self, sid: int, operations: int, down: int) -> None:
-        """Power is lost while it replaces chosen entries of its log by a leader's, which are the same."""
+        """Cut the power while the member replaces chosen entries of its log with a leader's identical entries."""
 
         def sniper(drained: PaxosOutput, promises: AcceptorPromises) -> None:
             if any(isinstance(write, AdoptLog) and write.first <= promises.chosen for write in drained.writes):
@@ -92,8 +91,11 @@ class Nemesis(nemesis.Nemesis):
         ]
 
     def _word_lost(self, sid: int, operations: int, down: int, outage: int) -> None:
-        """The process dies while it writes what it promises or accepts, comes back, finds it in the cache, is slow to sync
-        it, and power is lost as soon as it says so."""
+        """Try to make a member lose a promise or an acceptance that it has announced.
+
+        The process dies while it writes the record. It restarts, finds the record in the page cache, and is slow to
+        sync it. The power fails as soon as it sends a Promise or Accepted.
+        """
 
         def sniper(drained: PaxosOutput, promises: AcceptorPromises) -> None:
             if any(isinstance(write, StorePromise | AdoptLog) for write in drained.writes):
@@ -118,10 +120,10 @@ class Nemesis(nemesis.Nemesis):
             self._slow_disk(sid, 1)
             self._power(sid, down)
 
-    # ---- leaders that do not know that they are none any more
+    # ---- stale leaders
 
     def _pick_leader(self, stream: RandomStream) -> tuple[int, int, list[int]]:
-        """A group, who leads it and the others in some order; a leader of 0 if there is none."""
+        """Return a random group, its leader (0 if it has none or is alone), and its other members in random order."""
         world = self._world
         group = stream.choice(world.groups)
         leader = world.leader(group)
@@ -137,7 +139,9 @@ class Nemesis(nemesis.Nemesis):
         return [group, leader, others, to, delay, stream.between(timeout // 4, 3 * timeout)]
 
     def _deaf_leader(self, group: int, leader: int, others: list[int], to: int, delay: int, duration: int) -> None:
-        """It is heard and hears nobody; if ``to`` is given, after it was asked to hand over to that one."""
+        """Block all messages to the leader, but not from it. If ``to`` is set, first start a handover to that
+        member.
+        """
         world = self._world
         host = world.host(leader)
         if host is None:
@@ -152,7 +156,7 @@ class Nemesis(nemesis.Nemesis):
         return [*self._pick_leader(stream), stream.between(timeout // 2, timeout * 7 // 8)]
 
     def _delayed_replies(self, group: int, leader: int, others: list[int], late: int) -> None:
-        """What its followers answered in time reaches it when it has long been silent, and is the last that it hears."""
+        """Delay the followers' replies until the leader has long been cut off, and deliver nothing after them."""
         if leader:
             after, options = self._world.scheduler.after, self._options
             silent = late + 3 * options["election_timeout"]
@@ -168,14 +172,14 @@ class Nemesis(nemesis.Nemesis):
             return None
         holders = stream.shuffled(range(1, count + 1))[: stream.between(1, count)]
         late = stream.between(timeout // 2, timeout * 7 // 8) if stream.chance(0.3) else 0
-        # until the next leader has ended what nobody renewed there, or is about to
+        # This lasts until the next leader has expired the unrenewed leases, or is about to.
         duration = stream.choice((1, 2, TTL_MAX)) * timeout + stream.between(timeout, 3 * timeout)
         return [*leader, late, holders, duration]
 
     def _stranded(
         self, group: int, leader: int, others: list[int], late: int, holders: list[int], duration: int
     ) -> None:
-        """Some clients with leases reach nobody but a leader that does not know that it is none any more: it sleeps, or gets ``late`` answers."""
+        """Let some lease holders reach only a stale leader, which is paused or gets its replies after ``late``."""
         self._world.stranded.update(dict.fromkeys(holders, leader))
         if late:
             self._delayed_replies(group, leader, others, late)
@@ -196,7 +200,7 @@ class Nemesis(nemesis.Nemesis):
         return [leader, others, self._options["election_timeout"] * stream.between(2, 5)]
 
     def _late_words(self, leader: int, others: list[int], duration: int) -> None:
-        """It is not heard any more, and what it said meanwhile arrives just when somebody has promised another."""
+        """Hold back the leader's messages to each follower until that follower sends a Promise to a new leader."""
         if not leader:
             return
         world = self._world
@@ -228,7 +232,7 @@ class Nemesis(nemesis.Nemesis):
         return [group, leader, stream.between(timeout // 2, 4 * timeout)]
 
     def _sleeping_leader(self, group: int, leader: int, duration: int) -> None:
-        """A read is the first thing it does when it wakes up."""
+        """Pause the leader, and make a read the first event that it handles afterwards."""
         world = self._world
         if leader:
             self._pause(leader, duration)
@@ -242,7 +246,7 @@ class Nemesis(nemesis.Nemesis):
         return [group, leader, others, when, stream.between(MILLISECOND, timeout // 4)]
 
     def _forgetful_voter(self, group: int, leader: int, others: list[int], when: int, down: int) -> None:
-        """All but one follower lose the leader; then that one restarts, and does not hear of it any more either."""
+        """Partition all followers but one from the leader. Later restart that one, and partition it too."""
         if not leader:
             return
         world, timeout = self._world, self._options["election_timeout"]
@@ -256,7 +260,7 @@ class Nemesis(nemesis.Nemesis):
             self._partition([leader], [voter], 1, down + 2 * self._options["election_timeout"], 0)
             self._crash(voter, down)
 
-    # ---- a member that lies
+    # ---- Byzantine faults
 
     def _draw_byzantine(self, stream: RandomStream) -> list[int]:
         duration = self._options["election_timeout"] * stream.between(1, 6)
@@ -277,13 +281,13 @@ class Nemesis(nemesis.Nemesis):
             world.enter(faulty_peer.sid, host.links.send, to, byzantine.frame(group, message))
         return int(self._options["heartbeat"] // 4)
 
-    # ---- operators
+    # ---- operator actions
 
     def _draw_members(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.groups), stream.between(0, 1), stream.between(0, 1 << 20)]
 
     def _members(self, group: int, add: int, which: int) -> None:
-        """Add or remove a member of a group; a number is never used twice."""
+        """Add a member to a group, or remove one. A member id is never reused."""
         world = self._world
         leader = world.leader(group)
         host = world.host(leader)

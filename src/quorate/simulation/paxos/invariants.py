@@ -1,9 +1,11 @@
-"""Judges what clients saw by the log that was chosen: carried out entry by entry on a store of one page, written from the rules and not from the
-production code.
+"""Checks the clients' history by replaying the chosen log on a small model of the store.
 
-Every answer must be the one that follows from the command's place in the log, a command has one effect however often it is there, and places must
-keep to real time: what was asked for after something had ended comes after it. A search for an order, as of histories without a log, is not needed
-and made all the same where little is unknown, for it believes nothing of what this simulation says about itself.
+The model is written from the rules, independently of the production code. Every response must follow from the command's
+position in the log. A command takes effect once, however often it is in the log. Positions must respect real time: an
+operation that starts after another one has ended comes after it.
+
+With the log, no search for a linearization is needed. The run still does one where few outcomes are unknown, because
+that search does not trust anything that the simulation reports about itself.
 """
 
 from collections.abc import Mapping
@@ -13,12 +15,17 @@ from quorate.kv.protocol.commands import HEAD
 from quorate.verification.history import Operation
 
 SEARCH_UNKNOWN_MAX = 10
-"""Operations of unknown outcome on a key, up to which an order is searched for as well."""
+"""The maximum number of operations with an unknown outcome on a key for which a linearization is also searched."""
 _NONE = (None, 0)
 
 
 class GroupHistory:
-    """What clients did in one group: ``writes`` by (session, seq); ``reads`` with the index as of which they were answered."""
+    """The client operations of one group.
+
+    Attributes:
+        writes: the writes, by (session, sequence number).
+        reads: the reads, each with the log index at which it was served.
+    """
 
     def __init__(self) -> None:
         self.writes: dict[tuple[int, int], Operation] = {}
@@ -26,7 +33,7 @@ class GroupHistory:
 
 
 def violations(chosen: Mapping[int, bytes], seen: GroupHistory) -> list[str]:
-    """What is wrong, a sentence each. ``chosen``: the commands of every index that has any, from the first on."""
+    """Return one sentence per violation. ``chosen`` has the commands at every index that has any, from the start."""
     problems: list[str] = []
     keys: dict[Any, tuple[Any, int]] = {}
     acked: dict[int, int] = {}
@@ -59,7 +66,7 @@ def violations(chosen: Mapping[int, bytes], seen: GroupHistory) -> list[str]:
 
 
 def _commands(payload: bytes) -> list[tuple[int, int, int]]:
-    """(session, seq, first seq that was not answered) of each."""
+    """Return (session, sequence number, first unacknowledged sequence number) of each command."""
     found = []
     at = 0
     while at < len(payload):
@@ -70,7 +77,7 @@ def _commands(payload: bytes) -> list[tuple[int, int, int]]:
 
 
 def _apply(op: Operation, before: tuple[Any, int]) -> tuple[tuple[Any, int], Any]:
-    """The key afterwards, and what the client must be told."""
+    """Return the key's state after the operation, and the expected response."""
     version = before[1]
     if op.name == "delete":
         return _NONE, bool(version)
@@ -83,7 +90,7 @@ def _apply(op: Operation, before: tuple[Any, int]) -> tuple[tuple[Any, int], Any
 
 
 def _out_of_order(positions: Mapping[Operation, tuple[int, int]]) -> list[str]:
-    """Operations that took effect before one that had ended when they were asked for."""
+    """Report the operations that took effect before an operation that had ended when they were invoked."""
     problems = []
     ended = sorted((op for op in positions if op.outcome == "ok"), key=lambda op: op.finished)
     begun = sorted(positions, key=lambda op: op.began)
@@ -96,6 +103,6 @@ def _out_of_order(positions: Mapping[Operation, tuple[int, int]]) -> list[str]:
             at += 1
         if positions[op] < latest[0]:
             problems.append(
-                f"real time: {op} took effect at {positions[op]}, after {latest[1]} had ended, which did at {latest[0]}"
+                f"real time: {op} took effect at {positions[op]}, but began after {latest[1]}, which took effect at {latest[0]}"
             )
     return problems

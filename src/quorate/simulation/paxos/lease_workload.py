@@ -1,7 +1,8 @@
-"""Clients that hold leases: keys that end when their client stops renewing, and a lock that each wants for itself.
+"""The lease workload: clients hold keys that expire unless they are renewed, and compete for one lock.
 
-Everything is judged by what a client can know. A lease that was renewed lives for its time to live, counted from when the client asked; so long its keys are
-there, and no other client has the lock, nor for the lock's delay after that. A client that falls silent may hold on for longer, but not for ever.
+The checks use only what a client can know. A renewed lease lives for its TTL, counted from when the client sent the
+request. During that time its keys exist, and no other client gets the lock until the lock delay has passed too. The
+lease of a silent client may last longer, but not forever.
 """
 
 from collections.abc import Callable
@@ -17,16 +18,16 @@ from quorate.simulation.paxos.world import World
 
 LOCK: Final = b"lock"
 HELD: Final = b"held/"
-"""Before the names of keys that end with their lease."""
+"""The prefix of the keys that expire with their lease."""
 TTL_MAX: Final = 4
-"""Election timeouts that a lease lives for, at most; a lock's delay too."""
+"""The maximum TTL of a lease, and the maximum lock delay, in election timeouts."""
 _RENEWALS: Final = 3
-"""In a lease's time to live."""
+"""The minimum number of requests per TTL."""
 _MILLION: Final = 1_000_000
 
 
 class HeldLease:
-    """As its client knows it. ``until``: it surely lives so long, in virtual nanoseconds."""
+    """A lease as its client knows it. It is certain to live until the virtual time ``until``."""
 
     def __init__(self, number: int, ttl_ms: int, delay_ms: int) -> None:
         self.number = number
@@ -34,7 +35,7 @@ class HeldLease:
         self.delay_ms = delay_ms
         self.until = 0
         self.locked = -1
-        """When its client heard that it has the lock; -1 if it has not."""
+        """The time at which the client learned that it has the lock, or -1."""
 
     @property
     def key(self) -> bytes:
@@ -42,7 +43,7 @@ class HeldLease:
 
 
 class LeaseHolder:
-    """Has one lease after the other, and one request open at a time."""
+    """A client that holds one lease after another, with one outstanding request at a time."""
 
     def __init__(self, world: World, number: int, locks: dict[int, list[HeldLease]]) -> None:
         self.active = True
@@ -51,16 +52,16 @@ class LeaseHolder:
         self._stream = RandomStream(world.seed, f"holder {number}")
         self._group = self._stream.choice(world.groups)
         self._locks = locks[self._group]
-        """Of all holders in the group: the leases that had the lock."""
+        """The leases that have had the lock, shared by all holders in the group."""
         self._leases = 0
         self._lease = self._new_lease()
         self._request: Callable[[KvService, int, int], None] = self._grant
         self._member = 0
-        """Whom it asks, as long as that answers; 0 for none."""
+        """The member that gets the requests for as long as it responds, or 0."""
         self._attempt = 0
-        """An answer to an older one comes too late."""
+        """The number of the current attempt. Responses to older attempts are ignored."""
         self._first = 0
-        """When the first attempt of the present request was made."""
+        """The time of the first attempt of the current request."""
 
     def _new_lease(self) -> HeldLease:
         self._leases += 1
@@ -96,7 +97,7 @@ class LeaseHolder:
         world.enter(sid, self._dispatch, sid, attempt, now, first=self._number in world.stranded)
 
     def _dispatch(self, sid: int, attempt: int, sent_at: int) -> None:
-        """In the member's process."""
+        """Send the request inside the member's process."""
         service = self._world.service(sid, self._group)
         if service is not None:
             self._request(service, attempt, sent_at)
@@ -107,7 +108,7 @@ class LeaseHolder:
             self._send(self._stream.around(self._world.options["heartbeat"]))
 
     def _submit(self, service: KvService, attempt: int, command: bytes, done: Callable[[int], None]) -> None:
-        """``done`` hears the status, once."""
+        """Submit a command, and call ``done`` once with its status."""
 
         def on_result(result: bytes | None) -> None:
             if result is None:
@@ -120,13 +121,13 @@ class LeaseHolder:
         else:
             self._retry(attempt)
 
-    # ---- a lease's life
+    # ---- the lifecycle of a lease
 
     def _grant(self, service: KvService, attempt: int, sent_at: int) -> None:
         lease = self._lease
 
         def done(status: int) -> None:
-            # an earlier attempt may have begun it
+            # An earlier attempt may have started the lease.
             self._extend(sent_at if status == commands.OK else self._first)
             self._next(self._acquire, 1)
 
@@ -134,7 +135,7 @@ class LeaseHolder:
         self._submit(service, attempt, pack_command(commands.GRANT_LEASE, body), done)
 
     def _acquire(self, service: KvService, attempt: int, sent_at: int) -> None:
-        """Take the lock, and put a key that ends with the lease."""
+        """Acquire the lock, and put a key that expires with the lease."""
         lease = self._lease
 
         def done(status: int) -> None:
@@ -178,7 +179,7 @@ class LeaseHolder:
             self._next(self._read_key if stream.chance(0.3) else self._renew, self._pause())
 
     def _read_key(self, service: KvService, attempt: int, sent_at: int) -> None:
-        """At the key that ends with the lease."""
+        """Check that the lease's key still exists."""
         lease = self._lease
 
         def ready(fresh: bool) -> None:
@@ -194,7 +195,7 @@ class LeaseHolder:
 
     def _revoke(self, service: KvService, attempt: int, sent_at: int) -> None:
         lease = self._lease
-        # it may end from the first attempt on
+        # The lease may end at any time after the first attempt.
         lease.until = min(lease.until, self._first)
         command = pack_command(commands.REVOKE_LEASES, commands.numbers_body([lease.number]))
         self._submit(service, attempt, command, lambda status: self._start_new_lease())
@@ -206,10 +207,10 @@ class LeaseHolder:
     def _pause(self) -> int:
         return self._stream.between(1, self._lease.ttl_ms * MILLISECOND // _RENEWALS)
 
-    # ---- the judge
+    # ---- invariants
 
     def _min_duration(self, ms: int) -> int:
-        """So much passes before ``ms`` have, by any member's clock."""
+        """Return the minimum virtual time in which ``ms`` milliseconds can pass on any member's clock."""
         clock_error: int = self._world.options["clock_error"]
         return ms * MILLISECOND * _MILLION // (_MILLION + clock_error)
 
@@ -219,17 +220,17 @@ class LeaseHolder:
         self._check_mutual_exclusion()
 
     def _lost(self, what: str) -> None:
-        """The lease is gone: right only after its time."""
+        """Handle a lease that is gone. This is a violation before its TTL has passed."""
         lease, now = self._lease, self._world.scheduler.now
         self._world.probe("lease lost")
         if now < lease.until:
             self._world.report_violation(
-                f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone {(lease.until - now) / MILLISECOND:.3f} ms before its time"
+                f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone {(lease.until - now) / MILLISECOND:.3f} ms too early"
             )
         self._start_new_lease()
 
     def _check_mutual_exclusion(self) -> None:
-        """Nobody else has the lock, nor had it until just now."""
+        """Check that no two leases held the lock at once, or within the lock delay."""
         mine = self._lease
         if mine.locked < 0:
             return
@@ -246,6 +247,8 @@ class LeaseHolder:
 
 
 class LeaseWorkload:
+    """All lease holders of a run."""
+
     def __init__(self, world: World) -> None:
         self._world = world
         locks: dict[int, list[HeldLease]] = {group: [] for group in world.groups}
@@ -256,18 +259,18 @@ class LeaseWorkload:
             holder.start()
 
     def stop(self) -> None:
-        """None of them says anything any more."""
+        """Stop all holders. They do not revoke their leases."""
         for holder in self._holders:
             holder.active = False
 
     def all_expired(self) -> bool:
-        """Whether every lease and every lock's delay has ended, as the leaders know it."""
+        """Return whether every lease and every lock delay has expired at the leaders."""
         world = self._world
         machines = [service.machine for group in world.groups if (service := world.service(world.leader(group), group))]
         return len(machines) == len(world.groups) and not any(machine.leases or machine.delays for machine in machines)
 
     def leftover(self) -> str:
-        """What outlived its lease, "" if nothing did."""
+        """Describe a key or lock that outlived its lease, or return "" if there is none."""
         world = self._world
         for group in world.groups:
             service = world.service(world.leader(group), group)

@@ -1,4 +1,7 @@
-"""What one run is like, drawn from its seed. A random subset of the faults is on in each. All values are plain; times are nanoseconds."""
+"""The options of a run, drawn from its seed.
+
+Each run enables a random subset of the faults. All values are plain, and times are nanoseconds.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -32,11 +35,11 @@ def draw(seed: int) -> dict[str, Any]:
     return {
         "members": members,
         "groups": 2 if stream.chance(0.25) else 1,
-        # flexible quorums, where a majority is not the only choice
+        # Flexible quorums, for the sizes at which a majority is not the only choice.
         "accept_quorum": stream.choice((0, 0, 2)) if members in (4, 5) else 0,
         "heartbeat": heartbeat,
         "election_timeout": timeout,
-        # on in the runs that are told so: those that found something before must stay what they were
+        # This is on only when it is set explicitly, so that the runs that once found bugs stay the same.
         "eager": False,
         "lease": timeout * stream.choice((0, 0, 1, 2)) // 2,
         "clock_error": 10_000,
@@ -65,7 +68,7 @@ def draw(seed: int) -> dict[str, Any]:
 
 
 def _holders(stream: RandomStream) -> int:
-    """Clients that hold leases: none in most runs."""
+    """Draw the number of lease holders, which is 0 in most runs."""
     return stream.between(2, 4) if stream.chance(0.3) else 0
 
 
@@ -89,14 +92,14 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         change("one client", clients=1)
     if options["requests"] > 4:
         change("half the requests", requests=options["requests"] // 2)
-    change("a session each", sharing=1)
+    change("one session per client", sharing=1)
     change("one key", keys=1)
     change("no keys with leases", holders=0)
     change("no lease", lease=0)
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
-    change("everyone in the end", core_only=False)
+    change("no quorum-only recovery", core_only=False)
     change("no preallocation", preallocate=0)
     change("snapshots in one piece", chunk=1 << 20)
     change("no snapshots", snapshot_entries=100_000)

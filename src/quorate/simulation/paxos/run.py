@@ -1,6 +1,4 @@
-"""One run of Paxos groups and their store from one seed: a phase in which anything may happen, one without faults in which they must recover,
-and the judgement of everything that clients saw.
-"""
+"""One run of Paxos groups and their store: a phase with faults, a recovery phase, and a check of the history."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -21,7 +19,7 @@ from quorate.verification.checkers import table
 from quorate.verification.history import History
 
 EVENTS_MAX = 60_000
-"""Of the first phase; a run that needs more is cut short, not failed."""
+"""The event limit of the fault phase. A run that reaches it is cut short and does not fail."""
 _POLLS_PER_TIMEOUT = 20
 
 
@@ -73,7 +71,9 @@ class Run(run.Run[World]):
             self._add_member()
 
     def _quorum(self) -> tuple[int, ...]:
-        """As few members as must be enough to go on in every group; () if members change just now, so that nobody can tell."""
+        """Return a minimal set of members that can make progress in every group, or () if membership may have
+        changed.
+        """
         world = self.world
         if any(len(world.started) != len(world.first) for _ in world.groups) or world.probes.get("fault: members"):
             return ()
@@ -83,7 +83,7 @@ class Run(run.Run[World]):
         return tuple(sorted(self._core.shuffled(world.first)[:needed]))
 
     def _recovered(self, up: tuple[int, ...]) -> None:
-        """Clients' writes succeed again; then the members are equal."""
+        """Wait until writes succeed and the members converge, and compare their states."""
         world, clients = self.world, self.clients
         healed = world.scheduler.now
         before = clients.writes
@@ -96,19 +96,19 @@ class Run(run.Run[World]):
             world.compare_states(up)
 
     def _expire(self, up: tuple[int, ...]) -> None:
-        """Leases that nobody renews end, and with them their keys and locks."""
-        # the leader that ends a lease may be a new one, and the lock's delay comes after that
+        """Check that unrenewed leases expire, with their keys and locks."""
+        # The lease may be expired by a new leader, and the lock delay follows that.
         limit = 3 * TTL_MAX * self.options["election_timeout"]
-        self._until(self.holders.all_expired, "leases without a client do not end", up, limit)
+        self._until(self.holders.all_expired, "leases without a client do not expire", up, limit)
         if not self.world.failure and (leftover := self.holders.leftover()):
             self.world.report_violation(f"leases: {leftover} outlives its lease")
 
     def _add_member(self) -> None:
-        """A member that there never was is added to every group, and holds what the others do."""
+        """Add a new member to every group, and check that it reaches the same state as the others."""
         world = self.world
         fresh = [sid for sid in world.sids if sid not in world.started]
         if not fresh or self.options["accept_quorum"]:
-            return  # fixed quorums do not allow every size
+            return  # Fixed quorum sizes do not allow every group size.
         addition = MemberAddition(world, fresh[0])
         addition.begin()
         up = tuple(sorted(world.started))

@@ -1,1 +1,1 @@
-"""The service registry over a simulated ensemble: its members and the ensemble's run the production code, under faults of both."""
+"""The service registry simulation: production registry nodes on a simulated ZooKeeper ensemble, with faults in both."""

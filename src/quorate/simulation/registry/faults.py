@@ -25,7 +25,10 @@ class Nemesis(faults.Nemesis):
         return [*self._draw_node_dies(stream), stream.between(0, 2), stream.between(0, 1)]
 
     def _node_cut(self, which: int, duration: int, direction: int, ensemble: int) -> None:
-        """Cut a node off from the other nodes, and perhaps from the ensemble, in one direction or both. Clients still reach it."""
+        """Partition a node from the other nodes, and perhaps from the ensemble, in one or both directions.
+
+        Clients can still reach it.
+        """
         node = self._nodes[which % len(self._nodes)]
         node.at_fault = max(node.at_fault, self._world.scheduler.now + duration)
         others = [other.machine for other in self._nodes if other is not node]

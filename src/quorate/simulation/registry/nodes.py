@@ -1,6 +1,6 @@
-"""Nodes of the registry on virtual machines, and what each sees.
+"""The registry's nodes on virtual machines, and the readers that watch their catalogs.
 
-The judge is told at once of what may never be: an index that goes back, and a healthy instance that turns critical.
+A node reports every catalog change to the checker at once.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,7 +23,7 @@ PORT: Final = 8500
 
 
 class BlockingReader:
-    """Waits for changes as a blocking read does, over and over: it must have seen the last state in the end."""
+    """Repeats a blocking query forever. At the end of a run it must have seen the final state."""
 
     def __init__(self, env: SimulatedEnvironment, catalog: Catalog, service: str | None) -> None:
         self.seen: tuple[Instance, ...] = ()
@@ -42,7 +42,7 @@ class BlockingReader:
         catalog.watch(service, self.index, lambda: self._env.call_soon(self._poll))
 
     def state(self) -> tuple[Instance, ...]:
-        """What there is to be seen now."""
+        """Return the current result of the query."""
         if self._service is not None:
             return self._catalog.instances(self._service)
         return tuple(sorted(self._catalog.all().values(), key=lambda instance: instance.key))
@@ -63,6 +63,8 @@ class NodeObserver(Protocol):
 
 
 class RegistryNode:
+    """One node of the registry, across all its incarnations."""
+
     def __init__(self, world: World, number: int, observer: NodeObserver) -> None:
         self.number = number
         self._world = world
@@ -70,10 +72,12 @@ class RegistryNode:
         self.machine = world.client_machine(100 + number)
         self._starts = 0
         self.registry: Registry | None = None
-        """None while it is down."""
+        """The running registry, or None while the node is down."""
         self.readers: list[BlockingReader] = []
         self.at_fault = 0
-        """When it was last seen down, paused, cut off from a node, or without its session; or when its cut will end."""
+        """The last time that the node was down, paused, partitioned or without its session; or the end of its
+        partition.
+        """
         self._joined: int | None = None
 
     def start(self) -> None:
@@ -106,7 +110,7 @@ class RegistryNode:
         self._observer.instance_changed(self.number, key, before, after)
 
     def poll(self) -> None:
-        """Bring ``at_fault`` up to date."""
+        """Update ``at_fault``."""
         now, registry = self._world.scheduler.now, self.registry
         before, self._joined = self._joined, registry.health.witnesses.joined if registry is not None else None
         others = [node.registry for node in self._observer.nodes if node.registry is not None and node.registry.loaded]
@@ -123,7 +127,7 @@ class RegistryNode:
             self.machine.end(True)
 
     def run_in_process(self, call: Callable[[Registry], None]) -> None:
-        """In the node's process, if it runs."""
+        """Run ``call`` in the node's process, if it is running."""
         registry, env = self.registry, self.machine.environment
         if registry is not None and env is not None:
             self.machine.enter(env, call, registry)

@@ -1,4 +1,4 @@
-"""What one run is like: an ensemble as in its own simulation, with members of the registry for its clients."""
+"""The options of a run: an ensemble as in ``simulation.zookeeper``, whose clients are the registry's nodes."""
 
 from collections.abc import Mapping
 from typing import Any, Final

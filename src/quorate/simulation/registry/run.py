@@ -1,7 +1,12 @@
-"""One run from one seed: instances send heartbeats to any node, others come and go, and everything may fail; then all must be at one.
+"""One run of the registry: instances send heartbeats, register and deregister under faults; then all nodes must agree.
 
-What is judged: an instance whose heartbeats are acknowledged never expires; a consistent read shows what was acknowledged before it began; whoever waits for
-changes has seen the last state; a dead instance is critical everywhere a second after its time to live, also during faults (``expiring``); in the end all nodes have the same catalogue, and Curator's clients see what is healthy in it.
+The invariants are:
+
+- An instance whose heartbeats are acknowledged never expires.
+- A consistent read shows everything that was acknowledged before it began.
+- A blocking reader eventually sees the final state.
+- A dead instance is critical everywhere one second after its TTL, also during faults (see ``ttl_workload``).
+- At the end all nodes have the same catalog, and Curator's clients see its healthy instances.
 """
 
 import json
@@ -22,14 +27,13 @@ from quorate.simulation.zookeeper.world import World
 
 EVENTS_MAX: Final = 400_000
 _HEARTBEATS_PER_TTL: Final = 6
-"""In a time to live."""
 _RETRY_INTERVAL: Final = 20 * SECOND
-"""A change has failed by then, or is done."""
+"""A change has succeeded or failed after this time."""
 _CHECK: Final = "c"
 
 
 class _HttpFormatter:
-    """Describes what nodes tell one another: the first line says what it is."""
+    """Formats the HTTP traffic between nodes by its first line."""
 
     def feed(self, data: bytes) -> str:
         return data.partition(b"\r\n")[0].decode(errors="replace")
@@ -52,23 +56,25 @@ class Run(run.Run[World]):
         self.busy = True
         self._ttl: int = options["ttl"]
         self._gap = self._ttl
-        """Without an acknowledged heartbeat for so long, an instance is not surely healthy."""
+        """An instance without an acknowledged heartbeat for this long may be unhealthy."""
         self._at: dict[Key, int] = {}
-        """Where a client that is loyal to its node sends its heartbeats: to the next one if the last heartbeat was not acknowledged."""
+        """The node that each sticky client uses (option ``loyal``). It moves on after an unacknowledged heartbeat."""
         self._since: dict[Key, int] = {}
-        """When the unbroken line of acknowledged heartbeats began, by instance."""
+        """For each instance, the start of its unbroken series of acknowledged heartbeats."""
         self._last_acknowledged: dict[Key, int] = {}
-        """When the latest of them was acknowledged."""
+        """For each instance, the time of its latest acknowledged heartbeat."""
         self._present: dict[Key, int] = {}
-        """Since when an instance that comes and goes is surely there, or surely not (then negative)."""
+        """For each changing instance, the time since which it is certainly registered; negated if it is certainly
+        not.
+        """
         self._open: dict[Key, int] = {}
-        """Those of them that are being changed, and since when."""
+        """The instances with an outstanding change, and its start time."""
         self._operations = 0
         checks = {"ttl": self._ttl_check(), "lease": self._ttl_check()._replace(remove_after_ms=0)}
         expiring = [Instance("job", id, address="10.1.0.4", port=80, checks=(check,)) for id, check in checks.items()]
         self.expiring = {instance.key: ExpiringInstance(self.world, self.nodes, instance) for instance in expiring}
         self.network_at_fault = 0
-        """When the network was last seen slow, or losing packets."""
+        """The last time that the network was slow or lost packets."""
 
     def execute(self) -> Result:
         world, scheduler = self.world, self.world.scheduler
@@ -93,10 +99,10 @@ class Run(run.Run[World]):
         machines = [*world.machines.values(), *world.client_machines]
         return self.result(self.nemesis.schedule, self._operations, [machine.name for machine in machines])
 
-    # ---- instances that live
+    # ---- healthy instances
 
     def _register(self, instance: Instance) -> None:
-        """Until it is done."""
+        """Register the instance, and retry until that succeeds."""
         key = instance.key
 
         def done(problem: str) -> None:
@@ -113,7 +119,7 @@ class Run(run.Run[World]):
         pause = self._ttl // _HEARTBEATS_PER_TTL
 
         def done(problem: str) -> None:
-            # a client waits for no answer longer than until its next heartbeat
+            # A client waits for a response only until its next heartbeat.
             if not problem and self.world.scheduler.now - now < pause:
                 if now - self._last_acknowledged[key] > self._gap:
                     self._since[key] = now
@@ -141,16 +147,16 @@ class Run(run.Run[World]):
             self._expired(node, key)
 
     def _expired(self, node: int, key: Key) -> None:
-        """A node sees that the instance is critical, or gone."""
+        """Check an instance that a node sees as critical or removed."""
         now, since = self.world.scheduler.now, self._since.get(key)
         self.world.probe("expired")
         if since is not None and now - self._last_acknowledged[key] <= self._gap and now - since > self._ttl:
             seconds = (now - since) / SECOND
             self.world.report_violation(
-                f"health: node {node} sees {key.id} expire, whose heartbeats came for {seconds:.1f} s"
+                f"health: node {node} sees {key.id} expire, although its heartbeats were acknowledged for {seconds:.1f} s"
             )
 
-    # ---- instances that die
+    # ---- instances that expire
 
     def _poll(self) -> None:
         if not self.busy:
@@ -164,7 +170,7 @@ class Run(run.Run[World]):
             expiring_instance.poll(self.network_at_fault)
         self.world.scheduler.after(POLL_INTERVAL, self._poll)
 
-    # ---- instances that come and go
+    # ---- instances that register and deregister
 
     def _change(self) -> None:
         if not self.busy:
@@ -180,7 +186,7 @@ class Run(run.Run[World]):
         scheduler.after(stream.around(self.options["duration"] // self.options["changes"]), self._change)
 
     def _set_registered(self, key: Key, wanted: bool) -> None:
-        """Until it is done: one whose outcome is unknown is asked for again."""
+        """Register or deregister the instance, and retry while the outcome is unknown."""
         scheduler = self.world.scheduler
         again = scheduler.now + _RETRY_INTERVAL
         began = self._open[key] = scheduler.now
@@ -202,7 +208,7 @@ class Run(run.Run[World]):
         scheduler.at(again, late)
 
     def _read(self, registry: Registry) -> None:
-        """Consistently."""
+        """Check that a consistent read shows every acknowledged change."""
         before = dict(self._present)
 
         def fresh(seen: bool) -> None:
@@ -219,7 +225,7 @@ class Run(run.Run[World]):
     def _on_random_node(self, call: Any) -> None:
         self._stream.choice(self.nodes).run_in_process(call)
 
-    # ---- the end
+    # ---- recovery
 
     def _recover(self) -> None:
         world = self.world
@@ -227,7 +233,7 @@ class Run(run.Run[World]):
         for expiring_instance in self.expiring.values():
             expiring_instance.active = False
         healed = world.scheduler.now
-        # sessions of nodes that died have to end, and what they looked after begins anew
+        # The sessions of dead nodes must expire, and the checks that they ran start again.
         timeout = recovery_timeout(self.options, False) + 4 * self._ttl
         self.wait_until(lambda: not self._convergence_problem(), timeout, 100 * MILLISECOND, self._convergence_problem)
         self.recovery = world.scheduler.now - healed
@@ -237,7 +243,7 @@ class Run(run.Run[World]):
             self._check_final_expiry()
 
     def _reconnect(self, timeout: int) -> None:
-        """Wait until each node reaches the ensemble. One with the right catalogue may still look for a server."""
+        """Wait until each node reaches the ensemble. A node with a correct catalog may still be disconnected."""
         reached: dict[str, bool] = {}
 
         def read(registry: Registry) -> None:
@@ -253,7 +259,7 @@ class Run(run.Run[World]):
         self.wait_until(all_reached, timeout, 100 * MILLISECOND, lambda: "some node does not reach the ensemble")
 
     def _check_final_expiry(self) -> None:
-        """An instance that sends no heartbeat is critical everywhere a second after its time to live."""
+        """Check that an instance without heartbeats is critical everywhere one second after its TTL."""
         scheduler = self.world.scheduler
         key, began = Key("web", "dead"), [0]
         instance = Instance(*key, address="10.1.0.3", port=80, checks=(self._ttl_check(),))
@@ -273,7 +279,7 @@ class Run(run.Run[World]):
         )
 
     def _convergence_problem(self) -> str:
-        """What is not as it must be in the end; empty if nothing is."""
+        """Describe the first difference from the expected final state, or return "" if there is none."""
         leader = self.world.member(self.world.leader())
         if leader is None:
             return "the ensemble has no leader"
@@ -283,7 +289,7 @@ class Run(run.Run[World]):
         for node in self.nodes:
             registry = node.registry
             if registry is None or not registry.loaded:
-                return f"node {node.number} has not read everything"
+                return f"node {node.number} has not loaded the catalog"
             if len(registry.catalog) != len(stored):
                 return f"node {node.number} has {len(registry.catalog)} instances, the ensemble {len(stored)}"
             late = [number for number, reader in enumerate(node.readers) if reader.seen != reader.state()]
@@ -291,7 +297,7 @@ class Run(run.Run[World]):
                 return f"reader {late[0]} at node {node.number} has not seen the last change"
             states.append(dict(registry.catalog.all()))
         if any(state != states[0] for state in states):
-            return "the nodes have different catalogues"
+            return "the nodes have different catalogs"
         healthy = {key: instance for key, instance in states[0].items() if instance.health != CRITICAL}
         critical = [key for key in states[0] if key not in healthy and key not in self.expiring]
         if critical:

@@ -1,9 +1,10 @@
-"""Instances that die and return while the faults go on. Both ends of their time to live are judged.
+"""The TTL workload: instances stop and resume their heartbeats during faults. Both bounds of the expiry are checked.
 
-Never too early: no node sees an expiry within the time to live of an acknowledged heartbeat, whatever fails.
+Never too early: no node sees an expiry within the TTL of an acknowledged heartbeat, whatever fails.
 
-Never too late: a second after the time to live, no consistent read shows the instance. This holds while at most one node is at fault and the network is
-sound. The second begins anew when a consistent read at a sound node fails or is slow, for then the ensemble takes no writes either.
+Never too late: one second after the TTL, no consistent read shows the instance. This holds while at most one node is
+faulty and the network is healthy. The second restarts when a consistent read at a healthy node fails or is slow,
+because the ensemble then accepts no writes either.
 """
 
 from collections.abc import Sequence
@@ -18,10 +19,12 @@ from quorate.simulation.engine.world import World
 from quorate.simulation.registry.nodes import RegistryNode
 
 POLL_INTERVAL: Final = 100 * MILLISECOND
-"""Between two looks at the nodes. A read that takes longer is slow."""
+"""The interval between two polls of the nodes. A read that takes longer counts as slow."""
 
 
 class ExpiringInstance:
+    """An instance whose heartbeats sometimes stop for longer than its TTL."""
+
     def __init__(self, world: World, nodes: Sequence[RegistryNode], instance: Instance) -> None:
         self.active = True
         self._world = world
@@ -31,18 +34,17 @@ class ExpiringInstance:
         self._instance = instance
         self._ttl: int = world.options["ttl"]
         self._promises: dict[int, int] = {}
-        """Until when the instance must stay, by the zxid that its record had at the acknowledgement."""
+        """The time until which the instance must stay, by the zxid of its record at the acknowledgement."""
         self._last = 0
-        """When a node last began or answered a call of the instance."""
+        """The last time that a node started or completed a call of the instance."""
         self._learned: dict[int, int] = {}
-        """When each node last saw the record written or got a heartbeat from another node, by the node's number."""
+        """For each node, the last time that it saw the record written or received a forwarded heartbeat."""
         self._fast_reads_since = 0
-        """Since when the reads were quick."""
         self._pending_reads: set[int] = set()
-        """Numbers of the nodes that owe an answer to the latest read."""
+        """The nodes that have not responded to the latest read."""
 
     def live(self) -> None:
-        """Send a heartbeat. The next one comes soon, or in the middle of the expiry, or long after it."""
+        """Send a heartbeat. Schedule the next one soon, during the expiry, or long after it."""
         if self.active:
             stream = self._stream
             stream.choice(self._nodes).run_in_process(self._heartbeat)
@@ -66,11 +68,11 @@ class ExpiringInstance:
             registry.heartbeat(key, self._instance.checks[0].id, PASSING, "", done)
 
     def heartbeat_forwarded(self, node: int) -> None:
-        """A heartbeat arrives from another node. A cut or a pause may have delayed it."""
+        """Record a heartbeat that arrives from another node. A partition or pause may have delayed it."""
         self._learned[node] = self._scheduler.now
 
     def changed(self, node: int, before: Instance | None, after: Instance | None) -> None:
-        """A node sees the record change."""
+        """Check that a change that a node sees is not an early expiry."""
         now = self._scheduler.now
         if _visible(after):
             self._learned[node] = now
@@ -82,7 +84,7 @@ class ExpiringInstance:
                 )
 
     def poll(self, network_at_fault: int) -> None:
-        """Called every ``POLL_INTERVAL``."""
+        """Check that the expiry is not late. This is called every ``POLL_INTERVAL``."""
         nodes, now = self._nodes, self._scheduler.now
         since = self._last - TRUST
         healthy = [node for node in nodes if node.at_fault < since]

@@ -1,9 +1,10 @@
-"""Transactions over the shards of the store, by whole members under the faults of ``simulation.paxos``, and by coordinators that die and sleep.
+"""The simulation of cross-shard transactions, with the faults of ``simulation.paxos`` and coordinators that die or
+pause.
 
 ``client``
-    the store as a process has it: sends, sends again, and resolves what it meets by the production code;
+    a process's store client: it sends and retries requests, and resolves intents with the production code;
 ``processes``
-    coordinators that append to lists and read them by the production flow, with recovery, and others that read and write single shards;
+    the list-append workload: transactions with the production commit and recovery flows, and single-shard operations;
 ``run``
-    a run, judged strictly serializable.
+    the phases of a run, and the check for strict serializability.
 """

@@ -1,5 +1,7 @@
-"""The store as a process has it: what ``kv.client`` is over TCP, over the services of simulated members. Requests and answers take their time, come late or
-not at all, and are sent again; a session names each command. What intents it meets is resolved by the production code.
+"""The equivalent of ``kv.client`` that calls the services of simulated members instead of using TCP.
+
+Requests and responses are delayed or lost, and are retried. A session identifies each command. The production code
+resolves the intents that a request meets.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,7 +29,7 @@ from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
 SESSION_MS = 3_600_000
 _TIMEOUT_SECONDS = 5.0
 ServiceCall = Callable[[KvService, Callable[[Any], None]], None]
-"""Called in a member's process with its service: asks it, and is told."""
+"""A function that runs in a member's process. It calls the service, and passes the result to the callback."""
 
 
 class ShardSession:
@@ -42,7 +44,7 @@ class ShardSession:
 
 
 class SimKv:
-    """One process's. ``alive()``: whether there is anybody who could send."""
+    """The store client of one process. ``alive()`` tells whether that process is still running."""
 
     def __init__(self, world: World, stream: RandomStream, by: str, alive: Callable[[], bool]) -> None:
         self.by = by
@@ -52,13 +54,15 @@ class SimKv:
         self._groups = {group: ShardSession() for group in world.groups}
 
     def group_of(self, key: bytes) -> int:
-        """The decisions and what begins with ``r`` are in the first; ``k2/…`` is in the second, and so on."""
+        """Return the key's shard: 2 for ``k2/…`` and so on, and 1 for decision records and keys that start with
+        ``r``.
+        """
         return int(key[1:].partition(b"/")[0]) if key.startswith(b"k") else 1
 
     # ---- sending
 
     def _attempt(self, group: int, service_call: ServiceCall) -> PendingResult:
-        """One request to some member. What was sent arrives, though whoever sent it has given up, or died."""
+        """Send one request to some member. It arrives even if the sender has timed out or died."""
         world, stream = self._world, self._stream
         pending = PendingResult()
         responded = False
@@ -102,7 +106,7 @@ class SimKv:
         if not state.session:
             opening = commands.pack_command(commands.OPEN_SESSION, commands.open_session_body(SESSION_MS))
             response = yield from self._request("open", group, _write(opening), until)
-            # if somebody else of this process was quicker: one session is as good as the other, and none is used before
+            # Another flow of this process may have opened a session meanwhile. Either session will do.
             state.session = unpack_result(response).numbers[0]
         seq, state.next = state.next, state.next + 1
         state.in_flight[seq] = None
@@ -119,7 +123,7 @@ class SimKv:
             raise OutcomeUnknownError(what)
         raise RequestRejectedError(commands.MESSAGES[result.status])
 
-    # ---- resolving
+    # ---- intent resolution
 
     def _resolve(self, work: Work[Any], until: float, lockers: Sequence[Locker]) -> Flow[Any]:
         value: object = None
@@ -168,10 +172,10 @@ class SimKv:
             raise ConflictError(result.conflicts)
         return result
 
-    # ---- what a client does
+    # ---- the client API
 
     def decisions(self, call: str, *arguments: Any, **named: Any) -> Flow[Any]:
-        """What a coordinator calls. There are no ports here that would tell it from others."""
+        """Make a coordinator's call. The simulation has no ports that would distinguish it from other calls."""
         found: Flow[Any] = getattr(self, call)(*arguments, **named)
         return found
 
@@ -193,7 +197,7 @@ class SimKv:
         return found
 
     def _settled(self, group: int, lockers: Sequence[Locker], until: float) -> Flow[bool]:
-        """Whether one was finished, so that it has to be read again."""
+        """Try to resolve the intents. Return whether any was resolved, so that the read must be repeated."""
         if not lockers:
             return False
         self._world.probe("a reader meets an intent")

@@ -1,4 +1,7 @@
-"""What one run is like, drawn from its seed: the members as in ``simulation.paxos``, and what is done with them. Times are nanoseconds."""
+"""The options of a run, drawn from its seed: the members of ``simulation.paxos``, and the workload.
+
+Times are nanoseconds.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -58,11 +61,11 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     if options["processes"] > 2:
         change("two processes", processes=2)
     change("one key", keys=1)
-    change("nobody dies", die_rate=0.0)
-    change("nobody sleeps", sleep_rate=0.0)
-    change("nothing comes late", late_rate=0.0)
-    change("one time for all", skew=0)
-    change("none acknowledged early", early=0.0)
+    change("no coordinator dies", die_rate=0.0)
+    change("no coordinator pauses", sleep_rate=0.0)
+    change("no late requests", late_rate=0.0)
+    change("no clock skew", skew=0)
+    change("no early acknowledgements", early=0.0)
     change("no drift", drift_ppm=0)
     change("no lease", lease=0)
     change("snapshots in one piece", chunk=1 << 20)

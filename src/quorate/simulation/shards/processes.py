@@ -1,4 +1,7 @@
-"""Programs on the store: they append to lists and read them in transactions over shards by the production flow, in single commits, and without any; and they sweep."""
+"""The list-append workload. Processes append to lists and read them, and run recovery sweeps.
+
+They use cross-shard transactions with the production commit flow, single-shard commits, and plain reads.
+"""
 
 import json
 from typing import Any, cast
@@ -25,12 +28,14 @@ from quorate.verification.history import History, Operation
 
 SPACE = "sim"
 EPOCH = 1_700_000_000.0
-"""Seconds since 1970 at the beginning of a run."""
+"""The Unix time at the start of a run, in seconds."""
 _STEPS_MAX = 4
 Steps = list[list[Any]]
 
 
 class ShardProcess:
+    """An application process that coordinates its own transactions."""
+
     def __init__(self, world: World, history: History, number: int) -> None:
         self.world = world
         self.name = f"p{number}"
@@ -42,7 +47,7 @@ class ShardProcess:
         self.log = KvLog(cast(Any, self.kv), SPACE)
         self.store = Kv(STORE, cast(Any, self.kv), self.log)
         self.armed: list[Any] | None = None
-        """[points until it strikes, nanoseconds of sleep, or 0 to die, a word that the points have in their name]."""
+        """The pending fault: [protocol points until it fires, pause in nanoseconds or 0 to die, point name filter]."""
         self.active = True
         self.working = False
         self.acknowledged = 0
@@ -84,11 +89,11 @@ class ShardProcess:
             self.armed = self._draw_fault_point(stream, stream.log_uniform(SECOND // 10, 8 * SECOND))
 
     def _draw_fault_point(self, stream: RandomStream, duration: int) -> list[Any]:
-        """Anywhere, or where it matters most."""
+        """Draw a fault at any protocol point, or at one of the critical ones."""
         word = stream.choice(("", "prepare", "log: commit", "finish"))
         return [stream.between(1, 5 if word else 60), duration, word]
 
-    # ---- work
+    # ---- workload
 
     def start(self) -> None:
         if not self.working and self.executor.alive:
@@ -134,7 +139,7 @@ class ShardProcess:
         self.acknowledged += outcome == "ok"
 
     def _transact(self) -> Flow[None]:
-        """Over shards, as ``tx.kv`` does it."""
+        """Run a cross-shard transaction, as ``tx.kv`` does."""
         stream, options = self.stream, self.world.options
         steps = self._draw_steps(self._keys)
         operation = self._invoke(steps)
@@ -191,7 +196,7 @@ class ShardProcess:
         return None
 
     def _single(self) -> Flow[None]:
-        """Of one shard: a get, a list of all its keys, or a commit on the condition of what was read."""
+        """Run a single-shard operation: a get, a list of all keys, or a commit conditional on the keys read."""
         stream = self.stream
         group = stream.choice(self.world.groups)
         keys = [key for key in self._keys if self.kv.group_of(key.encode()) == group]
@@ -234,7 +239,7 @@ class ShardProcess:
             self._end(operation, "fail")
 
     def read_all(self) -> Flow[None]:
-        """At all there is, at the end."""
+        """Read every key, at the end of the run."""
         for key in self._keys:
             operation = self._invoke([["r", key, None]])
             item = yield from self.kv.get(key)

@@ -1,5 +1,6 @@
-"""One run of transactions over shards from one seed: a phase in which anything may happen, one without faults in which everything must be finished, and the
-judgement: what was done is strictly serializable, members are equal, and nothing is left prepared.
+"""One run of cross-shard transactions: a phase with faults, a recovery phase, and the final checks.
+
+The history must be strictly serializable, the members must be equal, and no transaction may stay prepared.
 """
 
 from typing import Any
@@ -16,11 +17,11 @@ from quorate.verification.history import History
 
 _SWEEPS = 20
 _RESPAWN_INTERVAL = 300_000_000
-"""After a process died another one starts."""
+"""The interval at which a dead process is replaced, in nanoseconds."""
 
 
 class ShardProcesses:
-    """Takes the place of ``paxos.clients.Clients``."""
+    """The processes of a run. They replace ``paxos.clients.KvClients``."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -42,7 +43,7 @@ class ShardProcesses:
         self._world.scheduler.after(_RESPAWN_INTERVAL, self._respawn)
 
     def _respawn(self) -> None:
-        """Those that died are followed by others, as long as there is something to be done."""
+        """Replace a dead process, until enough operations have been run."""
         living = [process for process in self.all if process.executor.alive]
         enough = len(self.history.operations) > self._world.options["requests"] * self._world.options["processes"]
         if self._active and enough:
@@ -59,7 +60,10 @@ class ShardProcesses:
             process.active = False
 
     def resume(self) -> None:
-        """Without more faults of their own: a new one works until it is told to be quiet, and the others end what they are at."""
+        """Stop injecting process faults, and start one process that works until ``quiesce``.
+
+        The other processes finish their current work.
+        """
         self._active = False
         for process in self.all:
             process.armed = None
@@ -79,7 +83,7 @@ class ShardProcesses:
 class Run(PaxosRun):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, {**options, "clients": 1}, keep_trace)
-        self.processes = self.clients = ShardProcesses(self.world)  # type: ignore[assignment]  # it does what a run asks of its clients
+        self.processes = self.clients = ShardProcesses(self.world)  # type: ignore[assignment]  # same interface
         self._clean = False
         self._final_read_done = False
 
@@ -99,26 +103,26 @@ class Run(PaxosRun):
             report = vars(last.reports[-1]) if last.reports else "no sweep"
             world.report_violation(f"liveness: recovery does not finish: {', '.join(self._prepared())}; {report}")
         last.executor.start(last.read_all(), self._on_final_read)
-        self._until(lambda: self._final_read_done, "the end is not seen", everyone)
+        self._until(lambda: self._final_read_done, "the final read does not finish", everyone)
         self._until(lambda: world.converged(everyone), "the members do not converge", everyone)
         if not world.failure:
             world.compare_states(everyone)
 
     def _prepared(self) -> list[str]:
-        """What is prepared."""
+        """Return the ids of the prepared transactions."""
         world = self.world
         services = [world.service(world.leader(group), group) for group in world.groups]
         return [repr(id_) for service in services if service is not None for id_ in service.machine.locks.intents]
 
     def _swept(self, result: Done[Any] | Failed) -> None:
-        """One that failed is followed by another."""
+        """Record whether a sweep left nothing to do. A failed sweep is repeated."""
         if isinstance(result, Done):
             report = result.value
             self._clean = not (report.in_doubt or report.unreachable or report.unknown or self._prepared())
 
     def _on_final_read(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
-            self.world.report_violation(f"liveness: the end cannot be read: {result.error}")
+            self.world.report_violation(f"liveness: the final read fails: {result.error}")
         self._final_read_done = True
 
     def _check_history(self) -> None:

@@ -1,14 +1,17 @@
-"""Two-phase commit under simulation: the production core, the adapters of both databases and the decision log in the store, on simulated servers that behave as PostgreSQL
-and MariaDB were seen to.
+"""The two-phase commit simulation: the production protocol, database adapters and decision log on simulated servers.
+
+The servers reproduce the observed behavior of PostgreSQL and MariaDB.
 
 ``executor``
-    carries flows out in virtual time;
+    runs flows in virtual time;
 ``servers``
-    the databases, which understand the statements that our adapters send;
+    the databases, which understand the statements that the adapters send;
 ``store``
     the key-value store, as its client sees it;
 ``processes``
-    coordinators and what they do;
+    the coordinators and their workload;
+``world``
+    the invariants;
 ``run``, ``options``, ``faults``
-    as for the other protocols.
+    as in the other simulations.
 """

@@ -1,4 +1,4 @@
-"""Flows in virtual time. A process that dies drops its flows where they are."""
+"""Runs flows in virtual time. When a process dies, its flows stop where they are."""
 
 from collections.abc import Callable, Generator
 from typing import Any
@@ -11,7 +11,7 @@ ResultCallback = Callable[[Done[Any] | Failed], None]
 
 
 class PendingResult:
-    """What is answered later: ``resolve`` is called once, by whoever knows the answer."""
+    """A result that arrives later, like a future. Only the first call of ``resolve`` counts."""
 
     __slots__ = ("_listener", "_result")
 
@@ -32,7 +32,7 @@ class PendingResult:
 
 
 class FlowTask:
-    """A flow on its way; see ``transactions.executors.blocking``."""
+    """A running flow. See ``transactions.executors.blocking``."""
 
     __slots__ = ("callback", "stack", "until", "wait")
 
@@ -44,8 +44,14 @@ class FlowTask:
 
 
 class VirtualExecutor:
-    """One process's. ``at_point`` is called before every call, and says for how long to hold it up (nanoseconds), or None if the process is dead by then.
-    ``clock``: what the process takes for the time, in seconds since 1970."""
+    """The executor of one process.
+
+    Args:
+        scheduler: the run's event queue.
+        clock: returns the process's Unix time, in seconds.
+        at_point: called before each call and after each asynchronous result. It returns a delay in nanoseconds, or None
+            if the process dies there.
+    """
 
     def __init__(
         self, scheduler: Scheduler, clock: Callable[[], float], at_point: Callable[[str, str], int | None]
@@ -119,7 +125,7 @@ class VirtualExecutor:
         if delay is None:
             return
         if delay:
-            # whoever was held up sees the answer, however late
+            # A paused process still gets the result, however late.
             self._later(delay, self._deliver, task, wait, result)
             return
         self._deliver(task, wait, result)
@@ -139,7 +145,7 @@ class VirtualExecutor:
             self._resume(task, None, StepTimeoutError("no answer in time"))
 
     def _handle_step(self, task: FlowTask, step: Step) -> bool:
-        """Whether it is answered at once (with the time)."""
+        """Handle a step that is not a call. Return True if its result, the current time, is available at once."""
         if isinstance(step, Sleep):
             self._later(int(step.seconds * SECOND), self._resume, task, None, None)
             return False

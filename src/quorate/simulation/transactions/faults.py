@@ -1,4 +1,4 @@
-"""The faults that strike coordinators, databases and the decision log at an instant. The others are rates: see ``world``."""
+"""The scheduled faults of coordinators, databases and the decision log. ``world`` sets the faults that are rates."""
 
 from collections.abc import Callable
 from functools import partialmethod
@@ -22,7 +22,7 @@ class Nemesis(BaseNemesis):
         self._start_process = start_process
 
     def stop(self) -> None:
-        """No more faults; all servers are up."""
+        """Stop injecting faults, and bring all servers up."""
         self._active = False
         self._restore_store()
         self._world.store.loss_rate = 0.0
@@ -37,7 +37,7 @@ class Nemesis(BaseNemesis):
         return [stream.between(0, 1000), stream.between(1, 60), stream.log_uniform(50 * MILLISECOND, longest)]
 
     def _arm(self, fault: str, number: int, points: int, duration: int) -> None:
-        """The fault strikes after so many points of the protocol. A dead coordinator is replaced instead."""
+        """Arm a fault that fires after ``points`` protocol points. If the coordinator is dead, replace it instead."""
         process = self._processes[number % len(self._processes)]
         if process.executor.alive:
             process.armed = [points, fault, duration]

@@ -1,4 +1,7 @@
-"""What one run is like, drawn from its seed. A random subset of the faults is on in each. All values are plain; times are nanoseconds."""
+"""The options of a run, drawn from its seed.
+
+Each run enables a random subset of the faults. All values are plain, and times are nanoseconds.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -64,14 +67,14 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     if options["transactions"] > 1:
         change("half the transactions", transactions=options["transactions"] // 2)
     change("one process", processes=1)
-    change("one strand", strands=1)
+    change("one task per process", strands=1)
     change("one of each database", postgres=min(1, options["postgres"]), mariadb=1)
     if options["duration"] > 2 * SECOND:
         change("half as long", duration=options["duration"] // 2)
-    change("none acknowledged early", early=0.0)
+    change("no early acknowledgements", early=0.0)
     change("no readers", read_only=0.0)
-    change("no effects without a number", effects=0.0)
-    change("no commits behind the coordinator's back", ends_itself=0.0)
-    change("nothing rides", attached_writes=0.0)
-    change("kept for a minute", keep=60 * SECOND)
+    change("no effects without a transaction id", effects=0.0)
+    change("no commits that bypass the coordinator", ends_itself=0.0)
+    change("no key writes with the decision", attached_writes=0.0)
+    change("decisions kept for a minute", keep=60 * SECOND)
     return reductions.found

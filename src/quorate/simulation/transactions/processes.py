@@ -1,4 +1,4 @@
-"""Coordinators: programs that make transactions and sweep, with the production code, on connections to the simulated servers."""
+"""The coordinators: processes that run transactions and recovery sweeps with the production code."""
 
 from typing import Any, cast
 
@@ -22,10 +22,16 @@ from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 
 LATE_SECONDS = 20.0
-"""After its deadline every transaction's program has been told something, whatever is silent. The protocol's own limits add up to 16: 5 for the decision, 5 to apply it, 5 to note what is against it, and a request to the store."""
+"""The application must get an outcome within this time after the deadline, even if servers are silent.
+
+The protocol's own limits add up to 16 s: 5 s for the decision, 5 s to apply it, 5 s to record heuristic outcomes, and
+one request to the store.
+"""
 
 
 class CoordinatorProcess:
+    """An application process with connections to all simulated databases."""
+
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.number = number
@@ -43,9 +49,9 @@ class CoordinatorProcess:
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
         self.armed: list[Any] | None = None
-        """[points until it strikes, "die", "sleep" or "silent", nanoseconds]."""
+        """The pending fault: [protocol points until it fires, "die", "sleep" or "silent", duration in nanoseconds]."""
         self.slept = 0
-        """Nanoseconds."""
+        """The total time for which the process was paused, in nanoseconds."""
         self.idle = 0
         self.reports: list[SweepReport] = []
 
@@ -67,7 +73,7 @@ class CoordinatorProcess:
     # ---- faults
 
     def _at_point(self, when: str, point: str) -> int | None:
-        # a new connection is looked at before any work is done on it: what strikes there finds nothing to be finished
+        # Skip the checks of a new connection: they precede all work, so a fault there leaves nothing to recover.
         if self.armed is None or point.partition(": ")[2].startswith("check"):
             return 0
         self.armed[0] -= 1
@@ -98,7 +104,7 @@ class CoordinatorProcess:
                 session.broken = True
                 session.server.client_closed(session)
 
-    # ---- work
+    # ---- workload
 
     def start(self, strands: int, transactions: int, until: int) -> None:
         for number in range(strands):
@@ -136,7 +142,7 @@ class CoordinatorProcess:
             try:
                 yield from call("fail", sessions[0].execute, "fail")
             except QuorateError:
-                """It is the transaction that may have failed by it."""
+                """The error is intended: it may have failed the transaction."""
         write_set = None
         if stream.chance(options["riding"]):
             world.with_write_set.add(gtid.text)
@@ -154,7 +160,7 @@ class CoordinatorProcess:
         wrote: list[str],
         sessions: list[SimSession],
     ) -> Flow[None]:
-        """Begin everywhere, and work."""
+        """Begin a branch on every server, and do the application's work there."""
         world, options = self.world, self.world.options
         for server in stream.shuffled(world.servers):
             session: SimSession = yield from call(f"{server.name}: open", self._connect, server)
@@ -169,7 +175,7 @@ class CoordinatorProcess:
                 yield from call(f"{server.name}: write", session.execute, work)
                 wrote.append(server.name)
             if postgres and stream.chance(options["ends_itself"]):
-                # a driver's own commit, past what a connection refuses
+                # Commit through the driver, bypassing the connection's guard.
                 world.self_committed.setdefault(gtid.text, []).append(server.name)
                 yield from call(f"{server.name}: commit of its own", session.execute, "commit")
 
@@ -186,7 +192,7 @@ class CoordinatorProcess:
         world = self.world
         reported = "doubt"
         ended: CommitResult | None = None
-        # a statement of the program's own may have waited beyond the deadline
+        # One of the application's own statements may have waited past the deadline.
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
         sessions = {part.name: part.participant.session_of(part.branch) for part in parts}
         try:
@@ -196,7 +202,7 @@ class CoordinatorProcess:
             reported = "aborted"
             own = [sessions.get(name) for name in world.self_committed.get(gtid.text, ())]
             broken = any(session is not None and session.broken for session in own)
-            # without a vote the error does not name a lost connection
+            # Without a vote, the error does not mention a lost connection.
             if LOST in str(error) or ("the time was up before" in str(error) and broken):
                 world.lost.add(gtid.text)
         except HeuristicOutcomeError as error:
@@ -208,7 +214,9 @@ class CoordinatorProcess:
             world.probes["in doubt"] += 1
         late = world.seconds() + self.skew - (self.slept - slept) / SECOND - due
         if late > LATE_SECONDS:
-            world.report_violation(f"{gtid.text}: the program was told {reported} {late:.1f} s after the time was up")
+            world.report_violation(
+                f"{gtid.text}: the application got the outcome {reported} {late:.1f} s after the deadline"
+            )
         world.reported[gtid.text] = reported
         world.probes[f"told {reported}"] += 1
         world.note(self.name, f"told {reported} {gtid.text}")

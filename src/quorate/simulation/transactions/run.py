@@ -1,5 +1,6 @@
-"""One run of two-phase commit from one seed: a phase in which anything may happen, one without faults in which recovery must finish everything, and the
-judgement: every transaction is done everywhere or nowhere, as its program was told, and nothing is left.
+"""One run of two-phase commit: a phase with faults, a phase in which recovery must finish everything, and the checks.
+
+Every transaction must be committed everywhere or nowhere, as reported to its application, and nothing may be left.
 """
 
 from typing import Any
@@ -46,7 +47,7 @@ class Run(run.Run[World]):
         process.start(self.options["strands"], self.options["transactions"], self.options["duration"])
 
     def _recover(self) -> None:
-        """Faults end; whoever sleeps wakes up and ends what it was at; then somebody new sweeps until there is nothing left."""
+        """End the faults, let paused processes finish, and sweep from a new process until nothing is left."""
         world = self.world
         healed = world.scheduler.now
         world.trace.note(healed, kinds.PHASE, "", text="faults end")
@@ -58,7 +59,7 @@ class Run(run.Run[World]):
             if world.scheduler.now > limit:
                 left = [f"{server.name}: {', '.join(server.left())}" for server in world.servers if server.left()]
                 left += world.unfinished()
-                left += [f"{process.name} works" for process in self.processes if self._is_working(process)]
+                left += [f"{process.name} is still working" for process in self.processes if self._is_working(process)]
                 last = fresh.reports[-1].__dict__ if fresh.reports else "no sweep"
                 world.report_violation(f"liveness: recovery does not finish: {'; '.join(left)}; {last}")
                 return
@@ -76,7 +77,7 @@ class Run(run.Run[World]):
         world = self.world
         working = any(self._is_working(process) for process in self.processes[:-1])
         clean = not (report.in_doubt or report.unreachable or report.unknown)
-        # what is written late is swept, too
+        # Late writes to the store must be swept too.
         self._clean = clean and not world.unfinished() and not working and not world.store.pending_writes
 
 

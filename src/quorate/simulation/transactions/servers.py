@@ -1,8 +1,10 @@
-"""PostgreSQL and MariaDB, as far as two-phase commit goes, with what was seen of the real ones: votes that are told by a tag alone, branches that only their owner can
-end, and commits that are acknowledged and lost.
+"""Models of PostgreSQL and MariaDB, limited to two-phase commit.
 
-They understand the statements that our adapters send, and ``write``, which stands for a program's work. Every branch's work is a mark with its
-transaction's name; what became of it is what the judge looks at.
+They reproduce behavior observed in the real servers: votes that only a command tag reports, branches that only their
+owner can end, and commits that are acknowledged but lost.
+
+They understand the statements that the adapters send, and ``write``, which stands for the application's work. That work
+is a flag on the branch, and the checker verifies its outcome.
 """
 
 import re
@@ -18,12 +20,17 @@ from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import Done, Failed
 
 EPOCH = 1_700_000_000.0
-"""Seconds since 1970 at the beginning of a run."""
+"""The Unix time at the start of a run, in seconds."""
 ACTIVE, PREPARED, ENDED = "active", "prepared", "ended"
 
 
 class DatabaseTransaction:
-    """``name``: the branch's (gid or xid). ``owner``: the connection that it is bound to; 0 for none."""
+    """A transaction branch in a database.
+
+    Attributes:
+        name: the branch's gid or xid.
+        owner: the id of the connection that it is bound to, or 0.
+    """
 
     __slots__ = (
         "effect", "failed", "kind", "lock", "lost", "name", "number", "owner", "releasing", "state", "witness", "wrote",
@@ -36,28 +43,30 @@ class DatabaseTransaction:
         self.state = ACTIVE
         self.number = 0
         self.wrote = False
-        """A program's work."""
+        """Whether the application wrote in it."""
         self.effect = False
-        """Work of a program's that gives the transaction no number, such as a row in a foreign table."""
+        """Whether the application did work that assigns no transaction id, such as a write to a foreign table."""
         self.witness = False
-        """A row of the adapter's own."""
+        """Whether the adapter inserted its own witness row."""
         self.failed = False
         self.kind = 0
-        """Of its witness."""
+        """The kind of the witness row."""
         self.releasing = False
-        """Its owner is gone, and the server is just about to let go of it."""
+        """Whether the owner has disconnected and the server is about to release the branch."""
         self.lost = False
-        """Taken for ended by the server's list, and prepared in its engine."""
+        """Whether the server lists the branch as ended although it is still prepared in the storage engine."""
 
 
 class BranchObserver:
-    """Told of every end of a branch: (server, branch's name, committed, it was prepared)."""
+    """Holds the callback for each end of a branch: ``on_end(server, branch name, committed, was prepared)``."""
 
     def __init__(self, on_end: Callable[["SimDatabase", str, bool, bool], None]) -> None:
         self.on_end = on_end
 
 
 class SimDatabase:
+    """The parts that both databases share: connections, delays, crashes and branches."""
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
@@ -69,9 +78,9 @@ class SimDatabase:
         self.up = True
         self.sessions: dict[int, SimSession] = {}
         self.txns: dict[str, DatabaseTransaction] = {}
-        """Active and prepared, by the branch's name."""
+        """The active and prepared branches, by name."""
         self.silent = False
-        """Its processes are stopped: what comes is dealt with when they go on."""
+        """Whether the server is frozen. Requests are then held until it resumes."""
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self.resets = 0.0
         self.slow = 0.0
@@ -96,7 +105,7 @@ class SimDatabase:
             self.scheduler.after(duration, self.resume)
 
     def resume(self) -> None:
-        """It is silent no more."""
+        """Unfreeze the server, and handle the held requests."""
         self.silent = False
         held, self._held = self._held, []
         for act, arguments in held:
@@ -120,7 +129,7 @@ class SimDatabase:
         session.in_flight = True
         broken = self.resets and self.stream.chance(self.resets)
         if broken and self.stream.chance(0.5):
-            # it never got there
+            # The statement never arrives.
             self.scheduler.after(self._delay(), self._break, session, pending)
             return pending
         at = max(self.scheduler.now + self._delay(), session.last_arrival + 1)
@@ -158,7 +167,7 @@ class SimDatabase:
         pending.resolve(result)
 
     def client_closed(self, session: "SimSession") -> None:
-        """By the client: the server gets to know after what was sent before."""
+        """Handle a close by the client. The server sees it after everything that was sent before."""
         at = max(self.scheduler.now + self._delay(), session.last_arrival + 1)
         self.scheduler.at(at, self._receive, self.end_session, session)
 
@@ -170,14 +179,14 @@ class SimDatabase:
                 self.abandoned(txn)
 
     def abandoned(self, txn: DatabaseTransaction) -> None:
-        """Its connection is gone."""
+        """Handle a branch whose connection is gone."""
         if txn.state == ACTIVE:
             self.end(txn, False)
         else:
             txn.owner = 0
 
     def endable(self) -> list[DatabaseTransaction]:
-        """What an operator could end by hand: listed as prepared, and nobody's."""
+        """Return the branches that an operator could end manually: listed as prepared, and without an owner."""
         if not self.up:
             return []
         return [
@@ -186,7 +195,7 @@ class SimDatabase:
             if txn.state == PREPARED and txn.wrote and not (txn.owner or txn.releasing or txn.lost)
         ]
 
-    # ---- the server's life
+    # ---- crash and restart
 
     def crash(self) -> None:
         self.up = False
@@ -227,11 +236,13 @@ class SimDatabase:
         raise NotImplementedError
 
     def left(self) -> Sequence[str]:
-        """What is not ended."""
+        """Return the names of the branches that have not ended."""
         return list(self.txns)
 
 
 class SimSession:
+    """A connection to a simulated database, with the interface of a driver session."""
+
     blocks = False
     several = True
 
@@ -241,14 +252,14 @@ class SimSession:
         self.id = id_
         self.broken = False
         self.in_flight = False
-        """Its answer is still to come: the connection is of no use before."""
+        """Whether a response is outstanding. The connection is unusable until it arrives."""
         self.last_arrival = 0
         self.status = sessions.IDLE
         self.attached = False
         self.lock = ""
-        """That it holds itself, outside of its transactions."""
+        """The advisory lock that the session holds outside its transactions."""
         self.mark = ""
-        """What its setting says when it is in no transaction."""
+        """The value of the session's marker setting outside a transaction."""
 
     def execute(self, statement: str) -> PendingResult:
         if self.broken:
@@ -278,13 +289,15 @@ _GID = re.compile(r"'(q\.[^']+)'")
 
 
 class SimPostgres(SimDatabase):
+    """The model of PostgreSQL."""
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
         super().__init__(name, scheduler, stream, delay, observer)
         self._number = 1000
         self._flushed = self._number
-        """Numbers that a crash does not give again: whoever commits or prepares flushes what was written before, too."""
+        """The highest transaction id that is not reused after a crash. A commit or prepare flushes all earlier ids."""
         self._incarnation = 0
         self._ended: dict[int, bool] = {}
         self.deferred_failures = 0.0
@@ -329,7 +342,7 @@ class SimPostgres(SimDatabase):
             txn.effect = True
             return StatementResult("INSERT 0 1")
         if statement == "fail":
-            if txn is not None:  # it may have been ended on its own connection
+            if txn is not None:  # It may have been ended on its own connection.
                 txn.failed = True
             raise SqlError("division by zero (22012)", "22012")
         if statement.endswith("end)"):
@@ -352,7 +365,7 @@ class SimPostgres(SimDatabase):
         return self._query(statement)
 
     def _end_locally(self, session: SimSession, txn: DatabaseTransaction | None, committed: bool) -> str:
-        """Not by a decision. The command's tag."""
+        """End the transaction without a decision, and return the command tag."""
         if txn is not None:
             committed = committed and not txn.failed
             session.mark = f"{txn.name} {'committed' if committed else 'rolled back'}"
@@ -360,14 +373,14 @@ class SimPostgres(SimDatabase):
         return "COMMIT" if committed else "ROLLBACK"
 
     def _undo(self, session: SimSession, txn: DatabaseTransaction | None) -> StatementResult:
-        """Rolls back, lets go of the lock, and tells how it was ended before."""
+        """Roll back, release the lock, and report how the transaction had ended before."""
         if txn is not None:
             self._end_locally(session, txn, False)
         session.lock = ""
         return StatementResult(f"SELECT {int(session.mark.endswith('committed'))}")
 
     def _pre_prepare_query(self, session: SimSession, txn: DatabaseTransaction | None, statement: str) -> list[Any]:
-        """The lock becomes the transaction's. Its number if it had one, and its number."""
+        """Move the lock to the transaction. Return a row with its previous id, if it had one, and its id now."""
         if txn is None or f"'{txn.name}'" not in statement:
             if txn is not None:
                 txn.failed = True
@@ -400,7 +413,7 @@ class SimPostgres(SimDatabase):
 
     def _query(self, statement: str) -> StatementResult:
         if statement.startswith("select current_setting"):
-            # so many slots that nobody waits: processes that die here would keep theirs
+            # Report so many slots that no process waits for one: processes that die here would keep theirs.
             return StatementResult(
                 "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0)]
             )
@@ -444,14 +457,16 @@ _WHERE = re.compile(r"until = (\d+) AND gtrid = X'([0-9a-f]*)' AND branch = X'([
 
 
 class SimMariaDB(SimDatabase):
+    """The model of MariaDB."""
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
         super().__init__(name, scheduler, stream, delay, observer)
         self.witnesses: dict[str, int] = {}
-        """Committed rows: the branch's name → kind."""
+        """The committed witness rows: the kind for each branch name."""
         self._checks: dict[str, int] = {}
-        """Locks of connections that are being checked."""
+        """The locks of the connections that are being checked."""
         self.loses = 0.0
 
     def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
@@ -462,7 +477,7 @@ class SimMariaDB(SimDatabase):
         if txn.state == ACTIVE:
             self.end(txn, False)
             return
-        # listed at once, and let go of a little later: the window of fact 2
+        # The branch is listed at once but released a little later. An XA COMMIT in this window can be lost.
         txn.releasing = True
         self.scheduler.after(self.stream.around(20 * MILLISECOND), self._released, txn)
 

@@ -1,4 +1,7 @@
-"""The key-value store as its client sees it: linearizable, sometimes away, and with answers that are lost. Replication has a simulation of its own (``paxos``)."""
+"""A model of the key-value store as its client sees it: linearizable, sometimes unavailable, and with lost responses.
+
+Replication is simulated separately, in ``paxos``.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,11 +28,11 @@ class SimStore:
         self.loss_rate = 0.0
         self.late = 0.0
         self.locked = 0.0
-        """How often a transaction's commit meets keys that another one has locked until its time is up."""
+        """The probability that a transaction's commit finds its keys locked by another one until its deadline."""
         self.pending_writes = 0
-        """Writes that were given up, and will be done yet."""
+        """The number of writes that timed out but will still be applied."""
 
-    # ---- what a client calls
+    # ---- the client API
 
     def decisions(self, call: str, *arguments: Any, **named: Any) -> PendingResult:
         found: PendingResult = getattr(self, call)(*arguments, **named)
@@ -48,7 +51,7 @@ class SimStore:
         locked = bool(transaction and self.locked and self._stream.chance(self.locked))
         return self._request(lambda: self._commit(conditions, writes, locked), write=True)
 
-    # ---- what becomes of it
+    # ---- request handling
 
     def _pause(self) -> int:
         return 1 + self._stream.around(self._delay)
@@ -58,7 +61,7 @@ class SimStore:
         if self.unavailable or (self.loss_rate and self._stream.chance(self.loss_rate)):
             done = write and self._stream.chance(0.5)
             if done:
-                # the writer gives up, and it is done all the same, perhaps much later
+                # The client times out, but the write is applied, perhaps much later.
                 self.pending_writes += 1
                 late = 3 * SECOND if self.late and self._stream.chance(self.late) else 0
                 self._scheduler.after(self._pause() + self._stream.around(late), self._apply_late, work)

@@ -1,4 +1,4 @@
-"""Everything there is in a run: servers, the store, processes; and the rules that must hold at every moment."""
+"""The databases and the store of a two-phase commit run, and the invariants that must hold."""
 
 from typing import Any
 
@@ -35,18 +35,18 @@ class World(world.World):
         self.store.late = options["late_rate"] if "late_writes" in enabled else 0.0
         self.store.locked = options["no_rate"] if "locked" in enabled else 0.0
         self.wrote: dict[str, list[str]] = {}
-        """By transaction: the servers that it wrote to, before it was asked to commit."""
+        """For each transaction, the servers that it wrote to before its commit began."""
         self.reported: dict[str, str] = {}
         self.outcomes: dict[tuple[str, str], bool] = {}
-        """By transaction and server: whether its branch was committed."""
+        """For each (transaction, server), whether the branch was committed."""
         self.manual_outcomes: dict[tuple[str, str], bool] = {}
-        """Those that an operator has ended: whether by committing them."""
+        """For each branch that an operator ended manually, whether it was committed."""
         self.self_committed: dict[str, list[str]] = {}
-        """By transaction: the servers at which its program has committed a branch on its own connection."""
+        """For each transaction, the servers at which the application committed on its own connection."""
         self.lost: set[str] = set()
-        """Those that could not be asked at their vote, for a connection was gone."""
+        """The transactions whose vote could not be requested because a connection was lost."""
         self.with_write_set: set[str] = set()
-        """Transactions that write a key with their decision."""
+        """The transactions that write a key together with their decision."""
 
     def seconds(self) -> float:
         return EPOCH + self.scheduler.now / SECOND
@@ -59,7 +59,7 @@ class World(world.World):
         return None if item is None else unpack(item.value)
 
     def end_manually(self, server: SimDatabase, number: int, committed: bool) -> None:
-        """An operator has lost patience."""
+        """Let an operator commit or roll back a prepared branch manually."""
         found = server.endable()
         if found:
             txn = found[number % len(found)]
@@ -70,13 +70,13 @@ class World(world.World):
             server.end(txn, committed)
 
     def ended_outside_protocol(self, gtid: str) -> bool:
-        """An operator has ended some of it, or its program has by itself."""
+        """Return whether an operator or the application itself has ended a branch of the transaction."""
         return gtid in self.self_committed or any(gtid == named for named, _ in self.manual_outcomes)
 
-    # ---- the rules
+    # ---- invariants
 
     def ended(self, server: SimDatabase, name: str, committed: bool, prepared: bool) -> None:
-        """A branch that wrote something is at its end."""
+        """Check the end of a branch that wrote data against the decision log."""
         gtid = name.partition("/")[0]
         self.trace.note(
             self.scheduler.now, kinds.COMMIT, server.name, text=f"{gtid} {'committed' if committed else 'rolled back'}"
@@ -95,7 +95,7 @@ class World(world.World):
             self.report_violation(f"{gtid}: {server.name} rolled back, and the decision is COMMIT")
 
     def check_final_state(self) -> None:
-        """At the end: all or nothing, as the program was told, and nothing is left."""
+        """Check that each transaction is atomic and matches its reported outcome, and that nothing is left over."""
         for (gtid, where), committed in self.manual_outcomes.items():
             self._check_manual_outcome(gtid, where, committed)
         for gtid, servers in self.self_committed.items():
@@ -110,51 +110,58 @@ class World(world.World):
             if len(set(ends.values())) > 1:
                 self.report_violation(f"{gtid}: split: {ends}")
             elif reported == "committed" and not all(ends.values()):
-                self.report_violation(f"{gtid}: the program was told that it is committed, and it is not: {ends}")
+                self.report_violation(f"{gtid}: the application got 'committed', but the branches are {ends}")
             elif reported == "aborted" and any(ends.values()):
-                self.report_violation(f"{gtid}: the program was told that it is aborted, and it is not: {ends}")
+                self.report_violation(f"{gtid}: the application got 'aborted', but the branches are {ends}")
         for server in self.servers:
             if server.left():
-                self.report_violation(f"{server.name} is left with {', '.join(server.left())}")
+                self.report_violation(f"{server.name} still has the branches {', '.join(server.left())}")
         left = self.unfinished()
         if left:
-            self.report_violation(f"decisions are left: {', '.join(left)}")
+            self.report_violation(f"unfinished decisions: {', '.join(left)}")
 
     def _check_self_commit(self, gtid: str, where: str) -> None:
-        """Whoever has committed a half is told so, as long as its connection can be asked."""
+        """Check that an application that committed a branch itself gets a heuristic error, unless it lost a
+        connection.
+        """
         partly_committed = any(committed for (named, _), committed in self.outcomes.items() if named == gtid)
         reported = self.reported.get(gtid, "nothing")
         if partly_committed and reported in ("aborted", "committed") and gtid not in self.lost:
-            self.report_violation(f"{gtid}: {where} was committed by itself, and the program was told: {reported}")
+            self.report_violation(f"{gtid}: {where} was committed by the application, which then got {reported!r}")
         if reported == "heuristic":
             self.probes["told of a commit behind our back"] += 1
 
     def _check_manual_outcome(self, gtid: str, server: str, committed: bool) -> None:
-        """What is against the decision is in its record, which is kept; and nothing else is. Where there is no record, nothing was decided that
-        anybody had to know; or it was aborted, and all of it was told at once."""
+        """Check that the record of a manually ended branch lists it as heuristic exactly if it contradicts the
+        decision.
+
+        Such a record must be kept. If there is no record, then either no decision had to be published, or the
+        transaction was aborted and all its branches were notified at once.
+        """
         record = self.record(gtid)
         if record is None:
             if not committed and self._followed_a_commit(gtid):
-                self.report_violation(f"{gtid}: {server} was rolled back by hand, against a COMMIT that is forgotten")
+                self.report_violation(f"{gtid}: {server} was rolled back manually, but the COMMIT record was deleted")
             return
         against = committed is not (record.decision is Decision.COMMIT)
         reported = server in record.heuristic
         kept = record.branch(server)
-        # PostgreSQL does not know without the number, and nobody has seen that it was prepared
+        # PostgreSQL cannot report the outcome without the transaction id, which is unknown if the prepare was never
+        # seen.
         can_tell = (
             record.decision is Decision.COMMIT or not server.startswith("pg") or (kept is not None and kept.token)
         )
         if against and not reported and can_tell:
-            self.report_violation(f"{gtid}: what was done by hand at {server} is not in its record: {record}")
+            self.report_violation(f"{gtid}: the manual outcome at {server} is missing from the record: {record}")
         if against and reported:
             self.probes[f"heuristic, {record.decision.value}"] += 1
         if reported and not against:
             self.report_violation(
-                f"{gtid}: {server} followed the decision by hand, and its record says otherwise: {record}"
+                f"{gtid}: {server} was ended manually as decided, but the record lists it as heuristic: {record}"
             )
 
     def _followed_a_commit(self, gtid: str) -> bool:
-        """Whether a branch was committed by a decision: not by hand, and not by its own program."""
+        """Return whether a decision committed some branch, rather than an operator or the application."""
         return any(
             committed and (gtid, at) not in self.manual_outcomes and at not in self.self_committed.get(gtid, ())
             for (named, at), committed in self.outcomes.items()
@@ -162,6 +169,9 @@ class World(world.World):
         )
 
     def unfinished(self) -> list[str]:
-        """Transactions that somebody may have to finish yet. (A coordinator that notes late what it finished brings a forgotten record back, as done.)"""
+        """Return the transactions whose records are not marked as done.
+
+        A coordinator that records its completion late recreates a deleted record, but as done.
+        """
         records = [unpack(item.value) for key, item in self.store.items.items() if b"/d/" in key]
         return [record.gtid.text for record in records if not record.done]
