@@ -55,11 +55,13 @@ def _check_schedule(schedule: list[Any], faults: Collection[str]) -> None:
                 if faults and kind not in faults:
                     close = get_close_matches(kind, faults, 3) or list(faults)
                     raise UsageError(
-                        f"simulation option schedule: fault {index + 1}: unknown kind {kind!r}, expected {', '.join(close)}"
+                        f"simulation option schedule: fault {index + 1}: unknown kind {kind!r}, expected "
+                        f"{', '.join(close)}"
                     )
             case _:
                 raise UsageError(
-                    f"simulation option schedule: fault {index + 1}: expected [nanoseconds, kind, ...], not {fault!r:.80}"
+                    f"simulation option schedule: fault {index + 1}: expected [nanoseconds, kind, ...], not "
+                    f"{fault!r:.80}"
                 )
 
 

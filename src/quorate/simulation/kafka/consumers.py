@@ -64,7 +64,8 @@ class PartitionFetcher:
             check_crc(data, at, batch)
             if batch.last_offset >= row["high_watermark"]:
                 client.world.report_violation(
-                    f"commitment: partition {self.partition} returns offset {batch.last_offset} to a consumer, but the high watermark is {row['high_watermark']}"
+                    f"commitment: partition {self.partition} returns offset {batch.last_offset} to a consumer, but "
+                    f"the high watermark is {row['high_watermark']}"
                 )
             for record in records(data, at, batch, _LIMIT):
                 if record.offset >= self.position:
@@ -167,7 +168,8 @@ class Consumer:
             for number, offset in self.committed.items():
                 if found[number] < offset:
                     self._client.world.report_violation(
-                        f"committed offsets: {self._group} committed {offset} of partition {number}, but fetches {found[number]}"
+                        f"committed offsets: {self._group} committed {offset} of partition {number}, but fetches "
+                        f"{found[number]}"
                     )
             self._client.world.probe("a consumer goes on from its committed offsets")
             self._begin(found)

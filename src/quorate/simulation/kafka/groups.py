@@ -157,7 +157,8 @@ class ClassicGroupMember:
                     return
                 if offset < before[partition]:
                     self._client.world.report_violation(
-                        f"groups: generation {self.generation} finds offset {offset} of partition {partition}, but {before[partition]} was committed"
+                        f"groups: generation {self.generation} finds offset {offset} of partition {partition}, but "
+                        f"{before[partition]} was committed"
                     )
                 owned[partition] = offset + 1
             self._client.world.probe("a member of a group gets its partitions")

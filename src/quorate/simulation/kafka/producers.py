@@ -158,7 +158,8 @@ class _PartitionQueue:
             if code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
                 if batch.first:
                     self._client.world.report_violation(
-                        f"sequence: partition {self.partition} lacks the acknowledged batch before sequence {batch.sequence} of producer {self._id}"
+                        f"sequence: partition {self.partition} lacks the acknowledged batch before sequence "
+                        f"{batch.sequence} of producer {self._id}"
                     )
             else:
                 self._unexpected(code, _RETRIABLE)

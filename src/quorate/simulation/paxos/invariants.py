@@ -103,6 +103,7 @@ def _out_of_order(positions: Mapping[Operation, tuple[int, int]]) -> list[str]:
             at += 1
         if positions[op] < latest[0]:
             problems.append(
-                f"real time: {op} took effect at {positions[op]}, but began after {latest[1]}, which took effect at {latest[0]}"
+                f"real time: {op} took effect at {positions[op]}, but began after {latest[1]}, which took effect at "
+                f"{latest[0]}"
             )
     return problems

@@ -225,7 +225,8 @@ class LeaseHolder:
         self._world.probe("lease lost")
         if now < lease.until:
             self._world.report_violation(
-                f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone {(lease.until - now) / MILLISECOND:.3f} ms too early"
+                f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone "
+                f"{(lease.until - now) / MILLISECOND:.3f} ms too early"
             )
         self._start_new_lease()
 
@@ -240,7 +241,8 @@ class LeaseHolder:
                 free = first.until + self._min_duration(first.delay_ms)
                 if second.locked < free:
                     self._world.report_violation(
-                        f"locks: lease {second.number:#x} takes the lock {(free - second.locked) / MILLISECOND:.3f} ms before"
+                        f"locks: lease {second.number:#x} takes the lock {(free - second.locked) / MILLISECOND:.3f} "
+                        "ms before"
                         f" lease {first.number:#x} can have lost it"
                     )
                     return

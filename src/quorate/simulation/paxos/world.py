@@ -1,9 +1,12 @@
-"""What the members of one run share, their lives, and the judge of what they do.
+"""The members of a Paxos run, their incarnations, and the invariants that are checked at every step.
 
-Judged at every step: nobody applies another entry at an index than anybody else did; whatever is applied for the first time is on the disks of
-a phase-2 quorum; a ballot has one leader, and nobody begins to lead while another one has a lease; nobody accepts in an older ballot than it promised; a
-member that restarts has all it promised, and every chosen entry that it had; what is taken from a snapshot is the state of that index; a read shows
-whatever anybody had applied when it was asked for.
+- All members apply the same entry at each index.
+- An entry is durable on a phase-2 quorum when it is first applied.
+- A ballot has one leader, and no member starts to lead while another one has a lease.
+- No member accepts in a ballot below the one that it promised.
+- A restarted member has everything that it promised, and every chosen entry that it had.
+- A restored snapshot has the state of its index.
+- A read shows everything that any member had applied when the read was requested.
 """
 
 from collections import deque
@@ -31,37 +34,37 @@ from quorate.simulation.engine.scheduler import RandomStream
 
 PORT = 7000
 ROUNDS_MAX = 1 << 40
-"""Of ballots, at the end of a run. 255 times as many are left."""
+"""The maximum ballot round at the end of a run. 255 times as many rounds remain."""
 ENTRIES_MAX = 1000
-"""That are in a log and not chosen."""
+"""The maximum number of unchosen entries in a log at the end of a run."""
 SentMessage = tuple[int, int, Message]
-"""To whom, of which group, and what."""
+"""(recipient, group, message)."""
 SPARE_MEMBERS = 4
-"""Members that may be added in a run."""
+"""The number of members that can be added during a run."""
 
 
 class AcceptorPromises:
-    """What a member said of one group, that its disk must know after a restart."""
+    """The state that a member has announced for one group, and must recover after a restart."""
 
     __slots__ = ("accepted", "acceptor", "chosen", "durable", "promised")
 
     def __init__(self) -> None:
         self.promised = 0
         self.accepted = (0, 0)
-        """(ballot, index) of the latest Accepted."""
+        """The (ballot, index) of the latest Accepted."""
         self.acceptor: Acceptor | None = None
-        """Of its process, or of its last one."""
+        """The acceptor of the current or last incarnation."""
         self.durable = 0
-        """How far of that its disk surely has."""
+        """The last index of that acceptor's log that is certain to be durable."""
         self.chosen = 0
-        """Up to here its disk surely had all entries that were chosen: it must never lose them."""
+        """All chosen entries up to this index were durable here, and must never be lost."""
 
     def holds(self, index: int, payload: bytes) -> bool:
         acceptor = self.acceptor
         if acceptor is None:
             return False
         log = acceptor.log
-        # what is about to be replaced on disk is replaced in memory already
+        # Entries that are about to be replaced on disk are already replaced in memory.
         replaced = [write.first for write in acceptor.writes if isinstance(write, AdoptLog)]
         if index > min([self.durable, log.last, *[first - 1 for first in replaced]]):
             return False
@@ -69,7 +72,10 @@ class AcceptorPromises:
 
 
 class CheckedService:
-    """The production service, with the judge looking on. Implements consensus.replicated.StateMachine."""
+    """A wrapper that reports the production service's calls to the checker.
+
+    It implements ``consensus.state_machine.StateMachine``.
+    """
 
     def __init__(self, world: "World", sid: int, service: KvService) -> None:
         self.service = service
@@ -93,7 +99,7 @@ class CheckedService:
 
 
 class HostIncarnation:
-    """A process from its start to its end. ``host`` is None until recovery has succeeded."""
+    """One process of a member. ``host`` is None until recovery has succeeded."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
@@ -102,7 +108,7 @@ class HostIncarnation:
         self.host: Host | None = None
 
     def begin(self) -> None:
-        """In the process. Raises what recovery raises."""
+        """Recover and start. This runs inside the process, and raises the errors of recovery."""
         world = self.world
         world.on_next_start.pop(self.sid, _noop)()
         options = world.options
@@ -147,12 +153,13 @@ class HostIncarnation:
         return CheckedService(self.world, self.sid, service)
 
     def _check(self, group: Group) -> None:
-        """Whatever was promised is there."""
+        """Check that recovery found everything that the member promised."""
         world, acceptor = self.world, group.peer.acceptor
         promises = world.promises[self.sid][group.group]
         if acceptor.promised < promises.promised:
             world.report_violation(
-                f"durability: member {self.sid} promised {promises.promised:#x}, but recovers with {acceptor.promised:#x}"
+                f"durability: member {self.sid} promised {promises.promised:#x}, but recovers with "
+                f"{acceptor.promised:#x}"
             )
         if (acceptor.accepted, acceptor.log.last) < promises.accepted:
             ballot, index = promises.accepted
@@ -162,21 +169,22 @@ class HostIncarnation:
             )
         if acceptor.log.last < promises.chosen:
             world.report_violation(
-                f"durability: member {self.sid} had chosen entries up to {promises.chosen}, but recovers with {acceptor.log.last}"
+                f"durability: member {self.sid} had chosen entries up to {promises.chosen}, but recovers with "
+                f"{acceptor.log.last}"
             )
         for index in range(max(acceptor.log.base, promises.chosen - 20) + 1, promises.chosen + 1):
             known = world.chosen[group.group].get(index)
             if known is not None and acceptor.log.between(index, index)[0].payload != known:
                 world.report_violation(
-                    f"durability: member {self.sid} recovers with another entry at {index} than was chosen"
+                    f"durability: member {self.sid} recovers an entry at {index} that was not chosen"
                 )
         promises.acceptor = acceptor
-        # what was durable still is; what is found beyond that may be in the cache alone
+        # Durable entries stay durable. Recovered entries beyond them may be only in the page cache.
         promises.durable = min(promises.durable, acceptor.log.last)
 
 
 class _Observer:
-    """Tells the judge what a group's core says and knows to be durable."""
+    """Reports to the checker what a group's core sends, and what it knows to be durable."""
 
     def __init__(self, incarnation: HostIncarnation, group: Group) -> None:
         self._incarnation = incarnation
@@ -184,9 +192,9 @@ class _Observer:
         self._group = group
         self._drain, self._persisted, self._serve = group.drain, group.peer.persisted, group.serve
         self._unsynced: list[tuple[int, int]] = [(0, group.peer.acceptor.log.last)]
-        group.drain = self.drain  # type: ignore[method-assign]  # that is what a watch does
-        group.peer.persisted = self.persisted  # type: ignore[method-assign]  # the same
-        group.serve = self.serve  # type: ignore[method-assign]  # the same
+        group.drain = self.drain  # type: ignore[method-assign]  # observes the call
+        group.peer.persisted = self.persisted  # type: ignore[method-assign]  # observes the call
+        group.serve = self.serve  # type: ignore[method-assign]  # observes the call
 
     def drain(self) -> PaxosOutput:
         drained = self._drain()
@@ -203,7 +211,7 @@ class _Observer:
         if drained.writes:
             for write in drained.writes:
                 if isinstance(write, AdoptLog):
-                    # what the disk has from there on is about to be replaced
+                    # The entries on disk from this index on are about to be replaced.
                     kept = write.first - 1
                     self._unsynced = [(token, min(last, kept)) for token, last in self._unsynced]
                     promises.durable = min(promises.durable, kept)
@@ -215,7 +223,8 @@ class _Observer:
                 elif isinstance(message, Accepted):
                     if message.ballot < promised:
                         self._incarnation.world.report_violation(
-                            f"acceptors: member {self._incarnation.sid} accepts in {message.ballot:#x} after it promised {promised:#x}"
+                            f"acceptors: member {self._incarnation.sid} accepts in {message.ballot:#x} after it "
+                            f"promised {promised:#x}"
                         )
                     promises.promised = max(promises.promised, message.ballot)
                     promises.accepted = max(promises.accepted, (message.ballot, message.last))
@@ -236,26 +245,28 @@ class _Observer:
 
 
 class World(Cluster[HostIncarnation, WatermarkedVolumes]):
+    """A cluster whose members host one or more Paxos groups."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["election_timeout"])
         self.groups = tuple(range(1, options["groups"] + 1))
         self.first = tuple(range(1, options["members"] + 1))
         self.sids = tuple(range(1, options["members"] + SPARE_MEMBERS + 1))
         self.started = set(self.first)
-        """Members that there are, running or not."""
+        """The members that exist, running or not."""
         self.chosen: dict[int, dict[int, bytes]] = {group: {} for group in self.groups}
         self.newest = dict.fromkeys(self.groups, 0)
-        """Of each group the greatest index that anybody has applied."""
+        """For each group, the highest index that any member has applied."""
         self.leaders: dict[tuple[int, int], int] = {}
         self.promises = {sid: {group: AcceptorPromises() for group in self.groups} for sid in self.sids}
         self.snipers: dict[int, Callable[[PaxosOutput, AcceptorPromises], None]] = {}
-        """By member: told of what it is about to write and say, to strike just then."""
+        """For each member, a callback that sees its next writes and messages, to inject a fault at that moment."""
         self.recently_sent: dict[int, deque[SentMessage]] = {}
-        """Of members that are about to lie: what they said last."""
+        """The most recent messages of the faulty peer, which it uses for forgeries."""
         self.on_next_start: dict[int, Callable[[], None]] = {}
-        """By member: called when it starts the next time."""
+        """For each member, a callback for its next start."""
         self.stranded: dict[int, int] = {}
-        """By holder of leases: the only member that it reaches."""
+        """For each lease holder, the only member that it can reach."""
         for sid in self.sids:
             machine = self.machine(f"m{sid}", f"10.0.0.{sid}", f"machine {sid}")
             files = VirtualFiles(RandomStream(seed, f"files {sid}"))
@@ -276,7 +287,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
     def member(self, sid: int) -> PaxosMember:
         return PaxosMember(sid, {PEER: f"10.0.0.{sid}:{PORT}"})
 
-    # ---- lives
+    # ---- incarnations
 
     def start(self, sid: int) -> None:
         if sid in self.started:
@@ -299,7 +310,9 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         return service.service
 
     def enter(self, sid: int, call: Callable[..., None], *args: object, first: bool = False) -> None:
-        """Have it done in the member's process, if there is one. ``first``: before anything else that it finds when it wakes up."""
+        """Run ``call`` in the member's process, if it has one. With ``first``, it precedes the events held by a
+        pause.
+        """
         incarnation = self.incarnations.get(sid)
         if incarnation is not None:
             machine = self.machines[sid]
@@ -307,7 +320,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
             enter(incarnation.env, call, *args)
 
     def leader(self, group: int = 1) -> int:
-        """The member that leads in the greatest ballot; 0 if none does."""
+        """Return the member that leads with the highest ballot, or 0 if none leads."""
         leading = [
             (host.groups[group].peer.acceptor.promised, sid)
             for sid, incarnation in self.incarnations.items()
@@ -315,7 +328,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         ]
         return max(leading, default=(0, 0))[1]
 
-    # ---- the judge
+    # ---- invariants
 
     def applied(self, sid: int, group: int, index: int, payload: bytes) -> None:
         chosen = self.chosen[group]
@@ -327,7 +340,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
             self._check_first_apply(sid, group, index, payload)
         elif known != payload:
             raise InvariantError(
-                f"agreement: member {sid} applies another entry at {index} of group {group} than others did"
+                f"agreement: member {sid} applies a different entry at {index} of group {group} than the others"
             )
         self.note(kinds.COMMIT, sid, f"{group}:{index}")
 
@@ -350,11 +363,12 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
             for members in chain([sids], self._members_since(group, index))
         ):
             raise InvariantError(
-                f"durability: member {sid} applies {index} of group {group}, which {sorted(holders)} of {sids} have on disk"
+                f"durability: member {sid} applies {index} of group {group}, which {sorted(holders)} of {sids} have "
+                "on disk"
             )
 
     def _members_since(self, group: int, index: int) -> Iterator[tuple[int, ...]]:
-        """All that the members have been, by any member's log, since the entry before ``index``: by one of these it was chosen."""
+        """Yield every membership in any member's log since the entry before ``index``. One of them chose the entry."""
         for promises in self.promises.values():
             acceptor = promises[group].acceptor
             if acceptor is not None:
@@ -388,10 +402,10 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
             ):
                 raise InvariantError(f"leases: member {sid} leads group {group} while member {other} still has a lease")
 
-    # ---- reads of the judge's own
+    # ---- the checker's own reads
 
     def check_read(self, sid: int, group: int, first: bool = False) -> None:
-        """Read at this member. ``first`` as for ``enter``."""
+        """Read at this member, and check that the result is not stale. ``first`` is as for ``enter``."""
         incarnation = self.incarnations.get(sid)
         if incarnation is not None:
             self.enter(sid, self._check_read, incarnation, group, self.newest[group], first=first)
@@ -408,13 +422,14 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         applied = incarnation.host.groups[group].applied
         if ready and applied < newest:
             raise InvariantError(
-                f"reads: member {incarnation.sid} answers a read of group {group} as of {applied}, while {newest} was applied before it was asked"
+                f"reads: member {incarnation.sid} serves a read of group {group} at index {applied}, but {newest} "
+                "was applied before the request"
             )
 
-    # ---- the state of the groups
+    # ---- group state
 
     def check_no_absurd_state(self) -> None:
-        """What liars said has left no number on anybody's disk that honest members could not live with."""
+        """Check that forged messages left no number on any disk that correct members cannot continue from."""
         for sid, incarnation in self.incarnations.items():
             for number, group in incarnation.host.groups.items() if incarnation.host is not None else ():
                 acceptor = group.peer.acceptor
@@ -424,7 +439,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
                     )
 
     def converged(self, sids: tuple[int, ...]) -> bool:
-        """Every group has a leader among these, and those of them that are its members have applied the same, which is all of it."""
+        """Return whether every group has a leader, and its members among ``sids`` have applied the whole log."""
         for group in self.groups:
             leader = self.host(self.leader(group))
             if leader is None:
@@ -443,7 +458,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         return True
 
     def compare_states(self, sids: tuple[int, ...]) -> None:
-        """Members that applied the same hold the same state."""
+        """Check that members that applied the same entries have the same state."""
         for group in self.groups:
             leader = self.service(self.leader(group), group)
             assert leader is not None
@@ -458,4 +473,4 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
 
 
 def _noop() -> None:
-    """There is nothing to do."""
+    """Do nothing."""

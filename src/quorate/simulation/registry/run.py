@@ -153,7 +153,8 @@ class Run(run.Run[World]):
         if since is not None and now - self._last_acknowledged[key] <= self._gap and now - since > self._ttl:
             seconds = (now - since) / SECOND
             self.world.report_violation(
-                f"health: node {node} sees {key.id} expire, although its heartbeats were acknowledged for {seconds:.1f} s"
+                f"health: node {node} sees {key.id} expire, although its heartbeats were acknowledged for "
+                f"{seconds:.1f} s"
             )
 
     # ---- instances that expire

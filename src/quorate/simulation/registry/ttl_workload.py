@@ -110,7 +110,8 @@ class ExpiringInstance:
                 world.probe("death judged while a node is at fault" if faulty else "death judged")
                 if _visible(registry.catalog.instance(self._instance.key)):
                     world.report_violation(
-                        f"lateness: node {node.number} shows {self._instance.id} {late / SECOND:.1f} s after its time to live"
+                        f"lateness: node {node.number} shows {self._instance.id} {late / SECOND:.1f} s after its "
+                        "time to live"
                     )
 
         registry.sync_read(fresh, quorum=True)
