@@ -46,6 +46,8 @@ STANDARD_TERMS = re.compile(r"look_?up|ask_period|ASK_PERIOD", re.IGNORECASE)
 DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
 """Old names of the public API that stay as aliases, so that users' programs keep working."""
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
+FIXED_KEY = '"patience"'
+"""An option of the Kafka simulation. Saved runs contain it, so it cannot be renamed."""
 VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
 CORES = (
     "common",
@@ -94,7 +96,7 @@ def check_prose(path: Path, source: str, tree: ast.AST) -> Iterator[Problem]:
             if VAGUE_OPENING.match(text) or re.match(r"``\w+``[:,]", text):
                 yield path, node.lineno, "a docstring must begin by saying what the thing is or does"
     for number, line in enumerate(source.split("\n"), 1):
-        if found := RETIRED_PROSE.search(line):
+        if found := RETIRED_PROSE.search(line.replace(FIXED_KEY, "")):
             yield path, number, f"{found[0]!r} is a retired word; name the subject, or use the field's term"
 
 

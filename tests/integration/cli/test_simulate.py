@@ -73,7 +73,7 @@ def test_each_failure_is_one_line_and_the_status_1(capfd: pytest.CaptureFixture[
 def test_a_breakdown_of_the_simulation_is_a_failure(capfd: pytest.CaptureFixture[str]) -> None:
     status, out, _ = simulate(capfd, EXPLODING, "--seeds", "4..6")
     assert status == 1
-    assert "seed 5 failed: the simulator broke down: ZeroDivisionError: the simulator itself is wrong\n" in out
+    assert "seed 5 failed: the simulator crashed: ZeroDivisionError: the simulator itself is wrong\n" in out
     assert "3 seeds, 1 failed" in out
 
 
@@ -253,7 +253,7 @@ def test_a_failing_seed_is_drawn_and_shrunk_and_repeated(capfd: pytest.CaptureFi
     assert status == 1
     assert f"seed {seed} failed: mutual exclusion: " in out
     assert "still fails: " in err
-    assert re.search(r"^faults that struck: \d+ -> \d+$", out, re.MULTILINE)
+    assert re.search(r"^injected faults: \d+ -> \d+$", out, re.MULTILINE)
     assert "drawn in drawn/out.html\n" in out
     assert "written to out.jsonl\n" in out
     assert (tmp_path / "drawn" / "out.html").stat().st_size < (tmp_path / "whole.html").stat().st_size
@@ -278,7 +278,7 @@ def test_a_run_that_passes_is_not_shrunk(capfd: pytest.CaptureFixture[str], tmp_
 def test_a_run_that_breaks_down_is_told_with_its_traceback(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     status, out, err = simulate(capfd, EXPLODING, "--seed", "5", "--trace", "out.html")
     assert status == 1
-    assert out.startswith("seed 5 failed: the simulator broke down: ZeroDivisionError: the simulator itself is wrong\n")
+    assert out.startswith("seed 5 failed: the simulator crashed: ZeroDivisionError: the simulator itself is wrong\n")
     assert err.startswith("Traceback")
     assert list(tmp_path.iterdir()) == []
 

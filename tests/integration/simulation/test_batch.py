@@ -82,7 +82,7 @@ def test_the_time_budget_ends_it_and_what_was_begun_is_counted() -> None:
 def test_an_exception_of_the_simulation_is_a_failure_of_that_seed_alone() -> None:
     summaries, totals = run_batch(Batch(located("EXPLODING"), range(1, 11), workers=2))
     assert [(summary.seed, summary.failure) for summary in summaries] == [(5, "")]
-    assert summaries[0].text == "the simulator broke down: ZeroDivisionError: the simulator itself is wrong"
+    assert summaries[0].text == "the simulator crashed: ZeroDivisionError: the simulator itself is wrong"
     assert "lockservice.py" in summaries[0].crash
     assert (totals.seeds, totals.failures) == (10, 1)
 
@@ -90,14 +90,14 @@ def test_an_exception_of_the_simulation_is_a_failure_of_that_seed_alone() -> Non
 def test_another_worker_goes_on_where_one_died() -> None:
     summaries, totals = run_batch(Batch(located("DYING"), range(1, 11)))
     assert [summary.seed for summary in summaries] == [5]
-    assert summaries[0].text == "the simulator broke down: the worker ended with status 9 during this run"
+    assert summaries[0].text == "the simulator crashed: the worker exited with status 9 during this run"
     assert (totals.seeds, totals.failures) == (10, 1)
 
 
 def test_a_run_that_hangs_is_ended() -> None:
     summaries, totals = run_batch(Batch(located("HANGING"), range(1, 11), timeout=1.0))
     assert [summary.seed for summary in summaries] == [5]
-    assert summaries[0].text == "the simulator broke down: the run has not ended after 1 s of real time"
+    assert summaries[0].text == "the simulator crashed: the run timed out after 1 s of real time"
     assert (totals.seeds, totals.failures) == (10, 1)
 
 

@@ -136,7 +136,7 @@ def test_real_runs_shrink_to_crashes_alone_none_to_spare() -> None:
 def test_breakdowns_shrink_too() -> None:
     guarded = GuardedSimulation(EXPLODING)
     first = guarded.run(5)
-    assert first.failure == "the simulator broke down: ZeroDivisionError: the simulator itself is wrong"
+    assert first.failure == "the simulator crashed: ZeroDivisionError: the simulator itself is wrong"
     assert "lockservice.py" in guarded.crash
     smallest, _ = shrink(guarded, first, None)
     assert smallest.options["clients"] == 1
@@ -151,5 +151,5 @@ def test_differences_tell_what_changed_alone() -> None:
     assert differences(before, after) == [
         "voters: 5 -> 3",
         'enabled: ["crash", "loss"] -> ["crash"]',
-        "faults that struck: 2 -> 1",
+        "injected faults: 2 -> 1",
     ]

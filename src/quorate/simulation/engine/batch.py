@@ -68,7 +68,7 @@ def _check_schedule(schedule: list[Any], faults: Collection[str]) -> None:
 def crash_summary(crash: str) -> str:
     """Return a one-line summary of a traceback, or of the reason why a worker died."""
     lines = crash.strip().splitlines()
-    return f"the simulator broke down: {lines[-1] if lines else 'no reason given'}"
+    return f"the simulator crashed: {lines[-1] if lines else 'no reason given'}"
 
 
 class RunSummary:
@@ -333,15 +333,15 @@ class Batch:
     def _died(self, worker: _Worker, report: Callable[[RunSummary], None]) -> None:
         status = self._drop(worker)
         if not worker.seeds:
-            raise QuorateError(f"a worker ended with status {status} before it ran anything")
-        self._fail_current_seed(worker, f"the worker ended with status {status} during this run", report)
+            raise QuorateError(f"a worker exited with status {status} before its first run")
+        self._fail_current_seed(worker, f"the worker exited with status {status} during this run", report)
 
     def _check_timeouts(self, report: Callable[[RunSummary], None]) -> None:
         now = time.monotonic()
         for worker in list(self._workers):
             if worker.seeds and now - worker.last_activity > self._timeout:
                 self._drop(worker)
-                self._fail_current_seed(worker, f"the run has not ended after {self._timeout:g} s of real time", report)
+                self._fail_current_seed(worker, f"the run timed out after {self._timeout:g} s of real time", report)
 
     def _fail_current_seed(self, worker: _Worker, reason: str, report: Callable[[RunSummary], None]) -> None:
         """Count the worker's current seed as crashed, and queue its other seeds for other workers."""

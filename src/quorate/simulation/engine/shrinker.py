@@ -51,7 +51,7 @@ def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str
     for name, old in before.items():
         new = after.get(name)
         if name == "schedule":
-            lines.append(f"faults that struck: {len(old or ())} -> {len(new or ())}")
+            lines.append(f"injected faults: {len(old or ())} -> {len(new or ())}")
         elif new != old:
             lines.append(f"{name}: {json.dumps(old)} -> {json.dumps(new)}")
     return lines

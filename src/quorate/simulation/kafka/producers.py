@@ -15,6 +15,7 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import KafkaClient
+from quorate.simulation.kafka.options import DELIVERY_TIMEOUT
 from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History, Operation
 
@@ -86,7 +87,7 @@ class _PartitionQueue:
         self._sequence += len(operations)
         self.batches.append(batch)
         client.env.call_at(
-            client.env.now() + client.world.options["patience"], lambda: self._on_delivery_timeout(batch)
+            client.env.now() + client.world.options[DELIVERY_TIMEOUT], lambda: self._on_delivery_timeout(batch)
         )
         self.send()
 

@@ -13,6 +13,7 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import KafkaClient
+from quorate.simulation.kafka.options import DELIVERY_TIMEOUT
 
 TRANSACTIONS: Final = "x"
 """The topic that only the transactional producers write to."""
@@ -133,7 +134,7 @@ class TransactionalProducer:
             messages.append(f"{self.client.name}:{self._count}")
         transaction.messages[partition] = messages
         data = self._batch(messages)
-        until = self.client.env.now() + self.client.world.options["patience"]
+        until = self.client.env.now() + self.client.world.options[DELIVERY_TIMEOUT]
 
         def callback(code: ErrorCode | None) -> None:
             if code == ErrorCode.NONE:
@@ -191,7 +192,7 @@ class TransactionalProducer:
             if stream.chance(0.5):
                 late, partition = self._batch(["late"]), next(iter(transaction.messages))
                 self.client.later(
-                    self.client.world.options["patience"], lambda: self._send(partition, late, lambda code: None)
+                    self.client.world.options[DELIVERY_TIMEOUT], lambda: self._send(partition, late, lambda code: None)
                 )
             self._init_producer_id()
         else:
