@@ -9,6 +9,7 @@ from tests.unit.simulation.lockservice import EXPLODING, FORGETFUL
 from quorate.simulation.engine.guarded import GuardedSimulation
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.shrinker import differences, failure_kind, shrink
+from quorate.simulation.protocols import PROTOCOLS, load
 
 
 class Bench:
@@ -153,3 +154,13 @@ def test_differences_tell_what_changed_alone() -> None:
         'enabled: ["crash", "loss"] -> ["crash"]',
         "injected faults: 2 -> 1",
     ]
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_reductions_change_only_options_that_exist(protocol: str) -> None:
+    """Reductions name options by keyword, which a rename of an identifier can break unnoticed."""
+    simulation = load(protocol)
+    for seed in range(1, 31):
+        options = simulation.options(seed)
+        for _, reduced in simulation.smaller(options):
+            assert reduced.keys() == options.keys()

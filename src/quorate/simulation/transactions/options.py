@@ -75,6 +75,6 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no readers", read_only=0.0)
     change("no effects without a transaction id", effects=0.0)
     change("no commits that bypass the coordinator", ends_itself=0.0)
-    change("no key writes with the decision", attached_writes=0.0)
+    change("no key writes with the decision", riding=0.0)
     change("decisions kept for a minute", keep=60 * SECOND)
     return reductions.found
