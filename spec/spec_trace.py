@@ -1,15 +1,13 @@
-"""Records what the members of a simulated ensemble do, in the terms of the specification (see ``zab_trace``).
+"""Records the steps of a simulated ensemble in the terms of the specification (see ``zab_trace``).
 
-Like the watchers of ``member``, it wraps the calls by which the production driver reports what it does, and changes nothing:
-a run with a recorder is the same run. Without one there is nothing to pay.
+The recorder wraps the calls with which the production driver reports its actions. It does not change the run, and it
+costs nothing when it is off. It only decides which moment in a member's execution each step stands for:
 
-Its only judgement is which moment of a member's life a step of the specification stands for:
+- A write counts from the moment when the store reports it as durable. A crash can leave unreported writes on the disk.
+  They count once the restarted member has synced its recovered state, because it promises nothing earlier.
+- Consecutive applications of entries are one step.
 
-- What a member holds on disk counts from the moment the store reports it. A crash may leave writes on the disk that were never
-  reported; they count from when the restarted member has synced what it recovered, for it promises nothing earlier.
-- Applying entries is one step as long as nothing else happens.
-
-Members without a vote are not part of the specification and are not recorded.
+Members without a vote are not part of the specification, and are not recorded.
 """
 
 from collections import deque
@@ -34,7 +32,7 @@ from spec.zab_trace import Step
 
 
 class _Disk:
-    """What a member's disk surely holds."""
+    """The state that is certainly on a member's disk."""
 
     __slots__ = ("accepted_epoch", "current_epoch", "last", "proposers")
 
@@ -43,21 +41,21 @@ class _Disk:
         self.accepted_epoch = accepted_epoch
         self.current_epoch = current_epoch
         self.proposers: dict[int, int] = {}
-        """Who proposed an epoch whose acceptance was handed to the disk, 0 if that member is given up by now."""
+        """The proposer of each epoch whose acceptance was submitted to the disk, or 0 if it is no longer the leader."""
 
 
 class SpecTrace:
-    """``steps`` so far; ``finish`` before they are read."""
+    """The recorded ``steps``. Call ``finish`` before reading them."""
 
     def __init__(self, voters: Collection[int]) -> None:
         self.voters = voters
         self.steps: list[Step] = []
         self._disks = {sid: _Disk(0, 0, 0) for sid in voters}
         self._applied: tuple[int, int] | None = None
-        """(member, zxid) of entries applied, not yet among the steps."""
+        """The member and zxid of applied entries that are not yet in ``steps``."""
 
     def watch(self, sid: int, member: ZooKeeperMember) -> None:
-        """A process of the member begins; ``member`` has recovered, and has not been started."""
+        """Start recording a member's process. ``member`` must have recovered, but not started."""
         if member.peer is not None and sid in self.voters:
             _Recorder(self, sid, member, member.peer, self._disks[sid])
 
@@ -74,7 +72,7 @@ class SpecTrace:
         self._applied = sid, zxid
 
     def established(self, sid: int, epoch: int) -> None:
-        """The leader reports its initial history as committed just before it reports that it is established."""
+        """Record a new leader. It reports its initial history as applied just before this, so the two are swapped."""
         applied = self._applied
         if applied is not None and applied[0] == sid:
             self._applied = None
@@ -91,7 +89,7 @@ class SpecTrace:
 
 
 class _Recorder:
-    """One life of one member."""
+    """The recorder of one run of one member's process."""
 
     def __init__(self, trace: SpecTrace, sid: int, member: ZooKeeperMember, peer: Peer, disk: _Disk) -> None:
         self._trace = trace
@@ -100,10 +98,10 @@ class _Recorder:
         replica = peer.replica
         recovered = _Disk(replica.history.last, replica.accepted_epoch, replica.current_epoch)
         self._writing: deque[tuple[int, WriteRequest | _Disk]] = deque([(peer.outbox.issued, recovered)])
-        """(token, write) not yet reported as durable; first what recovery found."""
+        """The ``(token, write)`` pairs that are not yet durable. The first one is the recovered state."""
         self._leads = False
         self._begun = 0
-        """The newest epoch that it began as its leader."""
+        """The newest epoch that the member has begun as the leader."""
         self._peer = peer
         self._apply = member.server.apply
         self._change_role = member._change_role
@@ -171,7 +169,7 @@ class _Recorder:
 
     def _durable(self, write: WriteRequest | _Disk) -> None:
         if isinstance(write, _Disk):
-            # in an order in which any writes that were not reported can have come about
+            # Any unreported writes can have happened in this order.
             if write.last != self._disk.last:
                 self._ends(write.last)
             if write.accepted_epoch != self._disk.accepted_epoch:
@@ -202,10 +200,10 @@ class _Recorder:
 
 
 def record(seed: int, options: dict[str, Any]) -> tuple[Result, SpecTrace]:
-    """One simulated run with complete ``options``, recorded.
+    """Run and record one simulation with complete ``options``.
 
-    Faults that take from a disk what it held (``wipe``, ``bit_flip``) are outside the specification: a trace with them may
-    be refused.
+    Faults that destroy durable data (``wipe``, ``bit_flip``) are outside the specification, so a trace with them may be
+    rejected.
     """
     run = Run(seed, options, False)
     trace = run.world.spec = SpecTrace(run.world.voters)

@@ -1,20 +1,20 @@
-"""What the members of an ensemble did, in the terms of the specification spec/Zab.tla; and whether it is a behaviour of it.
+"""Trace validation: checks whether the recorded steps of an ensemble are a behaviour of spec/Zab.tla.
 
-A trace is a list of steps in the order in which they happened. Its file has one step a line, a JSON list
-``[event, member, epoch, counter]``, after a first line ``{"voters": n}``. Events:
+A trace is a list of steps in time order. Its file starts with the line ``{"voters": n}``, followed by one JSON list
+``[event, member, epoch, counter]`` per line. The events are:
 
-- ``looking``: the member was started, or gave up its leader or its lead;
-- ``accepted``: its disk holds the accepted epoch ``epoch``; ``counter`` is the member that proposed the epoch, maybe itself,
-  or 0 if that is not known;
-- ``begun``: as the leader of ``epoch`` it has a quorum that accepted it, and sends its history (NEWLEADER);
-- ``history``: the log on its disk ends with the zxid (``epoch``, ``counter``) now;
-- ``entered``: its disk holds the current epoch ``epoch``;
-- ``established``: as the leader it has a quorum that acknowledged NEWLEADER;
-- ``serving``: as a follower it was told so (UPTODATE);
-- ``proposed``: as the leader it proposed all up to the zxid;
-- ``applied``: all up to the zxid is in its state.
+- ``looking``: The member started, or gave up its leader or its leadership.
+- ``accepted``: Its disk holds the accepted epoch ``epoch``. ``counter`` is the member that proposed the epoch, possibly
+  itself, or 0 if that is unknown.
+- ``begun``: As the leader of ``epoch``, it has a quorum that accepted the epoch, and sends its history (NEWLEADER).
+- ``history``: The log on its disk now ends with the zxid (``epoch``, ``counter``).
+- ``entered``: Its disk holds the current epoch ``epoch``.
+- ``established``: As the leader, it has a quorum that acknowledged NEWLEADER.
+- ``serving``: As a follower, it received UPTODATE.
+- ``proposed``: As the leader, it has proposed all entries up to the zxid.
+- ``applied``: It has applied all entries up to the zxid.
 
-What the disk may not hold yet is not told, so that acknowledging it breaks the trace.
+Writes are recorded only once they are durable, so an early acknowledgement makes the trace invalid.
 """
 
 import json
@@ -39,15 +39,17 @@ EVENTS: Final = (
 )
 STEPS_MAX: Final = 100_000
 LINE_MAX: Final = 200
-"""Characters of one line."""
+"""The length limit of a line, in characters."""
 
 Step = tuple[str, int, int, int]
-"""event, member, epoch, counter; epoch and counter are 0 for events that have none."""
+"""One step, as ``(event, member, epoch, counter)``. Epoch and counter are 0 for events that have none."""
 
 
 class Verdict:
-    """``accepted``: the trace is a behaviour of the specification. If not, ``line`` (from 0) is the step that no action explains,
-    or after which the invariant ``violated`` does not hold."""
+    """The result of a validation. ``accepted`` is True if the trace is a behaviour of the specification.
+
+    Otherwise, ``line`` (from 0) is the step that no action explains, or after which the invariant ``violated`` fails.
+    """
 
     __slots__ = ("line", "step", "violated")
 
@@ -67,11 +69,11 @@ class Verdict:
         what = f"member {member} {event}, epoch {epoch}, counter {counter}"
         if self.violated:
             return f"step {self.line} ({what}) breaks {self.violated}"
-        return f"step {self.line} ({what}) is no step of the specification"
+        return f"step {self.line} ({what}) is not a step of the specification"
 
 
 def validate(spec: Path, voters: int, steps: Sequence[Step], *, memory_mb: int = 1024, timeout: float = 600) -> Verdict:
-    """Ask TLC; ``spec`` is the folder that holds ZabTrace.tla. Raises tlc.TlcMissing and tlc.TlcError."""
+    """Validate a trace with TLC. ``spec`` is the folder of ZabTrace.tla. Raise the errors of ``tlc.run``."""
     with TemporaryDirectory(prefix="quorate-trace-") as folder:
         scratch = Path(folder)
         (scratch / "Recorded.tla").write_text(recorded(voters, steps))
@@ -87,7 +89,7 @@ def validate(spec: Path, voters: int, steps: Sequence[Step], *, memory_mb: int =
 
 
 def recorded(voters: int, steps: Sequence[Step]) -> str:
-    """The module Recorded that ZabTrace.tla reads the trace from."""
+    """Return the TLA+ module Recorded, from which ZabTrace.tla reads the trace."""
     sequence = ",\n".join(f'  <<"{event}", {member}, {epoch}, {counter}>>' for event, member, epoch, counter in steps)
     return (
         "---- MODULE Recorded ----\n"
@@ -106,7 +108,7 @@ def write(path: Path, voters: int, steps: Iterable[Step]) -> None:
 
 
 def read(path: Path) -> tuple[int, list[Step]]:
-    """Number of voters, and the steps. Raises UsageError, which says which line is wrong."""
+    """Return the number of voters and the steps of a trace file. Raise UsageError, with the line, if it is invalid."""
     voters = 0
     steps: list[Step] = []
     try:
@@ -150,7 +152,8 @@ def _step(path: Path, number: int, line: str, voters: int) -> Step:
         ):
             return event, member, epoch, counter
     raise UsageError(
-        f"{path}:{number}: [event, member, epoch, counter] is expected, with member from 1 to {voters} and event one of "
+        f"{path}:{number}: [event, member, epoch, counter] is expected, with member from 1 to {voters} and event one "
+        "of "
         f"{', '.join(EVENTS)}"
     )
 

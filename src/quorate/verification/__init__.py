@@ -1,1 +1,1 @@
-"""Histories and what judges them; usable on any system, simulated or real."""
+"""Operation histories, their checkers, and a state space explorer. The checkers work for simulated and real systems."""

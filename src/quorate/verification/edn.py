@@ -1,8 +1,9 @@
-"""Reads EDN, the notation of Clojure and of Jepsen's histories (https://github.com/edn-format/edn).
+"""A parser for EDN, the notation of Clojure and of Jepsen's histories (https://github.com/edn-format/edn).
 
-nil, booleans, strings and numbers become Python's; ``N`` and ``M`` make no difference. A keyword or symbol is a ``Name``
-(a str without the colon), a character a str. Lists and vectors become lists, maps dicts, sets frozensets; what is a key or a
-member is frozen (``values.freeze``). Of a tagged value only the value counts (``#jepsen.history.Op{...}`` is its map).
+nil, booleans, strings and numbers become the Python equivalents, and the suffixes ``N`` and ``M`` are ignored. A
+keyword or symbol becomes a ``Name`` (a str without the colon), and a character a str. Lists and vectors become lists,
+maps dicts, and sets frozensets. Keys and set members are frozen (``values.freeze``). Tags are ignored, so
+``#jepsen.history.Op{...}`` is its map.
 """
 
 import re
@@ -13,7 +14,7 @@ from quorate.errors import UsageError
 from quorate.verification.values import MAX_DEPTH, freeze
 
 _MAX_TOKEN: Final = 4000
-"""Characters of a number or name."""
+"""The length limit of a number or name, in characters."""
 
 _BLANK: Final = re.compile(r"(?:[\s,]|;[^\n]*)*")
 _ATOM: Final = re.compile(r"[^\s,;\"()\[\]{}\\]+")
@@ -38,9 +39,10 @@ class Name(str):
 
 
 def values(text: str, source: str) -> Iterator[tuple[Any, int]]:
-    """The values that stand in ``text`` one after another, each with its line.
+    """Yield each top-level value of ``text`` with its line number.
 
-    Raises UsageError with ``source`` and the line.
+    Raises:
+        UsageError: The text is invalid. The message names ``source`` and the line.
     """
     parser = Parser(text, source)
     while parser.more():
@@ -49,7 +51,9 @@ def values(text: str, source: str) -> Iterator[tuple[Any, int]]:
 
 
 def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
-    """As ``values``; but if ``text`` begins with a vector or list, its elements, whatever follows it is refused."""
+    """Like ``values``, but if ``text`` starts with a vector or list, yield its elements and reject anything after
+    it.
+    """
     parser = Parser(text, source)
     if not parser.more() or not parser.opens():
         while parser.more():
@@ -65,7 +69,7 @@ def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
 
 
 class Parser:
-    """Stands at a place in ``text``; ``line`` is that place's, from 1."""
+    """A cursor in ``text``. ``line`` is its line number, from 1."""
 
     __slots__ = ("_at", "_counted", "_depth", "_line", "_source", "_text")
 
@@ -87,7 +91,7 @@ class Parser:
         return UsageError(f"{self._source}:{self.line}: {message}")
 
     def more(self) -> bool:
-        """Go to the next value, over blanks, comments and discarded values; False at the end."""
+        """Skip whitespace, comments and discarded values. Return False at the end of the text."""
         while True:
             self._skip()
             if not self._text.startswith("#_", self._at):
@@ -104,7 +108,7 @@ class Parser:
         return _CLOSERS[bracket]
 
     def closes(self, closer: str) -> bool:
-        """Step over ``closer`` if it is next. Raises UsageError at the end of the text."""
+        """Consume ``closer`` if it is next, and return whether it was. Raise UsageError at the end of the text."""
         if not self.more():
             raise self.error(f"the file ends, expected {closer!r}")
         if self._text[self._at] != closer:
@@ -113,7 +117,7 @@ class Parser:
         return True
 
     def value(self) -> Any:
-        """The value that comes next."""
+        """Parse the next value."""
         if not self.more():
             raise self.error("the file ends, expected a value")
         if self._depth > MAX_DEPTH:
@@ -144,7 +148,7 @@ class Parser:
             self._at = blank.end()
 
     def _discard(self) -> None:
-        # several in a row discard as many values, which is a loop here so that a long row cannot overflow the stack
+        # Consecutive markers discard as many values. This is a loop, so that a long run cannot overflow the stack.
         count = 1
         while True:
             self._skip()
@@ -169,7 +173,7 @@ class Parser:
         while not self.closes("}"):
             key = freeze(self.value())
             if key in found:
-                raise self.error(f"the key {key!r} stands twice in a map")
+                raise self.error(f"the key {key!r} occurs twice in a map")
             if self.closes("}"):
                 raise self.error(f"the key {key!r} has no value")
             found[key] = self.value()
@@ -178,14 +182,14 @@ class Parser:
     def _string(self) -> str:
         match = _STRING.match(self._text, self._at)
         if match is None:
-            raise self.error("a string has no end, expected '\"'")
+            raise self.error("a string is not terminated, expected '\"'")
 
         def escaped(escape: re.Match[str]) -> str:
             code = escape[1]
             if len(code) == 5:
                 return chr(int(code[1:], 16))
             if code not in _ESCAPES:
-                raise self.error(f"a string holds the escape \\{code}, which EDN has not")
+                raise self.error(f"a string holds the escape \\{code}, which is not valid in EDN")
             return _ESCAPES[code]
 
         text = _ESCAPE.sub(escaped, match[1])
@@ -202,7 +206,7 @@ class Parser:
         elif len(name) == 1 or name in _CHARACTERS:
             found = _CHARACTERS.get(name, name)
         else:
-            raise self.error(f"\\{name} is no character")
+            raise self.error(f"\\{name} is not a character")
         self._at = match.end()
         return found
 
@@ -217,17 +221,17 @@ class Parser:
                 raise UsageError(f"{self._source}:{line}: a set holds a member twice")
             return found
         if following == "#":
-            # ##Inf, ##-Inf and ##NaN: none of them is a value that a history can be judged by
+            # The checkers cannot use ##Inf, ##-Inf and ##NaN.
             raise self.error("infinities and NaN are not supported, expected a value")
         if not following.isalpha():
-            raise self.error("'#' begins no value here, expected #{...}, #_ or a tag")
+            raise self.error("'#' does not start a value here, expected #{...}, #_ or a tag")
         self._token()
         return self.value()
 
     def _token(self) -> str:
         match = _ATOM.match(self._text, self._at)
         if match is None:
-            raise self.error(f"{self._text[self._at]!r} begins no value")
+            raise self.error(f"{self._text[self._at]!r} does not start a value")
         token = match[0]
         if len(token) > _MAX_TOKEN:
             raise self.error(f"a number or name is longer than {_MAX_TOKEN} characters")
@@ -245,10 +249,10 @@ class Parser:
             return float(token.rstrip("M"))
         if token[0].isdigit() or (token[0] in "+-" and token[1:2].isdigit()):
             self._at = start
-            raise self.error(f"{token!r} is no number")
+            raise self.error(f"{token!r} is not a number")
         if token[0] == ":":
             if len(token) == 1 or token[1] == ":":
                 self._at = start
-                raise self.error(f"{token!r} is no keyword")
+                raise self.error(f"{token!r} is not a keyword")
             return Name(token[1:])
         return Name(token)

@@ -1,20 +1,24 @@
-"""What clients did to a system and what came of it: the record that every checker reads.
+"""The history of client operations and their outcomes, which every checker reads.
 
-An operation is invoked and ends at most once: ``ok`` (it took effect, ``result`` is what came back), ``fail`` (it surely had no
-effect) or ``unknown`` (the reply was lost: it may have taken effect once, at any time after its invocation). One that never
-ended counts as unknown. ``began`` and ``finished`` count the history's own steps: they order what happened even where two
-times are equal. Times are integer nanoseconds of any one clock, virtual or monotonic.
+An operation is invoked, and completes at most once with one of these outcomes:
 
-One recorder serves the simulation, tests with real processes and users' own tests; it is safe to use from several threads.
+- ``ok``: It took effect, and ``result`` is its reply.
+- ``fail``: It certainly had no effect.
+- ``unknown``: The reply was lost. It may have taken effect once, at any time after its invocation. An operation that
+  never completed is also unknown.
 
-A history in a file is JSON lines, in the order in which things happened, so that it can be written while it grows::
+``began`` and ``finished`` count the history's own steps, so they order events even if two times are equal. Times are
+integer nanoseconds of any one clock, virtual or monotonic. The simulation, tests with real processes and users' own
+tests all use this recorder. It is thread-safe.
+
+A history file has JSON lines in the order of the events, so that it can be written incrementally::
 
     {"quorate-history": 1, "model": "kv"}
     {"type": "invoke", "id": 0, "process": "c1", "name": "put", "key": "x", "value": 3, "time": 1200}
     {"type": "ok", "id": 0, "result": null, "time": 1900}
 
-``type`` of an ending is ``ok``, ``fail`` or ``unknown``; ``id`` numbers the invocations. ``model`` and ``key`` are left out
-where there is none. What JSON cannot hold is written as its ``repr``. ``history_reader`` reads it back.
+The ``type`` of a completion is its outcome, and ``id`` numbers the invocations. ``model`` and ``key`` are omitted if
+there is none. A value that JSON cannot represent is written as its ``repr``. ``history_reader`` reads these files.
 """
 
 import json
@@ -28,20 +32,21 @@ from typing import Any, Final, Literal, TextIO
 Completion = Literal["ok", "fail", "unknown"]
 
 NEVER: Final = 1 << 62
-"""``ended`` and ``finished`` of an operation that has not ended."""
+"""The ``ended`` and ``finished`` of an operation that has not completed."""
 
 FORMAT: Final = 1
 HEADER: Final = "quorate-history"
-"""The word of a file's first line whose value is the version of the format."""
+"""The key in a file's first line whose value is the format version."""
 
 _SECOND = 1_000_000_000
 
 
 class Operation:
-    """One call of one client. ``process`` is sequential: it has one operation open at a time unless the checker says otherwise.
+    """One call of one client.
 
-    ``name`` and the shapes of ``value`` and ``result`` are the model's (see ``checkers.models``); ``key`` is what a model can be
-    split by, None if there is none.
+    A ``process`` is sequential: it has one open operation at a time, unless the checker allows more. The model defines
+    ``name`` and the shapes of ``value`` and ``result`` (see ``checkers.models``). ``key`` is the key by which the model
+    can split the history, or None.
     """
 
     __slots__ = ("began", "ended", "finished", "invoked", "key", "name", "outcome", "process", "result", "value")
@@ -60,14 +65,19 @@ class Operation:
 
     def __repr__(self) -> str:
         key = "" if self.key is None else f" {self.key!r}"
-        return f"{self.process} {self.name}{key} {self.value!r} -> {self.outcome} {self.result!r} [{self.began} {self.finished}]"
+        return (
+            f"{self.process} {self.name}{key} {self.value!r} -> {self.outcome} {self.result!r} [{self.began} "
+            f"{self.finished}]"
+        )
 
 
 class History:
-    """Operations in the order of their invocations.
+    """A recorder of operations, which it keeps in invocation order.
 
-    ``model`` names what the history is to be judged by (see ``checkers.table``), None if that is left to whoever checks it.
-    ``stream`` gets each line of the file format as it happens; the caller closes it.
+    Args:
+        clock: Returns the time in nanoseconds.
+        model: The name of the model to check it with (see ``checkers.table``), or None to choose one later.
+        stream: Receives each line of the file format as it happens. The caller closes it.
     """
 
     def __init__(
@@ -78,9 +88,9 @@ class History:
         self.source: str | None = None
         """The file that the history was read from."""
         self.lines: list[int] = []
-        """The line of each operation's invocation in ``source``."""
+        """The line number of each operation's invocation in ``source``."""
         self.last_ok = 0
-        """When the latest of the operations that succeeded was invoked."""
+        """The latest invocation time of any successful operation."""
         self._clock = clock
         self._steps = 0
         self._guard = threading.Condition()
@@ -90,6 +100,7 @@ class History:
             stream.write(_header(model))
 
     def invoke(self, process: str, name: str, key: Any = None, value: Any = None) -> Operation:
+        """Record the invocation of an operation, and return it. Pass it to ``end`` when it completes."""
         with self._guard:
             operation = Operation(process, name, key, value, self._clock(), self._steps)
             self._steps += 1
@@ -100,7 +111,7 @@ class History:
         return operation
 
     def end(self, operation: Operation, outcome: Completion, result: Any = None) -> None:
-        """Raises ValueError if it has ended already."""
+        """Record the completion of an operation. Raise ValueError if it has already completed."""
         with self._guard:
             if operation.finished != NEVER:
                 raise ValueError(f"ended twice: {operation}")
@@ -125,10 +136,10 @@ class History:
         *,
         refused: tuple[type[BaseException], ...] = (),
     ) -> Iterator[Operation]:
-        """Record what the block does as one operation; the block leaves its result in ``operation.result``.
+        """Record a ``with`` block as one operation. The block stores its result in ``operation.result``.
 
-        An exception of ``refused`` says that the operation had no effect (``fail``), any other leaves that unknown; all
-        go on to the caller. A block may also end the operation itself. ::
+        An exception of a type in ``refused`` means that the operation had no effect (``fail``). Any other exception
+        makes the outcome unknown. All exceptions propagate. The block may also end the operation itself. ::
 
             with history.call("c1", "put", "x", 3, refused=(NotLeader,)) as operation:
                 operation.result = client.put("x", 3)
@@ -148,9 +159,17 @@ class History:
                 self.end(operation, outcome, operation.result)
 
     def wait_ok_after(self, moment: int, seconds: float) -> float:
-        """Wait until an operation invoked after ``moment`` (nanoseconds of the history's clock) has succeeded.
+        """Wait until an operation that was invoked after ``moment`` has succeeded.
 
-        The seconds from ``moment`` to that success; raises TimeoutError after ``seconds`` of real time.
+        Args:
+            moment: A time of the history's clock, in nanoseconds.
+            seconds: The timeout, in real time.
+
+        Returns:
+            The seconds from ``moment`` to that success.
+
+        Raises:
+            TimeoutError: No such operation succeeded in time.
         """
         deadline = time.monotonic() + seconds
         with self._guard:
@@ -163,21 +182,21 @@ class History:
         return (first - moment) / _SECOND
 
     def acknowledged(self) -> int:
-        """How many operations succeeded."""
+        """Return the number of successful operations."""
         with self._guard:
             return sum(op.outcome == "ok" for op in self.operations)
 
     def ended(self, name: str, *outcomes: Completion) -> list[Operation]:
-        """The operations called ``name`` that came to one of ``outcomes``, in the order of their invocations."""
+        """Return the operations called ``name`` that have one of ``outcomes``, in invocation order."""
         with self._guard:
             return [op for op in self.operations if op.name == name and op.outcome in outcomes]
 
     def place(self, number: int) -> str:
-        """Where operation ``number`` stands, for a message: ``file:line``, or its number."""
+        """Return the location of an operation for error messages: ``file:line``, or its number."""
         return f"{self.source}:{self.lines[number]}" if self.lines else f"operation {number}"
 
     def write(self, file: Path) -> None:
-        """Write what has happened so far. Raises OSError."""
+        """Write the history so far to a file. Raise OSError if that fails."""
         with self._guard:
             lines = [(op.began, _invocation(op, number)) for number, op in enumerate(self.operations)]
             lines += [(op.finished, _ending(op, n)) for n, op in enumerate(self.operations) if op.finished != NEVER]

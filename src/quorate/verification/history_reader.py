@@ -1,9 +1,9 @@
-"""Reads histories: our recorder's JSON lines (see ``history``), the same events as one JSON array, and Jepsen's EDN.
+"""The reader of history files: our JSON lines (see ``history``), the same events as a JSON array, and Jepsen's EDN.
 
-An event is a map with ``type`` (``invoke``, ``ok``, ``fail``, ``unknown`` or Jepsen's ``info``), ``process``, ``name`` (or ``f``),
-``key``, ``value``, ``result``, ``time`` and ``id``. An ending without ``id`` belongs to the operation that its process has
-open, and one without ``result`` brings it as ``value``, as Jepsen's do. Of Jepsen's ``independent`` workloads, whose values are
-``[key value]``, the key is split off. Operations of the nemesis are left out.
+An event is a map with ``type`` (``invoke``, ``ok``, ``fail``, ``unknown`` or Jepsen's ``info``), ``process``, ``name``
+(or ``f``), ``key``, ``value``, ``result``, ``time`` and ``id``. As in Jepsen, a completion without ``id`` belongs to
+the open operation of its process, and one without ``result`` has the result in ``value``. In Jepsen's ``independent``
+workloads, values are ``[key value]``, and the key is split off. Operations of the nemesis are ignored.
 """
 
 import json
@@ -18,7 +18,7 @@ from quorate.verification.history import FORMAT, HEADER, Completion, History, Op
 from quorate.verification.values import show
 
 MAX_BYTES: Final = 1 << 30
-"""Of a file."""
+"""The size limit of a file."""
 
 _ENDINGS: Final[dict[Any, Completion]] = {"ok": "ok", "fail": "fail", "unknown": "unknown", "info": "unknown"}
 _NEMESIS: Final = "nemesis"
@@ -29,10 +29,15 @@ _Events = Iterator[tuple[Any, int]]
 
 
 def read_history(file: Path, *, independent: bool | None = None) -> History:
-    """Read a file of either notation: by its suffix (.edn, .json, .jsonl), else by how it begins.
+    """Read a history file. The suffix (.edn, .json, .jsonl) determines the notation, or else the start of the text.
 
-    ``independent`` says whether values are Jepsen's ``[key value]``; None finds out. Raises UsageError with the file and the
-    line, OSError if the file cannot be read.
+    Args:
+        file: The path of the file.
+        independent: True if the values are Jepsen's ``[key value]``. None detects this.
+
+    Raises:
+        UsageError: The content is invalid. The message names the file and the line.
+        OSError: The file cannot be read.
     """
     if file.stat().st_size > MAX_BYTES:
         raise UsageError(f"{file}: longer than {MAX_BYTES >> 20} MiB")
@@ -45,7 +50,7 @@ def read_history(file: Path, *, independent: bool | None = None) -> History:
 
 
 def parse_history(text: str, source: str, *, notation: str | None = None, independent: bool | None = None) -> History:
-    """As ``read_history``, of ``text``; ``notation`` is ``edn``, ``json`` or None."""
+    """Parse ``text`` as ``read_history`` does. ``notation`` is ``edn``, ``json``, or None to detect it."""
     if notation is None:
         notation = "edn" if _EDN_START.match(text) else "json"
     events = edn.elements(text, source) if notation == "edn" else _json_elements(text, source)
@@ -60,7 +65,7 @@ def parse_history(text: str, source: str, *, notation: str | None = None, indepe
 
 
 def _json_elements(text: str, source: str) -> _Events:
-    """The values that stand in ``text`` one after another, or in the one array that it is."""
+    """Yield the top-level values of ``text``, or the elements of its single array, each with its line number."""
     decode = json.JSONDecoder(parse_constant=_refuse).raw_decode
     at = line = 0
     counted = 0
@@ -93,7 +98,7 @@ def _json_elements(text: str, source: str) -> _Events:
         except json.JSONDecodeError as error:
             raise UsageError(f"{source}:{error.lineno}: not JSON: {error.msg} at column {error.colno}") from None
         except RecursionError:
-            raise UsageError(f"{source}:{line + 1}: not JSON that can be read: it nests too deep") from None
+            raise UsageError(f"{source}:{line + 1}: unsupported JSON: it nests too deeply") from None
         except ValueError as error:
             raise UsageError(f"{source}:{line + 1}: not JSON: {error}") from None
         yield value, line + 1
@@ -104,7 +109,7 @@ def _json_elements(text: str, source: str) -> _Events:
 
 
 def _refuse(constant: str) -> Any:
-    raise ValueError(f"{constant} is no value")
+    raise ValueError(f"{constant} is not a valid value")
 
 
 def _assemble(events: _Events, source: str) -> History:
@@ -116,7 +121,7 @@ def _assemble(events: _Events, source: str) -> History:
     for number, (event, line) in enumerate(events):
         where = f"{source}:{line}"
         if not isinstance(event, dict):
-            raise UsageError(f"{where}: {show(event)} is no event, expected a map with a type")
+            raise UsageError(f"{where}: {show(event)} is not an event, expected a map with a type")
         if HEADER in event:
             history.model = _header(event, number, where)
             continue
@@ -146,7 +151,7 @@ def _assemble(events: _Events, source: str) -> History:
                     )
                 waiting.append(operation)
             elif identity in open_by_id:
-                raise UsageError(f"{where}: the id {identity} is of an operation that has not ended")
+                raise UsageError(f"{where}: the id {identity} belongs to an operation that has not ended")
             else:
                 open_by_id[identity] = operation
             continue
@@ -158,7 +163,7 @@ def _assemble(events: _Events, source: str) -> History:
         else:
             found = open_by_id.pop(identity, None)
             if found is None:
-                raise UsageError(f"{where}: the id {identity} is of no open operation")
+                raise UsageError(f"{where}: the id {identity} does not belong to an open operation")
             operation = found
         outcome = _ENDINGS[kind]
         result = event.get("result", event.get("value") if outcome == "ok" else event.get("error"))
@@ -185,7 +190,10 @@ def _time(event: dict[Any, Any], number: int, where: str) -> int:
 
 
 def _looks_independent(history: History) -> bool:
-    """Every value is a pair, and of a cas a pair with a pair: plain reads ask with nothing, plain swaps with two values."""
+    """Return whether every value is a pair, and that of every cas contains a pair.
+
+    In other histories, a read has no value and a cas has two plain values.
+    """
     return all(
         op.name != "txn" and _is_pair(op.value) and (op.name != "cas" or _is_pair(op.value[1]))
         for op in history.operations

@@ -1,7 +1,7 @@
-"""Values of a history as states hold them: hashable, comparable, and shown in one short form.
+"""Hashable forms of a history's values for model states, and a short text form for messages.
 
-JSON's and EDN's lists, maps and sets cannot be members of a set of states; ``freeze`` gives each an equal that can. ``true``
-and ``1`` stay different, which Python's own comparison would not keep.
+The lists, maps and sets of JSON and EDN are not hashable, so ``freeze`` converts them. It keeps ``true`` and ``1``
+distinct, although Python considers them equal.
 """
 
 from typing import Any, Final
@@ -9,12 +9,12 @@ from typing import Any, Final
 from quorate.errors import UsageError
 
 MAX_DEPTH: Final = 64
-"""How deep values may nest."""
+"""The limit on the nesting of values."""
 _SHOWN = 60
 
 
 class Marker:
-    """A value equal to itself alone."""
+    """A named value that is equal only to itself."""
 
     __slots__ = ("text",)
 
@@ -28,15 +28,15 @@ class Marker:
 TRUE: Final = Marker("true")
 FALSE: Final = Marker("false")
 ANY: Final = Marker("anything")
-"""A state of which nothing is known yet."""
+"""A state about which nothing is known yet."""
 
 
 _MAP: Final = Marker("map")
-"""The first item of a frozen map; its entries follow, ordered by how their keys are shown."""
+"""The first item of a frozen map. The entries follow, sorted by the ``repr`` of their keys."""
 
 
 def freeze(value: Any, depth: int = 0) -> Any:
-    """Raises UsageError if ``value`` nests too deep."""
+    """Return a hashable equivalent of ``value``. Raise UsageError if it is nested too deeply."""
     if value is None or value.__class__ is int or value.__class__ is str:
         return value
     if depth > MAX_DEPTH:
@@ -54,7 +54,7 @@ def freeze(value: Any, depth: int = 0) -> Any:
 
 
 def show(value: Any, limit: int = _SHOWN) -> str:
-    """One line of at most ``limit`` characters, the same in every run."""
+    """Return a deterministic single line of at most ``limit`` characters."""
     text = _show(value)
     return text if len(text) <= limit else text[: limit - 1] + "…"
 

@@ -100,9 +100,9 @@ def test_reads_of_znodes_are_judged_if_asked_for(tmp_path: Path) -> None:
         (["nowhere.json", "--model", "kv"], "nowhere.json: No such file or directory"),
         (["HISTORY", "--model", "set"], "no model 'set', expected one of register, cas-register, kv"),
         (["HISTORY"], "the history names no model, so one must be given"),
-        (["HISTORY", "--model", "queue"], ":1: the model queue knows no operation 'read'"),
+        (["HISTORY", "--model", "queue"], ":1: the model queue does not support the operation 'read'"),
         (["HISTORY", "--model", "register", "--time-limit", "0"], "the time limit must be a positive number"),
-        (["BROKEN", "--model", "register"], ":2: 7 is no event, expected a map with a type"),
+        (["BROKEN", "--model", "register"], ":2: 7 is not an event, expected a map with a type"),
         (["FOLDER", "--model", "register"], ": Is a directory"),
     ],
 )

@@ -89,7 +89,7 @@ def test_a_trace_of_zab_is_told_in_its_own_words() -> None:
     text = story.text(width=150)
     for words in (
         "is elected by 2", "-> 1: FOLLOWERINFO accepted epoch 0", "on disk: accepted epoch 1", "-> 2: LEADERINFO epoch 1",
-        "-> 1: ACKEPOCH current epoch 0, last 0.0", "-> 3: NEWLEADER 1.0", "CRASHES", "starts again from its disk",
+        "-> 1: ACKEPOCH current epoch 0, last 0.0", "-> 3: NEWLEADER 1.0", "CRASHES", "restarts from its disk",
         "Leadership1: members 1 and 2 both lead epoch 1",
     ):  # fmt: skip
         assert words in text

@@ -73,7 +73,7 @@ def test_lost_because_a_consumer_went_past_it(script: Script) -> None:
     script.poll((0, "a"))
     script.poll((2, "c"))
     assert script.wrong() == [
-        "lost write: 'b' was acknowledged to p at offset 1 of 't-0'; nobody ever read it, though c went past it"
+        "lost write: 'b' was acknowledged to p at offset 1 of 't-0'; it was never read, although c went past it"
     ]
 
 
@@ -135,7 +135,7 @@ def test_aborted_read(script: Script) -> None:
 def test_unwritten_read(script: Script) -> None:
     script.assign()
     script.poll((0, "a"))
-    assert script.wrong() == ["unwritten read: c read 'a' in 't-0', and nobody sent that"]
+    assert script.wrong() == ["unwritten read: c read 'a' in 't-0', which was never sent"]
 
 
 def test_poll_skip(script: Script) -> None:
@@ -146,7 +146,7 @@ def test_poll_skip(script: Script) -> None:
     script.assign()
     script.poll((0, "a"))
     script.poll((3, "d"))
-    assert script.wrong() == ["poll skip: c went on to offset 3 of 't-0' without 1 and 1 more, which others read"]
+    assert script.wrong() == ["poll skip: c skipped to offset 3 of 't-0' without 1 and 1 more, which others read"]
 
 
 def test_non_monotonic_poll(script: Script) -> None:
@@ -231,7 +231,13 @@ def test_quorate_check_knows_it(script: Script, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "key", "value", "result", "message"),
     [
-        ("write", P, 1, None, "the model kafka knows no operation 'write', only send, assign, poll and delete"),
+        (
+            "write",
+            P,
+            1,
+            None,
+            "the model kafka does not support the operation 'write', only send, assign, poll and delete",
+        ),
         ("send", P, 1, "x", "the result of a send is 'x', expected its offset"),
         ("poll", None, None, {P: [[1]]}, "a poll returned [1] of 't-0', expected [offset, message]"),
         ("poll", None, None, {P: [[1, "a"]]}, "c polled 't-0', which it is not assigned to"),

@@ -129,7 +129,7 @@ def test_what_failed_must_not_be_seen() -> None:
     script = Script()
     script.did(("append", "x", 1), outcome="fail")
     script.did(("r", "x", [1]))
-    assert "aborted read (G1a): 1 was read of 'x'" in script.wrong
+    assert "aborted read (G1a): 1 was read from 'x'" in script.wrong
 
 
 def test_what_may_have_failed_may_be_seen_but_as_a_whole() -> None:
@@ -152,13 +152,13 @@ def test_an_element_twice() -> None:
     script = Script()
     script.did(("append", "x", 1))
     script.did(("r", "x", [1, 1]))
-    assert "1 was appended once to 'x' and is there twice" in script.wrong
+    assert "1 was appended once to 'x' and occurs twice" in script.wrong
 
 
 def test_an_element_of_nobody() -> None:
     script = Script()
     script.did(("r", "x", [7]))
-    assert "nobody appended it" in script.wrong
+    assert "no transaction appended it" in script.wrong
 
 
 def test_reads_that_do_not_fit_together() -> None:

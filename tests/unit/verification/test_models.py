@@ -61,7 +61,9 @@ def test_cas_register(lines: list[Line], reason: str) -> None:
 
 
 def test_a_plain_register_has_no_cas() -> None:
-    with pytest.raises(UsageError, match="operation 0: the model register knows no operation 'cas', only read, write"):
+    with pytest.raises(
+        UsageError, match="operation 0: the model register does not support the operation 'cas', only read, write"
+    ):
         judged(Register(), ("a", "cas", [1, 2], None))
 
 
@@ -287,7 +289,7 @@ def test_queue(lines: list[Line], reason: str) -> None:
         ([("a", "acquire", None, None), ("b", "release", None, None)], "b released the lock, which a holds"),
         ([("b", "release", None, None)], "b released the lock, which is free"),
         ([("b", "release", None, False)], ""),
-        ([("a", "acquire", None, None), ("a", "unlock", None, False)], "a was told that it did not hold the lock"),
+        ([("a", "acquire", None, None), ("a", "unlock", None, False)], "a got the reply that it did not hold the lock"),
         ([("a", "acquire", None, 1), ("a", "release", None, None), ("b", "acquire", None, {"token": 2})], ""),
         (
             [("a", "acquire", None, 2), ("a", "release", None, None), ("b", "acquire", None, {"fence": 2})],
@@ -321,11 +323,11 @@ def test_lock(lines: list[Line], reason: str) -> None:
         (Registers(), ("a", "txn", None, 3), "a transaction of 3, expected a list"),
         (Registers(), ("a", "txn", None, [["append", "x", 1]]), "a step"),
         (Queue(), ("a", "enqueue", None, None), "enqueue has no value"),
-        (Queue(), ("a", "drain", None, None, "unknown"), "a drain of unknown outcome cannot be judged"),
+        (Queue(), ("a", "drain", None, None, "unknown"), "a drain of unknown outcome cannot be checked"),
         (Queue(), ("a", "drain", None, 3), "the result of drain is 3, expected a list"),
         (Znode(), ("a", "set", "data", None), "the value of set is 'data', expected a map"),
         (Znode(), ("a", "set", {"data": "x", "version": "1"}, None), "the version of set is '1', expected an integer"),
-        (Znode(), ("a", "swap", {}, None), "the model znode knows no operation 'swap'"),
+        (Znode(), ("a", "swap", {}, None), "the model znode does not support the operation 'swap'"),
         (Znode(), ("a", "multi", {}, None), "the ops of multi are nothing, expected a list"),
         (Znode(), ("a", "multi", {"ops": [["get", "/a", {}]]}, None), "an op of multi is"),
         (Znode(), ("a", "multi", {"ops": [["set", 3, {}]]}, None), "an op of multi is on 3, expected the path"),

@@ -19,7 +19,7 @@ The longest order ends with
   2.  b  write 2       2
 
 and none of these can come next:
-  d  write 3 → ?  leads to 3, from where no order goes on
+  d  write 3 → ?  leads to 3, from which no order continues
   c  read → 1     it read 1, the register holds 2
 
 What ran when (the number is the place in that order; ✗ ended without one):

@@ -253,7 +253,7 @@ def test_without_the_log_a_watch_that_stays_misses_an_acknowledged_change(seen: 
     for event in list(seen.all(ok("event"))):
         seen.history.operations.remove(event)
     found = check(seen.history)
-    assert any("watches for good" in finding for finding in found), found[:5]
+    assert any("watches persistently" in finding for finding in found), found[:5]
 
 
 def test_an_answer_after_the_session_was_closed(seen: Seen) -> None:

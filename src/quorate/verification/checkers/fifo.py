@@ -1,4 +1,4 @@
-"""A first-in-first-out queue as a sequential specification. Operations and results: see the table in ``models``."""
+"""The sequential specification of a FIFO queue. ``models`` lists its operations and results."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -12,10 +12,13 @@ _ENQUEUE, _DEQUEUE, _DRAIN, _EMPTY = range(4)
 
 
 class Item:
-    """One value in a queue, the same object wherever the value occurs.
+    """One value in a queue. Every occurrence of the value shares this object.
 
-    ``taken_from`` and ``taken_by`` bound when it is dequeued, in steps of the history; ``claimed`` says that it is by a
-    dequeue of known outcome. If only dequeues of unknown outcome can take it, ``takers`` are their invocations.
+    Attributes:
+        taken_from: The earliest step of the history at which it can be dequeued.
+        taken_by: The latest such step.
+        claimed: True if a dequeue with a known outcome takes it.
+        takers: The invocation steps of the dequeues with unknown outcome, if only those can take it.
     """
 
     __slots__ = ("claimed", "taken_by", "taken_from", "takers", "value")
@@ -32,13 +35,15 @@ class Item:
 
 
 class Queue(Model):
-    """First in, first out. The state is (bound, unclaimed, items): the tuple of what is in it, and what the enqueues so far
-    mean for the next: how many put in what no known dequeue takes, and the moment before which nothing that comes behind
-    them all can be dequeued.
+    """A FIFO queue.
 
-    Which of two concurrent enqueues came first shows only when they are dequeued, perhaps much later. So that the search
-    need not guess, an item is not let in behind one that is surely dequeued after it, and a dequeue of unknown outcome
-    does not take what another is known to have taken. That needs values that differ, as queue tests have.
+    The state is ``(bound, unclaimed, items)``. ``items`` is the content. ``unclaimed`` counts the enqueued values that
+    no known dequeue takes. ``bound`` is the step before which no later item can be dequeued.
+
+    The order of two concurrent enqueues shows only when they are dequeued, which can be much later. Two rules save the
+    search from guessing. An item is not enqueued behind one that is certainly dequeued after it. A dequeue with unknown
+    outcome does not take an item that another is known to have taken. The rules need distinct values, as queue tests
+    have.
     """
 
     name = "queue"
@@ -61,7 +66,7 @@ class Queue(Model):
         elif code == _DEQUEUE:
             yield _dequeue(operation, operation.result)
         elif operation.outcome == "unknown":
-            raise UsageError("a drain of unknown outcome cannot be judged: how much it dequeued is not known")
+            raise UsageError("a drain of unknown outcome cannot be checked: the number of dequeued values is unknown")
         elif not isinstance(operation.result, list | tuple):
             raise UsageError(f"the result of drain is {show(operation.result)}, expected a list")
         else:
@@ -78,7 +83,7 @@ class Queue(Model):
             takers = item.takers
             if takers is None:
                 return (max(bound, item.taken_from), unclaimed, (*items, item))
-            # the first of such items to go in needs one taker to be gone, the second two, and so on
+            # The first unclaimed item needs one such dequeue to leave the queue, the second needs two, and so on.
             begun = takers[unclaimed] if unclaimed < len(takers) else NEVER
             return (max(bound, begun), unclaimed + 1, (*items, item))
         if code == _EMPTY:
@@ -95,7 +100,11 @@ class Queue(Model):
             return f"its value was dequeued before one enqueued earlier could be, {held}"
         if call.code == _EMPTY:
             return f"it found the queue empty, {held}"
-        return f"it took {show(call.seen)}, {held}" if call.known else f"what it may have taken another did, {held}"
+        return (
+            f"it took {show(call.seen)}, {held}"
+            if call.known
+            else f"another dequeue took the value that it could take, {held}"
+        )
 
     def describe(self, state: Any) -> str:
         items = state[2]
@@ -104,7 +113,8 @@ class Queue(Model):
         return f"[{', '.join(map(str, items))}]" if items else "empty"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        # An enqueued value that nobody took stays, or a dequeue of unknown outcome took it: leave out both.
+        # If no known dequeue returned the value of an unknown enqueue, it stayed or an unknown dequeue took it. Omit
+        # it.
         seen = {call.seen for call in calls if call.code == _DEQUEUE and call.known}
         kept = [call for call in calls if call.known or call.code != _ENQUEUE or call.argument in seen]
         items: dict[Any, Item] = {}

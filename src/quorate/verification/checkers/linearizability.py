@@ -1,20 +1,21 @@
-"""Is there an order of the operations, one at a time, that respects real time and that the model allows?
+"""The linearizability checker: it searches for a sequential order that respects real time and that the model allows.
 
-Wing and Gong's search ("Testing and verifying concurrent objects", 1993) with Lowe's memory of the pairs of linearized set and
-state ("Testing for linearizability", 2017), after the split by key that Horn and Kroening prove sound ("Faster linearizability
-checking via P-compositionality", 2015). Deciding it is NP-complete: a search is given steps in turns, so that one hard key
-does not keep the others from being looked at, and the whole may be given a time bound.
+The search is that of Wing and Gong ("Testing and verifying concurrent objects", 1993), with Lowe's memoization of pairs
+of linearized set and state ("Testing for linearizability", 2017). The history is first split by key, which Horn and
+Kroening prove sound ("Faster linearizability checking via P-compositionality", 2015). The problem is NP-complete. The
+keys therefore get step budgets in rounds, so that one hard key does not block the others, and the check can have a time
+limit.
 
-Three reductions, each of which leaves the verdict as it is:
+Three reductions leave the verdict unchanged:
 
-- A read (``Model.pure``) that fits now and leaves the state as it is is placed now, and no other choice is tried in its
-  stead: whatever order exists without it here exists with it here.
-- An operation of unknown outcome stays open to the end. It is not placed where it would change nothing, and of several that
-  are alike the one invoked first goes first.
-- A model may drop operations of unknown outcome whose effect nobody can have seen (``Model.prepare``).
+- A read (``Model.pure``) that is legal now and does not change the state is linearized now, and no alternative is
+  tried. Any order that exists without this choice also exists with it.
+- An operation with unknown outcome stays open to the end. It is not linearized where it would change nothing. Among
+  equivalent ones, the first to be invoked goes first.
+- A model may drop operations with unknown outcome whose effect cannot have been observed (``Model.prepare``).
 
-A set of linearized operations is kept as the number of leading operations all of which are in, and a bitset of those after
-them; so its size follows the concurrency and not the length of the history.
+A linearized set is stored as the length of its complete prefix and a bitset of the later operations. Its size therefore
+depends on the concurrency, and not on the length of the history.
 """
 
 import time
@@ -27,16 +28,19 @@ from quorate.verification.history import History
 Conclusion = Literal["ok", "violation", "unknown"]
 
 FIRST_BUDGET: Final = 20_000
-"""Steps that each key is given in the first round."""
+"""The number of steps that each key gets in the first round."""
 GROWTH: Final = 8
-"""By how much the budget grows from round to round."""
+"""The factor by which the budget grows in each round."""
 SLICE: Final = 20_000
-"""Steps between two looks at the clock."""
+"""The number of steps between two checks of the clock."""
 MAX_CONFIGURATIONS: Final = 4_000_000
-"""How many pairs of set and state are kept at once, about 150 bytes each; more leaves the verdict unknown."""
+"""The limit on memoized pairs of set and state, about 150 bytes each. Beyond it, the verdict is unknown."""
 
 _Chain = tuple[Any, ...]
-"""One placed operation and the way back: (chain before, entry, state before, leading, window, unknowns, decided, greedy, state after)."""
+"""One linearized operation and its undo data.
+
+The items are: previous chain, entry, state before, leading, window, unknowns, decided, greedy, state after.
+"""
 
 
 class Placed:
@@ -50,11 +54,14 @@ class Placed:
 
 
 class Failure:
-    """Why the operations of ``key`` have no order.
+    """The evidence that the operations of ``key`` are not linearizable.
 
-    Up to the moment just before ``blocked`` ended there is an order, and ``placed`` is one (the longest); up to that
-    moment there is none. ``state`` is what ``placed`` leads to; ``open`` are the operations that could come next by their
-    times, each with why it cannot. ``calls`` are all of the key's, by their invocations.
+    Attributes:
+        blocked: The call whose completion ends the linearizable prefix of the history.
+        placed: The longest linearization up to just before that completion.
+        state: The state after ``placed``.
+        open: The calls that real time allows next, each with the reason why it cannot follow.
+        calls: All calls on the key, in invocation order.
     """
 
     __slots__ = ("blocked", "calls", "initial", "key", "model", "open", "placed", "state")
@@ -79,9 +86,16 @@ class Failure:
 
 
 class Verdict:
-    """``ok``, ``violation`` (then ``failure`` is set) or ``unknown`` (then ``undecided`` are keys and ``reason`` says why).
+    """The result of a check.
 
-    ``operations`` counts those that were judged, ``keys`` the parts they fell into, ``steps`` the attempts to place one.
+    Attributes:
+        outcome: ``ok``, ``violation`` or ``unknown``.
+        failure: The evidence of a violation.
+        undecided: The keys without a result, if the outcome is ``unknown``.
+        reason: The reason why those keys have no result.
+        operations: The number of operations that were checked.
+        keys: The number of keys that they were split into.
+        steps: The number of attempts to linearize an operation.
     """
 
     __slots__ = ("failure", "keys", "operations", "outcome", "reason", "steps", "undecided")
@@ -104,9 +118,17 @@ def check(
     clock: Callable[[], float] = time.monotonic,
     configurations: int = MAX_CONFIGURATIONS,
 ) -> Verdict:
-    """Judge ``history`` by ``model``, within ``time_limit`` seconds of ``clock`` if that is given.
+    """Check whether a history is linearizable. The check stops at the first key that is not.
 
-    Stops at the first key that has no order. Raises UsageError for an operation that the model does not know.
+    Args:
+        history: The operations.
+        model: The sequential specification.
+        time_limit: The limit in seconds, or None for no limit.
+        clock: The clock for the time limit.
+        configurations: The limit on memoized configurations.
+
+    Raises:
+        UsageError: The model does not support one of the operations.
     """
     deadline = None if time_limit is None else clock() + time_limit
     parts = model.parts(history)
@@ -147,7 +169,7 @@ def check(
 def _turn(
     search: "Search", budget: int, deadline: float | None, clock: Callable[[], float], configurations: int
 ) -> tuple[Conclusion, str]:
-    """Let ``search`` take up to ``budget`` steps. What it found, and why nothing more may be tried ("" if it may)."""
+    """Run ``search`` for up to ``budget`` steps. Return its result, and the reason to stop all searches or ""."""
     while budget > 0:
         found = search.run(min(budget, SLICE))
         if found != "unknown":
@@ -161,18 +183,38 @@ def _turn(
 
 
 class Search:
-    """The search for an order of one key's calls; ``run`` goes on where it stopped.
+    """The resumable search for a linearization of one key's calls.
 
-    Entries are the invocations and the endings of the calls, by time, 1 to m, in a doubly linked list from which placed
-    operations are lifted; 0 is its head. A call of unknown outcome has no ending. The order is found once all calls of
-    known outcome are placed.
+    The entries 1 to m are the invocations and completions in time order. They form a doubly linked list with head 0,
+    from which linearized operations are removed. A call with unknown outcome has no completion. The search succeeds
+    once all calls with known outcome are linearized.
     """
 
     __slots__ = (
-        "_after", "_before", "_bit", "_chain", "_decided", "_entry", "_entry_call", "_fewest", "_furthest", "_furthest_chain",
-        "_leading", "_memory", "_number", "_partner", "_state", "_to_decide", "_twin", "_unknowns", "_window", "calls",
-        "key", "model", "steps",
-    )  # fmt: skip
+        "_after",
+        "_before",
+        "_bit",
+        "_chain",
+        "_decided",
+        "_entry",
+        "_entry_call",
+        "_fewest",
+        "_furthest",
+        "_furthest_chain",
+        "_leading",
+        "_memory",
+        "_number",
+        "_partner",
+        "_state",
+        "_to_decide",
+        "_twin",
+        "_unknowns",
+        "_window",
+        "calls",
+        "key",
+        "model",
+        "steps",
+    )
 
     def __init__(self, model: Model, key: Any, calls: list[Call]) -> None:
         self.model = model
@@ -191,13 +233,13 @@ class Search:
         self._before = [size - 1, *range(size - 1)]
         self._entry_call: list[Call | None] = [None] * size
         self._partner = [0] * size
-        """Of an invocation: the entry of its ending, 0 if it has none. Of an ending: its invocation."""
+        """For an invocation, the entry of its completion (or 0). For a completion, the entry of its invocation."""
         self._number = [0] * size
-        """Of a known call's invocation: how many known calls were invoked before it."""
+        """For a known call's invocation, the number of known calls that were invoked before it."""
         self._bit = [0] * size
-        """Of an unknown call's invocation: its bit."""
+        """For an unknown call's invocation, its bit."""
         self._twin = [0] * size
-        """The bit of the unknown call that is like this one and was invoked last before it."""
+        """The bit of the latest earlier unknown call that is equivalent to this one."""
         self._index_entries(searched, events)
         self._to_decide = sum(call.known for call in searched)
         self._memory: set[tuple[int, int, int, Any]] = set()
@@ -234,7 +276,7 @@ class Search:
         return len(self._memory)
 
     def run(self, budget: int) -> Conclusion:
-        """Take up to ``budget`` steps; ``unknown`` if that was not enough."""
+        """Run up to ``budget`` steps. Return ``unknown`` if they are not enough."""
         after, before, partner = self._after, self._before, self._partner
         calls, number, bits, twins = self._entry_call, self._number, self._bit, self._twin
         memory, remember = self._memory, self._memory.add
@@ -264,7 +306,7 @@ class Search:
                     if offset:
                         ahead, inside, maybe = leading, window | 1 << offset, unknowns
                     else:
-                        # the lowest run of ones moves from the window to the leading calls
+                        # Move the lowest run of ones from the window to the complete prefix.
                         inside = window >> 1
                         run = (~inside & (inside + 1)).bit_length() - 1
                         ahead, inside, maybe = leading + 1 + run, inside >> run, unknowns
@@ -286,7 +328,7 @@ class Search:
                     if not greedy:
                         entry = after[entry]
                         continue
-                    # what a read leads to has been tried, and so has all that could be tried in its stead
+                    # The configuration after this read has been explored, which covers all alternatives to it.
                 else:
                     chain = (chain, entry, state, leading, window, unknowns, decided, greedy, new)
                     state, leading, window, unknowns = new, ahead, inside, maybe
@@ -301,7 +343,7 @@ class Search:
                     entry = after[0]
                     continue
             elif entry > furthest or (entry == furthest and unknowns.bit_count() < fewest):
-                # of the orders that get as far, the one that presumes least of what nobody was told
+                # Among equally long linearizations, prefer the one with the fewest unknown operations.
                 self._furthest = furthest = entry
                 self._fewest = fewest = unknowns.bit_count()
                 self._furthest_chain = chain
@@ -330,7 +372,7 @@ class Search:
         return outcome
 
     def failure(self) -> Failure:
-        """After ``run`` returned ``violation``."""
+        """Return the evidence, after ``run`` has returned ``violation``."""
         placed: list[Placed] = []
         chain = self._furthest_chain
         taken = set()
@@ -353,10 +395,10 @@ class Search:
             if new is INCONSISTENT:
                 why = self.model.explain(state, call)
             elif call is blocked:
-                why = "fits here, but then nothing that must follow does"
+                why = "is legal here, but the operations that must follow are not"
             elif new == state:
                 why = "changes nothing"
             else:
-                why = f"leads to {self.model.describe(new)}, from where no order goes on"
+                why = f"leads to {self.model.describe(new)}, from which no order continues"
             open_calls.append((call, why))
         return Failure(self.model, self.key, self.calls, placed, blocked, open_calls)

@@ -1,12 +1,16 @@
-"""Transactions over lists: strict serializability, judged by the graph of what must have come before what.
+"""The strict serializability checker for transactions over lists, which uses a dependency graph as Elle does.
 
-A transaction is an operation ``txn`` whose value is a list of steps, ``["append", key, element]`` and ``["r", key, null]``; its result is the same
-list with what each read returned in the place of null. The elements that are appended to one key must be unique. From lists that were read follows in
-which order they grew, so no search is needed: transactions are the nodes of a graph whose edges say that one wrote before the other (``ww``), wrote
-what the other read (``wr``), did not see what the other wrote (``rw``), or ended before the other began (``rt``). They are serializable if
-there is no cycle without ``rt``, strictly if there is none at all.
+A transaction is a ``txn`` operation whose value is a list of steps, ``["append", key, element]`` and
+``["r", key, null]``. Its result is the same list with the values that the reads returned. The elements that are
+appended to one key must be unique.
 
-Sources: Adya, "Weak Consistency" (1999), sections 3.1 and 4.2 (the graph, G0, G1a, G1b, G1c, G2); Kingsbury and Alvaro, "Elle" (2020), sections 4 and 5.
+The lists that were read reveal the order of the appends, so no search is needed. Transactions are the nodes of a graph.
+An edge means that one transaction wrote before the other (``ww``), wrote what the other read (``wr``), did not see what
+the other wrote (``rw``), or completed before the other began (``rt``). The history is serializable if there is no cycle
+without ``rt`` edges, and strictly serializable if there is no cycle at all.
+
+Sources: Adya, "Weak Consistency" (1999), sections 3.1 and 4.2 (the graph, G0, G1a, G1b, G1c, G2); Kingsbury and Alvaro,
+"Elle" (2020), sections 4 and 5.
 """
 
 from bisect import bisect_left
@@ -21,10 +25,13 @@ from quorate.verification.values import freeze, show
 READ: Final = ("r", "read")
 APPEND: Final = ("append",)
 SHOWN: Final = 10
-"""Findings of one kind that are told in full."""
+"""The number of cycles that are reported in full."""
 
 Edge = tuple[str, Any, Any]
-"""(kind, key, element): of ``ww`` and ``wr`` the element that the first one appended, of ``rw`` the one that it did not see."""
+"""An edge, as ``(kind, key, element)``.
+
+For ``ww`` and ``wr``, the first transaction appended the element. For ``rw``, it did not see the element.
+"""
 _TIME: Final[Edge] = ("rt", None, None)
 _EDGE_TEXT: Final = {
     "ww": "appended {element} to {key} before {other} appended to it",
@@ -35,12 +42,12 @@ Graph = dict[int, dict[int, Edge]]
 
 
 def check(history: History) -> list[str]:
-    """What is wrong, a sentence each. Raises UsageError for what is no history of such transactions."""
+    """Return one sentence per finding. Raise UsageError if the history is not a list-append history."""
     return _Analysis(history).findings()
 
 
 class _Transaction:
-    """``reads``: of each key what was there before the transaction; ``appends``: what it added, in order."""
+    """One transaction. ``reads`` has each key's list before the transaction, and ``appends`` its appends in order."""
 
     __slots__ = ("appends", "committed", "number", "operation", "reads")
 
@@ -79,11 +86,11 @@ class _Analysis:
             self._findings.append(f"and {len(cycles) - SHOWN} more groups of transactions with cycles")
         return self._findings
 
-    # ---- transactions
+    # ---- Transactions
 
     def _transaction(self, number: int, operation: Operation) -> _Transaction:
         if operation.name != "txn":
-            raise UsageError(f"the model list-append knows no operation {operation.name!r}, only txn")
+            raise UsageError(f"the model list-append does not support the operation {operation.name!r}, only txn")
         known = operation.outcome == "ok"
         steps = operation.result if known else operation.value
         transaction = _Transaction(number, operation)
@@ -107,7 +114,7 @@ class _Analysis:
         return transaction
 
     def _read(self, transaction: _Transaction, key: Any, seen: tuple[Any, ...], own: list[Any]) -> None:
-        """A read shows what was there before the transaction, and after that what the transaction appended itself."""
+        """Check that a read shows the list before the transaction, followed by the transaction's own appends."""
         before = seen[: len(seen) - len(own)]
         earlier = transaction.reads.setdefault(key, before)
         if earlier != before or list(seen[len(before) :]) != own:
@@ -115,7 +122,7 @@ class _Analysis:
                 f"internal: {transaction} read {show(seen)} of {show(key)}, expected {show((*earlier, *own))}"
             )
 
-    # ---- the order in which each list grew
+    # ---- Version order
 
     def _orders(self) -> dict[Any, tuple[Any, ...]]:
         longest: dict[Any, tuple[Any, ...]] = {}
@@ -130,7 +137,8 @@ class _Analysis:
                 order = longest.get(key, ())
                 if order[: len(seen)] != seen:
                     self._findings.append(
-                        f"incompatible order: {transaction} read {show(seen)} of {show(key)}, which is no beginning of {show(order)}"
+                        f"incompatible order: {transaction} read {show(seen)} of {show(key)}, which is not a prefix "
+                        f"of {show(order)}"
                     )
                 self._check_intermediate_read(transaction, key, seen)
         return longest
@@ -140,23 +148,25 @@ class _Analysis:
         for element in order:
             writer = self._writers.get((key, element))
             if writer is None:
-                self._findings.append(f"{show(element)} was read of {show(key)}, and nobody appended it")
+                self._findings.append(f"{show(element)} was read from {show(key)}, but no transaction appended it")
             elif writer.operation.outcome == "fail":
                 self._findings.append(
-                    f"aborted read (G1a): {show(element)} was read of {show(key)}, and {writer}, which appended it, failed"
+                    f"aborted read (G1a): {show(element)} was read from {show(key)}, and {writer}, which appended "
+                    "it, failed"
                 )
             else:
-                # somebody has seen a part of it, so it was done as a whole
+                # One of its appends was read, so the whole transaction committed.
                 writer.committed = True
                 own = writer.appends[key]
                 before = own[own.index(element) - 1]
                 if element != own[0] and before not in met:
                     self._findings.append(
-                        f"{show(element)} is in {show(order)} of {show(key)} without {show(before)}, which {writer} appended before it"
+                        f"{show(element)} is in {show(order)} of {show(key)} without {show(before)}, which {writer} "
+                        "appended before it"
                     )
             if element in met:
                 self._findings.append(
-                    f"{show(element)} was appended once to {show(key)} and is there twice: {show(order)}"
+                    f"{show(element)} was appended once to {show(key)} and occurs twice: {show(order)}"
                 )
             met.add(element)
 
@@ -164,10 +174,11 @@ class _Analysis:
         writer = self._writers.get((key, seen[-1])) if seen else None
         if writer is not None and writer is not reader and writer.appends[key][-1] != seen[-1]:
             self._findings.append(
-                f"intermediate read (G1b): {reader} read {show(seen)} of {show(key)}, of which {writer} appended more after {show(seen[-1])}"
+                f"intermediate read (G1b): {reader} read {show(seen)} of {show(key)}, of which {writer} appended "
+                f"more after {show(seen[-1])}"
             )
 
-    # ---- the graph
+    # ---- Dependency graph
 
     def _dependencies(self, orders: dict[Any, tuple[Any, ...]]) -> Graph:
         graph: Graph = {transaction.number: {} for transaction in self._transactions if transaction.committed}
@@ -185,7 +196,7 @@ class _Analysis:
             writers = [self._writers.get((key, element)) for element in order]
             for place in range(1, len(order)):
                 edge(writers[place - 1], writers[place], "ww", key, order[place - 1])
-            # what nobody has seen yet is behind all that was seen
+            # An append that was never read follows all appends that were read.
             for _, late in unseen.get(key, ()):
                 if writers:
                     edge(writers[-1], late, "ww", key, order[-1])
@@ -204,7 +215,7 @@ class _Analysis:
         return graph
 
     def _add_real_time(self, graph: Graph) -> None:
-        """Through nodes that stand for the ends of transactions, in their order: one edge in and one out for each transaction."""
+        """Add ``rt`` edges through a chain of nodes for the completions, so that each transaction needs only two."""
         ended = sorted(
             (transaction.operation.finished, transaction.number)
             for transaction in self._transactions
@@ -221,7 +232,7 @@ class _Analysis:
                 graph[first + place][transaction.number] = _TIME
 
     def _describe_cycle(self, cycle: list[int], graph: Graph) -> str:
-        """A cycle as a sentence."""
+        """Describe a cycle in one sentence."""
         size = len(self._transactions)
         kinds: list[str] = []
         parts: list[str] = []
@@ -243,7 +254,7 @@ class _Analysis:
 
 
 def _anomaly(kinds: list[str]) -> str:
-    """The name of a cycle by the kinds of its edges."""
+    """Return the name of a cycle's anomaly, given the kinds of its edges."""
     missed = kinds.count("rw")
     if missed > 1:
         name = "G2"
@@ -264,7 +275,7 @@ def _steps(steps: Any) -> Iterator[Any]:
 
 
 def _list(value: Any) -> tuple[Any, ...]:
-    """What a read returned; null is a list that does not exist yet."""
+    """Return the list that a read returned. Null is a list that does not exist yet."""
     if value is None:
         return ()
     if not isinstance(value, list | tuple):
@@ -273,7 +284,7 @@ def _list(value: Any) -> tuple[Any, ...]:
 
 
 def _cycles(graph: Graph) -> Iterator[list[int]]:
-    """A shortest cycle of each strongly connected component that has any."""
+    """Yield a shortest cycle of each strongly connected component that has one."""
     for component in _components(graph):
         if len(component) > 1:
             yield _shortest(graph, component)
@@ -301,7 +312,7 @@ def _shortest(graph: Graph, component: list[int]) -> list[int]:
 
 
 def _components(graph: Graph) -> Iterable[list[int]]:
-    """Strongly connected components, by Tarjan's algorithm without recursion."""
+    """Yield the strongly connected components, using Tarjan's algorithm without recursion."""
     index: dict[int, int] = {}
     low: dict[int, int] = {}
     stack: list[int] = []

@@ -1,4 +1,4 @@
-"""A lock as a sequential specification. Operations and results: see the table in ``models``."""
+"""The sequential specification of a lock. ``models`` lists its operations and results."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -10,7 +10,7 @@ _ACQUIRE, _HELD, _RELEASE, _NOT_HELD, _LOST = range(5)
 
 
 class Lock(Model):
-    """Held by one at a time; fencing tokens, if there are any, grow. The state is (holder or None, the last token or None)."""
+    """A mutex with optional increasing fencing tokens. The state is ``(holder, last token)``, and each may be None."""
 
     name = "lock"
     pure = frozenset({_HELD, _NOT_HELD})
@@ -63,7 +63,7 @@ class Lock(Model):
         if call.code == _HELD:
             return "it found the lock held, which is free"
         if call.code == _NOT_HELD:
-            return f"{call.owner} was told that it did not hold the lock, which it does"
+            return f"{call.owner} got the reply that it did not hold the lock, but it does"
         return f"{call.owner} released the lock, which {'is free' if holder is None else f'{holder} holds'}"
 
     def describe(self, state: Any) -> str:
@@ -72,8 +72,8 @@ class Lock(Model):
         return held if last is None else f"{held}, last token {last}"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        # If one who never lets go holds the lock, nobody after it does; without it everybody may. Only one who was told
-        # that the lock is held needs it.
+        # An unknown acquire by an owner that never releases can only block others, so it can be omitted. It is needed
+        # only if some call found the lock held.
         if any(call.code == _HELD for call in calls):
             return calls
         leaves = {call.owner for call in calls if call.code in (_RELEASE, _LOST)}

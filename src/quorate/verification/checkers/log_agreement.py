@@ -1,14 +1,15 @@
-"""What must hold for the members of a replicated log at every step, whoever tells of the steps.
+"""The invariants of a replicated log, checked at every step that the caller reports.
 
-Names are those of the Zab papers where they have one:
+The names are those of the Zab papers, where they have one:
 
-- *agreement, total order*: all members apply one and the same sequence of entries, each from where its state ends.
-- *integrity*: what is applied was proposed, with that zxid and that payload, by the leader of its epoch.
-- *primary order*: an epoch's entries follow its leader's initial history, in the order in which it proposed them.
-- *leadership*: an epoch has at most one established leader.
-- *durability*: whatever was acknowledged to a client, or applied by anyone, is in the initial history of every later epoch.
+- *agreement, total order*: All members apply the same sequence of entries, each from the end of its own state.
+- *integrity*: Every applied entry was proposed, with that zxid and payload, by the leader of its epoch.
+- *primary order*: An epoch's entries follow its leader's initial history, in the order of their proposals.
+- *leadership*: An epoch has at most one established leader.
+- *durability*: Every entry that was acknowledged to a client, or applied by any member, is in the initial history of
+  every later epoch.
 
-All calls take constant time. A broken promise raises :class:`LogInvariantError`.
+All calls take constant time. A violation raises :class:`LogInvariantError`.
 """
 
 from collections.abc import Collection
@@ -18,36 +19,36 @@ from quorate.consensus.zab.messages import epoch_of, first_zxid
 
 
 class LogInvariantError(AssertionError):
-    """Says which promise, by whom and where."""
+    """An invariant was violated. The message names the invariant, the member and the zxid."""
 
 
 class LogAgreement:
-    """Members are named by their sids. A zxid of 0 is the empty history."""
+    """The checker for one ensemble. Members are identified by sid, and the zxid 0 is the empty history."""
 
     def __init__(self, voters: Collection[int]) -> None:
         self._voters = frozenset(voters)
         self._log: list[tuple[int, bytes]] = [(0, b"")]
-        """What anyone ever applied, in order: the one history."""
+        """The single history: every entry that any member has applied, in order."""
         self._places = {0: 0}
-        """zxid -> index in the log."""
+        """The index in the log of each zxid."""
         self._applied: dict[int, int] = {}
-        """By member: the index of the last entry in its state."""
+        """The index of the last entry in each member's state."""
         self._proposed: dict[int, bytes] = {}
         self._leaders: dict[int, tuple[int, int]] = {}
-        """By established epoch: its leader and the end of its initial history."""
+        """The leader and the end of the initial history of each established epoch."""
         self._newest = 0
         self._acknowledged = 0
-        """The largest zxid that a client heard of as done."""
+        """The largest zxid that was acknowledged to a client."""
 
     def log(self) -> list[tuple[int, bytes]]:
-        """(zxid, payload) of everything applied by anyone, in order."""
+        """Return ``(zxid, payload)`` of every entry that any member has applied, in order."""
         return self._log[1:]
 
     def committed(self, zxid: int) -> bool:
-        """Whether anyone has applied this entry."""
+        """Return whether any member has applied this entry."""
         return zxid in self._places
 
-    # ---- entries
+    # ---- Entries
 
     def proposed(self, sid: int, zxid: int, payload: bytes) -> None:
         known = self._proposed.get(zxid)
@@ -56,14 +57,15 @@ class LogAgreement:
         self._proposed[zxid] = payload
 
     def applied(self, sid: int, zxid: int, payload: bytes) -> None:
-        """The member applies an entry to its state."""
+        """Check that the member may apply this entry next."""
         log = self._log
         place = self._applied.get(sid, 0) + 1
         if place < len(log):
             if log[place] != (zxid, payload):
                 what = "another payload" if log[place][0] == zxid else f"{log[place][0]:#x}"
                 raise LogInvariantError(
-                    f"agreement: member {sid} applies {zxid:#x} after {log[place - 1][0]:#x}, where others applied {what}"
+                    f"agreement: member {sid} applies {zxid:#x} after {log[place - 1][0]:#x}, where others applied "
+                    f"{what}"
                 )
         else:
             self._extend(sid, zxid, payload)
@@ -74,12 +76,15 @@ class LogAgreement:
         if not follows(before, zxid):
             raise LogInvariantError(f"total order: member {sid} applies {zxid:#x} after {before:#x}")
         if self._proposed.get(zxid) != payload:
-            raise LogInvariantError(f"integrity: member {sid} applies {zxid:#x}, which nobody proposed so")
+            raise LogInvariantError(
+                f"integrity: member {sid} applies {zxid:#x}, which was never proposed with that payload"
+            )
         epoch = epoch_of(zxid)
         leader = self._leaders.get(epoch)
         if leader is not None and zxid == first_zxid(epoch) + 1 and leader[1] != before:
             raise LogInvariantError(
-                f"primary order: member {sid} applies {zxid:#x} after {before:#x}, its leader began after {leader[1]:#x}"
+                f"primary order: member {sid} applies {zxid:#x} after {before:#x}, its leader began after "
+                f"{leader[1]:#x}"
             )
         if epoch < self._newest:
             raise LogInvariantError(
@@ -89,34 +94,34 @@ class LogAgreement:
         self._log.append((zxid, payload))
 
     def acknowledged(self, zxid: int) -> None:
-        """A client was told that this entry's operation is done."""
+        """Check an entry whose operation was acknowledged to a client."""
         if zxid not in self._places:
             raise LogInvariantError(f"durability: {zxid:#x} is acknowledged, but no member has applied it")
         self._acknowledged = max(self._acknowledged, zxid)
 
-    # ---- states
+    # ---- States
 
     def restarted(self, sid: int, zxid: int) -> None:
-        """The member recovered a state that ends with this entry."""
+        """Check a member that recovered a state that ends with ``zxid``."""
         self._applied[sid] = self._place(sid, zxid, "recovers")
 
     def adopted(self, sid: int, zxid: int) -> None:
-        """The member takes another's state, that ends with this entry."""
+        """Check a member that installed another member's state, which ends with ``zxid``."""
         self._applied[sid] = self._place(sid, zxid, "adopts")
 
     def _place(self, sid: int, zxid: int, does: str) -> int:
         place = self._places.get(zxid)
         if place is None and not zxid & 0xFFFFFFFF:
-            # the zero of an epoch stands for all before that epoch
+            # The zxid with counter 0 stands for all entries before its epoch.
             place = max((place for other, place in self._places.items() if other < zxid), default=0)
         if place is None:
-            raise LogInvariantError(f"agreement: member {sid} {does} a state as of {zxid:#x}, which nobody applied")
+            raise LogInvariantError(f"agreement: member {sid} {does} a state as of {zxid:#x}, which no member applied")
         return place
 
-    # ---- roles
+    # ---- Roles
 
     def established(self, sid: int, epoch: int, zxid: int) -> None:
-        """The member leads the epoch, whose initial history ends with this entry and is committed by it."""
+        """Check a new leader of ``epoch``, which commits an initial history that ends with ``zxid``."""
         if epoch in self._leaders:
             raise LogInvariantError(f"leadership: members {self._leaders[epoch][0]} and {sid} both lead epoch {epoch}")
         missing = [
@@ -124,13 +129,14 @@ class LogAgreement:
         ]
         if missing:
             raise LogInvariantError(
-                f"durability: leader {sid} of epoch {epoch} begins after {zxid:#x}, without {missing[0]:#x}, which is applied"
+                f"durability: leader {sid} of epoch {epoch} begins after {zxid:#x}, without {missing[0]:#x}, which "
+                "is applied"
             )
         self._leaders[epoch] = sid, zxid
         self._newest = max(self._newest, epoch)
 
     def serving(self, sid: int, leader: int, epoch: int, zxid: int) -> None:
-        """The member serves as a learner, its state ending with this entry."""
+        """Check a learner that starts serving with a state that ends with ``zxid``."""
         known = self._leaders.get(epoch)
         if known is None:
             raise LogInvariantError(f"leadership: learner {sid} serves in epoch {epoch}, which is not established")
@@ -140,5 +146,6 @@ class LogAgreement:
             )
         if self._place(sid, zxid, "serves") < self._place(sid, known[1], "serves"):
             raise LogInvariantError(
-                f"durability: learner {sid} serves in epoch {epoch} from {zxid:#x}, before its initial history {known[1]:#x}"
+                f"durability: learner {sid} serves in epoch {epoch} from {zxid:#x}, before its initial history "
+                f"{known[1]:#x}"
             )

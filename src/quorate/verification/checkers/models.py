@@ -1,37 +1,38 @@
-"""Sequential specifications: what a register, a map, a queue or a lock answers when it is asked one thing at a time.
+"""Sequential specifications: the results that a register, map, queue or lock gives to one operation at a time.
 
-A model reads operations into calls, one list of calls for each part that can be judged by itself (its key), and says what a
-call makes of a state. States are small, hashable and never changed in place. Names of operations are ours or Jepsen's:
+A model converts operations into calls, with one list of calls for each key that can be checked independently. It also
+defines how a call changes a state. States are small, hashable and immutable. Operation names are ours or Jepsen's:
 
-======== ========================================= ================= =====================================================
-model    operation                                 value             result
-======== ========================================= ================= =====================================================
-register read                                                        the value
-         write                                     the value
-cas-     the above, and cas                        [old, new]        false: the value was another
-kv       get (read)                                                  the value or null, or {"value": v, "version": n}
-         put (write, set)                          the value         {"version": n} if it has one
-         append: adds to the end of a text         the text          {"version": n} if it has one
-         cas                                       [old, new], or    false: not as expected; {"version": n} if it has one
-                                                   {"version": n or
-                                                   null, "value": v}
-         delete                                    {"version": n}    whether it was deleted
-                                                   to expect one
-regis-   txn                                       [["r", key,       the same list with the values read
-ters                                               null], ["w", key,
-                                                   value], ...]
-queue    enqueue (push, offer)                     the value
-         dequeue (pop, poll)                                         the value, or null: the queue was empty
-         drain                                                       the list of values dequeued
-lock     acquire (lock)                            {"owner": name},  a fencing token or {"token": n} if there are any;
-                                                   else the process  false: it was held
-         release (unlock)                          the same          false: the process did not hold it
-         lost (expire): the holder's lease ended   the same
-======== ========================================= ================= =====================================================
+======== ======================= ============================= ===================================================
+model    operation               value                         result
+======== ======================= ============================= ===================================================
+register read                                                  the value
+         write                   the value
+cas-     the above, and cas      [old, new]                    false if the value was different
+register
+kv       get (read)                                            the value, null, or {"value": v, "version": n}
+         put (write, set)        the value                     {"version": n} if there are versions
+         append                  the string to add at the end  {"version": n} if there are versions
+         cas                     [old, new], or {"version": n  false on a mismatch;
+                                 or null, "value": v}          {"version": n} if there are versions
+         delete                  {"version": n} to expect one  whether the key was deleted
+regis-   txn                     [["r", key, null],            the same list with the values that were read
+ters                             ["w", key, value], ...]
+queue    enqueue (push, offer)   the value
+         dequeue (pop, poll)                                   the value, or null if the queue was empty
+         drain                                                 the list of dequeued values
+lock     acquire (lock)          {"owner": name}; the default  a fencing token or {"token": n} if there are any;
+                                 is the process                false if the lock was held
+         release (unlock)        the same                      false if the process did not hold the lock
+         lost (expire): the      the same
+         holder's lease ended
+======== ======================= ============================= ===================================================
 
-Other results of operations that succeeded are not looked at. An operation that failed had no effect and shows nothing.
-A read that returned null found nothing; with ``null_unknown`` it shows nothing, as in Jepsen's registers.
-``registers``, ``queue``, ``lock`` and ``znode`` have modules of their own. Versions grow while a key exists and start anew after a delete.
+Other results of successful operations are ignored. A failed operation had no effect and reveals nothing. A read that
+returned null found no value. With ``null_unknown`` it reveals nothing, as in Jepsen's registers. Versions increase
+while a key exists, and restart after a delete.
+
+The models ``registers``, ``queue``, ``lock`` and ``znode`` have their own modules.
 """
 
 from collections.abc import Iterator
@@ -41,14 +42,15 @@ from quorate.errors import UsageError
 from quorate.verification.history import NEVER, History, Operation
 from quorate.verification.values import ANY, Marker, freeze, show
 
-INCONSISTENT: Final = Marker("refused")
-"""What ``Model.step`` returns for a call that cannot happen in a state."""
+INCONSISTENT: Final = Marker("inconsistent")
+"""The result of ``Model.step`` for a call that is illegal in the given state."""
 
 
 class Call:
-    """An operation as a model takes it. ``code``, ``argument``, ``seen`` and ``owner`` are the model's, all hashable.
+    """An operation in a model's terms. The model defines ``code``, ``argument``, ``seen`` and ``owner``, all hashable.
 
-    ``known`` says that it took effect between ``began`` and ``finished``; otherwise it may have, once, after ``began``.
+    If ``known`` is set, the call took effect between ``began`` and ``finished``. Otherwise, it took effect at most once
+    after ``began``.
     """
 
     __slots__ = ("argument", "began", "code", "finished", "known", "operation", "owner", "seen")
@@ -72,36 +74,41 @@ class Call:
         self.finished = operation.finished if self.known else NEVER
 
     def signature(self) -> tuple[Any, ...]:
-        """Calls of unknown outcome with equal likeness can stand for each other."""
+        """Return a key that is equal for interchangeable calls with unknown outcome."""
         return (self.code, self.argument, self.seen, self.owner)
 
 
 class Model:
-    """``initial`` is the state that each part starts from; ANY, where a model takes it, is one that is not known."""
+    """A sequential specification. Each key starts in the state ``initial``. Some models accept ANY for an unknown
+    one.
+    """
 
     name: str = ""
     initial: Any = None
     codes: dict[str, int]
     pure: frozenset[int] = frozenset()
-    """Codes of calls that never change anything, whatever the state."""
+    """The codes of calls that never change the state."""
     null_unknown = False
-    """Whether a read that returned null is one whose result is not known."""
+    """True if a read that returned null has an unknown result."""
 
     def step(self, state: Any, call: Call) -> Any:
-        """The state after ``call``, or REFUSED. Returns ``state`` itself where it stays as it is."""
+        """Return the state after ``call``, or INCONSISTENT. Return the object ``state`` itself if nothing changes."""
         raise NotImplementedError
 
     def explain(self, state: Any, call: Call) -> str:
-        """Why ``step`` refuses ``call`` in ``state``."""
+        """Return the reason why ``step`` rejects ``call`` in ``state``."""
         raise NotImplementedError
 
     def calls(self, operation: Operation, code: int) -> Iterator[Call]:
-        """What an operation of one of ``codes`` amounts to; nothing if it neither changed nor showed anything."""
+        """Yield the calls of an operation. Yield none if the operation neither changed nor revealed anything."""
         raise NotImplementedError
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        """One key's calls as the search takes them: without those of unknown outcome whose effect nobody can have seen,
-        where leaving them out is sound. What calls are given may be made ready here, knowing the others."""
+        """Return one key's calls for the search.
+
+        A model may omit calls with unknown outcome whose effect cannot have been observed, where that is sound. It may
+        also precompute the arguments of calls from the whole list.
+        """
         return calls
 
     def describe(self, state: Any) -> str:
@@ -111,14 +118,16 @@ class Model:
         return freeze(operation.key)
 
     def parts(self, history: History) -> list[tuple[Any, list[Call]]]:
-        """The calls by key, in the order of their invocations. Raises UsageError for what the model does not know."""
+        """Return the calls by key, in invocation order. Raise UsageError for an unsupported operation."""
         split: dict[Any, list[Call]] = {}
         for number, operation in enumerate(history.operations):
             try:
                 code = self.codes.get(operation.name)
                 if code is None:
                     known = ", ".join(self.codes)
-                    raise UsageError(f"the model {self.name} knows no operation {operation.name!r}, only {known}")
+                    raise UsageError(
+                        f"the model {self.name} does not support the operation {operation.name!r}, only {known}"
+                    )
                 if self.null_unknown and code in self.pure and operation.result is None:
                     continue
                 for call in self.calls(operation, code):
@@ -141,7 +150,7 @@ def _pair(operation: Operation) -> tuple[Any, Any]:
 
 
 class Register(Model):
-    """One value that is read and written, and with ``cas`` compared and set."""
+    """A read/write register. With ``cas``, it also supports compare-and-set."""
 
     pure = frozenset({_READ, _DIFFERS})
 
@@ -184,8 +193,8 @@ class Register(Model):
         return f"it did not find {show(call.argument[0])}, which the register holds"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        # A write whose value no read returned and no swap expects can be left out of any order that has it; unless a
-        # swap was refused, which needs a value other than the expected, whichever.
+        # An unknown write can be omitted if no read returned its value and no cas expects it. The exception is a
+        # history with a failed cas, which any value other than the expected one can explain.
         if any(call.code == _DIFFERS for call in calls):
             return calls
         seen = {call.seen for call in calls if call.code == _READ} | {c.argument[0] for c in calls if c.code == _CAS}
@@ -196,9 +205,10 @@ _GET, _PUT, _KV_CAS, _NOT_SWAPPED, _DELETE, _APPEND = range(6)
 
 
 class KeyValue(Model):
-    """A map whose keys are judged one by one.
+    """A map whose keys are checked independently.
 
-    A key's state is None (absent) or (value, version, exact): if not exact, the version is greater than that.
+    A key's state is None (absent) or ``(value, version, exact)``. If ``exact`` is False, the real version is greater
+    than ``version``.
     """
 
     name = "kv"
@@ -317,7 +327,8 @@ class KeyValue(Model):
         return show(value) if version < 0 else f"{show(value)} after version {version}"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        # As for registers. Versions and whether a delete found something tell of writes whose values nobody saw.
+        # The rule is that of ``Register``. But versions and the results of deletes reveal writes whose values were
+        # never read.
         expected = set()
         for call in calls:
             code = call.code
@@ -344,7 +355,7 @@ class KeyValue(Model):
 
 
 def _expected(value: Any) -> int | None:
-    """The version that a conditional operation expects, None for none."""
+    """Return the version that a conditional operation expects, or None."""
     version = value.get("version") if isinstance(value, dict) else None
     if version is not None and type(version) is not int:
         raise UsageError(f"the expected version is {show(version)}, expected an integer")
@@ -364,14 +375,14 @@ def _fits(state: Any, by_version: bool, old: Any) -> bool:
 
 
 def _at(state: Any, version: int) -> Any:
-    """``state`` once its version is known to be ``version``."""
+    """Return ``state`` refined to the exact ``version``, or INCONSISTENT."""
     if state[2]:
         return state if state[1] == version else INCONSISTENT
     return (state[0], version, True) if version > state[1] else INCONSISTENT
 
 
 def _after(state: Any, value: Any, version: int | None) -> Any:
-    """``value`` put over ``state``, giving ``version`` if that is known."""
+    """Return the state after writing ``value``. ``version`` is the resulting version, if it is known."""
     bound = -1 if state is None or state is ANY else state[1]
     if version is None:
         return (value, bound, False)

@@ -1,4 +1,4 @@
-"""Several registers that transactions read and write at once, as a sequential specification. Operations: see the table in ``models``."""
+"""The sequential specification of transactions over several registers. ``models`` lists its operations."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -13,7 +13,11 @@ _NAMES = {"r": False, "read": False, "w": True, "write": True}
 
 
 class Registers(Model):
-    """The state is a set of (key, value); a register that it does not name was never written. Each call has (whether it writes, key, value) of its steps."""
+    """Registers that transactions read and write atomically.
+
+    The state is a set of ``(key, value)`` without the registers that were never written. A call's argument has
+    ``(is a write, key, value)`` for each step.
+    """
 
     name = "registers"
     pure = frozenset({_READS})
@@ -67,6 +71,6 @@ class Registers(Model):
         return ", ".join(sorted(f"{show(key)} holds {show(value)}" for key, value in state)) or "nothing is written"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
-        # as for one register: what nobody read can be left out of any order that has it
+        # As for one register, an unknown write that was never read can be omitted.
         seen = {(key, value) for call in calls if call.known for writes, key, value in call.argument if not writes}
         return [call for call in calls if call.known or any((key, value) in seen for _, key, value in call.argument)]

@@ -1,7 +1,6 @@
-"""The table of what a history can be judged by, for ``quorate check`` and for tests that take the name from a history.
+"""The checkers by model name, for ``quorate check`` and for tests that take the name from a history.
 
-A checker of another kind than the linearizability of a model joins the table with a function that returns what is wrong,
-one sentence each (``findings``).
+To add a checker other than linearizability, pass ``findings`` a function that returns one sentence per finding.
 """
 
 import time
@@ -22,8 +21,15 @@ from quorate.verification.values import ANY, show
 
 
 class Options:
-    """``time_limit`` in seconds of ``clock``; ``initial`` is a state (ANY for one not known); ``reads`` is for znodes; with ``null_unknown`` a read that
-    returned null shows nothing."""
+    """The options of a check.
+
+    Attributes:
+        time_limit: The limit in seconds, or None for no limit.
+        initial: The initial state, or ANY if it is unknown.
+        reads: True to check the reads of the znode model too.
+        null_unknown: True if a read that returned null reveals nothing.
+        clock: The clock for the time limit.
+    """
 
     __slots__ = ("clock", "initial", "null_unknown", "reads", "time_limit")
 
@@ -43,7 +49,9 @@ class Options:
 
 
 class Report:
-    """``summary`` is one sentence, ``details`` text for people ("" if there is nothing to add), ``page`` HTML of the same."""
+    """The result of a check: a one-sentence ``summary``, readable ``details`` (or ""), and the same as an HTML
+    ``page``.
+    """
 
     __slots__ = ("details", "outcome", "page", "summary")
 
@@ -58,7 +66,7 @@ Checker = Callable[[History, Options], Report]
 
 
 def linearizable(make: Callable[[Options], Model]) -> Checker:
-    """The checker of a model that takes of the options what it knows; the others must be left alone."""
+    """Return a linearizability checker for the model that ``make`` builds from the options."""
 
     def check(history: History, options: Options) -> Report:
         model = make(options)
@@ -77,7 +85,8 @@ def linearizable(make: Callable[[Options], Model]) -> Checker:
             named = f" ({keys}{f' and {more} more' if more > 0 else ''})" if keys else ""
             return Report(
                 "unknown",
-                f"undecided: {verdict.reason}, with {len(verdict.undecided)} of {_count(verdict.keys, 'key')}{named} still open",
+                f"undecided: {verdict.reason}, with {len(verdict.undecided)} of {_count(verdict.keys, 'key')}{named} "
+                "still open",
             )
         return Report("ok", f"linearizable: {summary}")
 
@@ -85,11 +94,11 @@ def linearizable(make: Callable[[Options], Model]) -> Checker:
 
 
 def findings(check: Callable[[History], list[str]]) -> Checker:
-    """The checker of a function that returns what is wrong."""
+    """Return a checker for a function that returns one sentence per finding."""
 
     def check_history(history: History, options: Options) -> Report:
         if options.initial is not None or options.reads or options.null_unknown:
-            raise UsageError("this model takes no initial state and no choice of reads")
+            raise UsageError("this model takes no initial state and no option for reads")
         problems = check(history)
         if problems:
             return Report("violation", f"{_count(len(problems), 'finding')}", "".join(f"{w}\n" for w in problems))
@@ -116,7 +125,7 @@ def _without_reads(make: Callable[[Options], Model]) -> Checker:
 
     def check(history: History, options: Options) -> Report:
         if options.reads:
-            raise UsageError("only the model znode has reads to choose")
+            raise UsageError("only the znode model has an option for reads")
         return checker(history, options)
 
     return check
@@ -137,11 +146,20 @@ CHECKERS: Final[dict[str, tuple[str, Checker]]] = {
     "zookeeper": ("all that ZooKeeper guarantees its clients", findings(zookeeper.check)),
     "znode": ("writes to each ZooKeeper node", linearizable(lambda o: Znode(o.initial, reads=o.reads))),
 }
-"""Name to purpose and checker."""
+"""The description and the checker of each model name."""
 
 
 def check_history(history: History, model: str | None = None, options: Options | None = None) -> Report:
-    """Judge by ``model``, or by the one that the history names. Raises UsageError."""
+    """Check a history.
+
+    Args:
+        history: The operations.
+        model: A key of ``CHECKERS``. The default is the model that the history names.
+        options: The options of the check.
+
+    Raises:
+        UsageError: The model is missing or unknown, or does not support the history or the options.
+    """
     name = model or history.model
     if name is None:
         raise UsageError("the history names no model, so one must be given")

@@ -1,7 +1,7 @@
-"""A counter-example drawn: what each client did and saw around the point from which no order goes on.
+"""The rendering of a linearizability violation: the clients' operations around the point where no order continues.
 
-As text, one line an operation with its bar, and as one HTML file that needs nothing else. Bars stand by the order of the
-events, not by time, so that short operations next to long ones stay readable.
+The text form has one line and one bar per operation. The HTML form is one self-contained file. Bars are positioned by
+the order of events and not by time, so that short operations stay readable next to long ones.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ _TITLE: Final = 34
 
 
 def title(operation: Operation, limit: int = _TITLE) -> str:
-    """An operation in a few words: ``write 3``, ``read → 4``, ``put 1 → ? (no reply)``."""
+    """Return a short label for an operation, such as ``write 3``, ``read → 4`` or ``put 1 → ?`` (no reply)."""
     said = operation.name if operation.value in (None, {}) else f"{operation.name} {show(operation.value, limit)}"
     if operation.outcome == "unknown":
         return f"{said} → ?"
@@ -33,7 +33,9 @@ def title(operation: Operation, limit: int = _TITLE) -> str:
 
 
 class _Row:
-    """``order`` is the call's place in the partial linearization, 0 if it has none; ``begin`` and ``end`` are columns."""
+    """One bar. ``order`` is the call's position in the partial linearization, or 0. ``begin`` and ``end`` are
+    columns.
+    """
 
     __slots__ = ("begin", "call", "end", "note", "order")
 
@@ -45,13 +47,13 @@ class _Row:
 
 
 def _rows(failure: Failure, most: int) -> tuple[list[_Row], int]:
-    """The calls around the failure, at most ``most``, by their invocations, and the column at which there is no way on."""
+    """Return up to ``most`` calls around the failure in invocation order, and the column of the failure."""
     order = {id(placed.call): number for number, placed in enumerate(failure.placed, 1)}
     notes = {id(call): why for call, why in failure.open}
     blocked = failure.blocked
     rows = [_Row(blocked, 0, notes.get(id(blocked), ""))]
     rows += [_Row(call, 0, why) for call, why in failure.open if call is not blocked]
-    # of those that have a place, the latest tell most
+    # The latest linearized calls are the most relevant.
     placed = failure.placed[-max(most - len(rows), 0) :] if len(rows) < most else []
     rows = [*rows[:most], *(_Row(one.call, order[id(one.call)], "") for one in placed)]
     rows.sort(key=lambda row: (row.call.began, row.order))
@@ -66,10 +68,11 @@ def _rows(failure: Failure, most: int) -> tuple[list[_Row], int]:
 
 
 def text_report(failure: Failure) -> str:
-    """The counter-example as lines of text, ending with a newline."""
+    """Return the counterexample as lines of text, with a final newline."""
     blocked = failure.blocked.operation
     lines = [
-        f"Until {blocked.process}'s {title(blocked)} ended there is an order of the operations; up to that end there is none.",
+        f"Until {blocked.process}'s {title(blocked)} ended there is an order of the operations; up to that end there "
+        "is none.",
         "",
     ]
     shown = failure.placed[-_LAST_STATES:]
@@ -125,10 +128,13 @@ table { border-collapse: collapse } td, th { text-align: left; padding: 2px 14px
 th { font-weight: 600; border-bottom: 1px solid #ccc } code { font-family: ui-monospace, monospace; font-size: 13px }
 #lanes { overflow-x: auto; border: 1px solid #ddd; margin: 8px 0 }
 svg { display: block; font: 11px ui-monospace, monospace }
-.ok { fill: #b7dfc1; stroke: #3a7d4d } .fail { fill: #f3d19c; stroke: #96661a } .unknown { fill: #d5d8dd; stroke: #6b7280 }
-.blocked { fill: #f5a3a3; stroke: #b11f1f; stroke-width: 2 } .lane { fill: #f6f7f9 } .cut { stroke: #b11f1f; stroke-dasharray: 4 3 }
+.ok { fill: #b7dfc1; stroke: #3a7d4d } .fail { fill: #f3d19c; stroke: #96661a }
+.unknown { fill: #d5d8dd; stroke: #6b7280 }
+.blocked { fill: #f5a3a3; stroke: #b11f1f; stroke-width: 2 } .lane { fill: #f6f7f9 }
+.cut { stroke: #b11f1f; stroke-dasharray: 4 3 }
 .swatch { display: inline-block; width: 12px; height: 12px; border: 1px solid #555; margin: 0 4px 0 14px }
-@media (prefers-color-scheme: dark) { body { color: #e6e6e6; background: #16181c } .lane { fill: #1f2329 } svg text { fill: #e6e6e6 }
+@media (prefers-color-scheme: dark) { body { color: #e6e6e6; background: #16181c } .lane { fill: #1f2329 }
+  svg text { fill: #e6e6e6 }
   svg .on { fill: #111 } #lanes { border-color: #444 } }
 """
 _SCRIPT: Final = "const b=document.getElementById('lanes');b.scrollLeft=b.scrollWidth;"
@@ -136,7 +142,7 @@ _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; script-src 'uns
 
 
 def html_page(failure: Failure) -> str:
-    """The counter-example as a page that loads nothing from anywhere."""
+    """Return the counterexample as a self-contained HTML page."""
     blocked = failure.blocked.operation
     on = "" if failure.key is None else f" on {show(failure.key)}"
     head = f"No order of the operations{on}"
@@ -164,9 +170,12 @@ def html_page(failure: Failure) -> str:
             '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">',
             f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">',
             f"<title>{escape(head)}</title><style>{_STYLE}</style></head><body>\n",
-            f"<h1>{escape(head)}</h1>\n<p>Model {escape(failure.model.name)}, {len(failure.calls):,} operations. Until ",
-            f"{escape(blocked.process)}'s <code>{escape(title(blocked, 200))}</code> ended there is an order of the operations; ",
-            "up to that end there is none.</p>\n<h2>What ran when</h2>\n<p>Numbers are places in the longest order. Hover for ",
+            f"<h1>{escape(head)}</h1>\n<p>Model {escape(failure.model.name)}, {len(failure.calls):,} operations. "
+            "Until ",
+            f"{escape(blocked.process)}'s <code>{escape(title(blocked, 200))}</code> ended there is an order of the "
+            "operations; ",
+            "up to that end there is none.</p>\n<h2>What ran when</h2>\n<p>Numbers are places in the longest order. "
+            "Hover for ",
             f'details.{legend}</p>\n<div id="lanes">{_svg(failure)}</div>\n<h2>None of these can come next</h2>\n',
             _table(("process", "operation", "why not"), candidates),
             "<h2>The longest order</h2>\n",
@@ -192,7 +201,7 @@ def _svg(failure: Failure) -> str:
     parts: list[str] = []
     top = 4
     for process in sorted(by_process, key=lambda name: (len(name), name)):
-        # operations of one process that overlap (pipelined ones) get lanes of their own
+        # Overlapping (pipelined) operations of one process get separate lanes.
         ends: list[int] = []
         drawn: list[str] = []
         for row in by_process[process]:
@@ -228,6 +237,7 @@ def _bar(failure: Failure, row: _Row, left: int, top: int, last: int) -> str:
     label = title(operation) if not row.order else f"{row.order}  {title(operation)}"
     room = max(width // 7, 1)
     return (
-        f'<g><title>{escape(hover)}</title><rect class="{kind}" x="{x}" y="{top + 3}" width="{width}" height="20" rx="3"/>'
+        f'<g><title>{escape(hover)}</title><rect class="{kind}" x="{x}" y="{top + 3}" width="{width}" height="20" '
+        'rx="3"/>'
         f'<text class="on" x="{x + 4}" y="{top + 17}">{escape(label[:room])}</text></g>\n'
     )

@@ -1,13 +1,15 @@
-"""One node of ZooKeeper's tree as a sequential specification: created, set and deleted, with versions.
+"""The sequential specification of one ZooKeeper node, which is created, set and deleted, and has a version.
 
-It reads histories of ZooKeeper clients (create, delete, set, get, exists, multi ...; results are {"zxid", "stat", ...}, failures
-{"error": code}) and judges each path by itself. Writes are linearizable, and so is what a refused write shows, for the
-leader orders both. Plain reads are not: a client's own member answers them, in the order of that client only ("ZooKeeper:
-Wait-free coordination for Internet-scale systems", 2010, section 2.3), so they are left out unless ``reads`` is set, for clients
-that sync first or systems that promise more.
+The model reads histories of ZooKeeper clients (create, delete, set, get, exists, multi ...), and checks each path
+independently. A result is {"zxid", "stat", ...}, and a failure is {"error": code}.
 
-What the server does by itself counts as an operation of unknown outcome: an ephemeral node goes when its session expires, a
-container or a node with a time to live when the server finds it empty or old. A closed session takes its nodes with it.
+Writes are linearizable, and so are the errors of rejected writes, because the leader orders both. Plain reads are not,
+because the client's own server handles them in that client's order only ("ZooKeeper: Wait-free coordination for
+Internet-scale systems", 2010, section 2.3). Reads are therefore ignored unless ``reads`` is set, for clients that sync
+first or for systems with stronger guarantees.
+
+A deletion by the server counts as an operation with unknown outcome. The server deletes an ephemeral node when its
+session expires, a container when it is empty, and a TTL node when it is old. Closing a session deletes its nodes.
 """
 
 from collections.abc import Iterator
@@ -24,7 +26,7 @@ NODE_EXISTS: Final = -110
 NOT_EMPTY: Final = -111
 
 _SUFFIX_DIGITS: Final = 10
-"""Of a sequential node's name."""
+"""The number of digits in a sequential node's suffix."""
 
 _CREATE, _SET, _DELETE, _CHECK, _GET, _EXISTS, _EXPIRE, _MULTI, _ABSENT, _PRESENT, _OTHER_VERSION = range(11)
 
@@ -36,9 +38,10 @@ _ANY_VERSION: Final = -1
 
 
 class Znode(Model):
-    """The state is None (absent) or (data, version, owner): owner is the process of an ephemeral, else "".
+    """One node. The state is None (absent) or ``(data, version, owner)``.
 
-    Where a history begins with nodes that are there already, ANY as ``initial`` takes the first thing seen of each.
+    ``owner`` is the process of an ephemeral node, or "". For a history that starts with existing nodes, pass ANY as
+    ``initial``: the first observation of each node then defines its state.
     """
 
     name = "znode"
@@ -46,7 +49,7 @@ class Znode(Model):
 
     def __init__(self, initial: Any = None, *, reads: bool = False) -> None:
         if initial is not None and initial is not ANY:
-            raise UsageError("a znode is absent or anything at the start")
+            raise UsageError("the initial state of a znode must be absent or unknown")
         self.initial = initial
         self._reads = reads
 
@@ -75,7 +78,7 @@ class Znode(Model):
         for path, calls in split.items():
             owners = {call.owner for call in calls if call.code == _CREATE and call.owner}
             calls += [Call(closes[owner], _EXPIRE, owner=owner) for owner in sorted(owners & closes.keys())]
-            # a session that was closed did not expire before, so nothing else took its nodes
+            # A closed session did not expire earlier, so only the close deleted its nodes.
             calls = [call for call in calls if call.code != _EXPIRE or call.known or call.owner not in closes]
             calls.sort(key=lambda call: call.began)
             parts.append((path, calls))
@@ -91,7 +94,7 @@ class Znode(Model):
         path, value, result = operation.key, _value(operation), operation.result
         if name not in _WRITES and name not in _READS:
             known = ", ".join([*_WRITES, *_READS, "multi", *sorted(_IGNORED)])
-            raise UsageError(f"the model znode knows no operation {name!r}, only {known}")
+            raise UsageError(f"the model znode does not support the operation {name!r}, only {known}")
         if not isinstance(path, str):
             raise UsageError(f"the key of {name} is {show(path)}, expected the path of a node")
         if outcome == "fail":
@@ -113,7 +116,10 @@ class Znode(Model):
             yield Call(operation, _EXPIRE, owner=owner, known=False)
 
     def _multi(self, operation: Operation) -> Iterator[tuple[str, Call]]:
-        """A refused one shows what stood against it only together with what it had done by then, so it is left out."""
+        """Yield the calls of a multi.
+
+        A failed multi is ignored, because its error depends on its own earlier operations.
+        """
         if operation.outcome == "fail":
             return
         ops = _value(operation).get("ops")
@@ -192,7 +198,7 @@ class Znode(Model):
         if code == _CREATE:
             return f"it created the node, {held}"
         if code == _ABSENT:
-            return f"it was told that there is no such node, {held}"
+            return f"it found no node, {held}"
         if code == _EXISTS:
             return f"it saw {'no node' if call.seen is None else f'version {call.seen}'}, {held}"
         if code == _SET:
@@ -205,8 +211,8 @@ class Znode(Model):
         if code == _GET:
             return f"it got {show(call.seen[0])} at version {call.seen[1]}, {held}"
         if code == _OTHER_VERSION:
-            return f"it was told that the version is not {call.argument}, {held}"
-        return f"it was told that the node is there, {held}"
+            return f"it found a version other than {call.argument}, {held}"
+        return f"it found the node, {held}"
 
     def describe(self, state: Any) -> str:
         if state is None or state is ANY:
@@ -217,7 +223,7 @@ class Znode(Model):
 
 
 class MultiStep:
-    """One write of a multi on the same path; equal to another that does the same."""
+    """One of several writes of a multi to the same path. Equivalent writes compare equal."""
 
     __slots__ = ("call",)
 
@@ -241,7 +247,7 @@ def _write(operation: Operation, name: str, value: dict[str, Any], result: Any) 
 
 
 def _error_calls(operation: Operation, error: int, value: dict[str, Any]) -> Iterator[Call]:
-    """What an error tells of the node itself. That a create found no node tells of its parent."""
+    """Yield what an error reveals about the node. NoNode for a create is about the parent, so it is ignored."""
     name = operation.name
     if error == NODE_EXISTS and name == "create" and not value.get("sequential"):
         yield Call(operation, _PRESENT)
@@ -264,7 +270,7 @@ def _observation(name: str, result: Any) -> Any:
 
 
 def _from_anything(call: Call) -> Any:
-    """The state after ``call`` on a node of which nothing is known; what stays unknown goes on as ANY."""
+    """Return the state after ``call`` on a node in an unknown state. The parts that stay unknown are ANY."""
     code = call.code
     if code == _CREATE:
         return (call.argument, 0, call.owner)
@@ -300,7 +306,7 @@ def _integer(value: Any, what: str) -> int:
 
 
 def _may_be(operation: Operation, path: str) -> bool:
-    """Whether a sequential create may have made ``path``."""
+    """Return whether a sequential create may have created ``path``."""
     prefix = operation.key
     digits = path[len(prefix) :] if isinstance(prefix, str) and path.startswith(prefix) else ""
     return len(digits) == _SUFFIX_DIGITS and digits.isdigit()

@@ -1,6 +1,6 @@
-"""State spaces over the production cores, for the explorer."""
+"""The explorer, an explicit-state model checker, and its state spaces over the production cores."""
 
 from quorate.common.mypyc import prefer_sources
 
-# the spaces pickle the cores
+# The state spaces pickle the cores, so they need the uncompiled modules.
 prefer_sources("quorate.consensus.")

@@ -1,7 +1,7 @@
-"""A trace that ends in a state that must not be, drawn: one lane per process, one row per step, time downwards.
+"""The rendering of a trace that ends in a violation: one lane per process, one row per step, and time running down.
 
-``text`` is for a terminal, ``html`` a single page without scripts in which messages are arrows from the row where they were
-sent to the row where they arrived.
+``text`` is for a terminal. ``html`` is a single page without scripts, which draws each message as an arrow from the row
+of its sending to the row of its arrival.
 """
 
 from html import escape
@@ -10,7 +10,7 @@ from typing import Final
 
 LANE_MIN: Final = 24
 LANE_MAX: Final = 44
-"""Columns of text that a lane may take."""
+"""The range of a lane's width, in text columns."""
 
 _ROW: Final = 17
 _LANE: Final = 330
@@ -20,21 +20,21 @@ _PAD: Final = 9
 
 
 class Row:
-    """One step: per lane, what happened there, the cause first; ``arrows`` are (row, lane) whence what arrived had come."""
+    """One step. ``lines`` has the text of each lane, starting with the cause."""
 
     __slots__ = ("arrows", "lines")
 
     def __init__(self) -> None:
         self.lines: dict[int, list[str]] = {}
         self.arrows: list[tuple[int, int, int]] = []
-        """(row and lane of the sender, lane of the receiver)."""
+        """The messages that arrived, as ``(sender's row, sender's lane, receiver's lane)``."""
 
     def add_line(self, lane: int, text: str) -> None:
         self.lines.setdefault(lane, []).append(text)
 
 
 class Counterexample:
-    """``verdict`` says what is wrong after the last row."""
+    """A trace for display. ``verdict`` describes the violation after the last row."""
 
     __slots__ = ("lanes", "rows", "verdict")
 
@@ -44,7 +44,7 @@ class Counterexample:
         self.rows = rows
 
     def text(self, width: int = 140) -> str:
-        """Lanes side by side in at most ``width`` columns, as far as each can have LANE_MIN."""
+        """Return the lanes side by side in at most ``width`` columns, provided that each gets ``LANE_MIN``."""
         lane = max(LANE_MIN, min(LANE_MAX, (width - 6) // len(self.lanes) - 2))
         lines = [self.verdict, f"a shortest trace to it, of {len(self.rows)} steps:", ""]
         lines.append(_columns("step", self.lanes, lane))
@@ -56,7 +56,7 @@ class Counterexample:
         return "\n".join([*lines, "", self.verdict]) + "\n"
 
     def html(self) -> str:
-        """A page of its own."""
+        """Return a self-contained HTML page."""
         tops: list[int] = []
         bottom = _TOP
         for row in self.rows:
@@ -100,7 +100,7 @@ def _arrow(from_y: int, sender: int, to_y: int, receiver: int) -> str:
 
 
 def _cell(lines: list[str], width: int) -> list[str]:
-    """Lines broken to ``width``; those after the cause are set in."""
+    """Wrap the lines to ``width``, and indent those after the cause."""
     cell: list[str] = []
     for index, line in enumerate(lines):
         first = "" if index == 0 else "  "

@@ -1,15 +1,16 @@
-"""Exhaustive exploration of a state space, breadth first.
+"""Exhaustive breadth-first exploration of a state space.
 
-A :class:`Space` says where a system starts, what may happen in each of its states, and which states must never be. The
-explorer visits every reachable state once, in the order of its distance from the start, so the first state found that must
-not be is reached by a shortest trace. Nothing of it depends on chance, hash seeds or time: the same space gives the same
-counts in the same order on every machine (unless the time budget ends it).
+A :class:`Space` defines the initial states, the transitions and the invariants. The explorer visits every reachable
+state once, in order of distance from the start, so it reaches the first violation by a shortest trace. It does not
+depend on randomness, hash seeds or time. A space gives the same counts in the same order on every machine, unless the
+time budget ends the run.
 
-States are kept by their ``key``, in full and not by a fingerprint: two different states are never taken for one. Of the way
-to a state only the number of its parent and the ordinal of the step are kept; the trace is found again by replaying.
+States are stored by their full ``key`` and not by a fingerprint, so two different states are never confused. Each state
+stores only the number of its parent and the ordinal of its step. A trace is rebuilt by replaying these steps.
 
-Counts are those of TLC, to be compared with it: ``generated`` counts the initial states and every successor, ``distinct``
-the different ones, and ``depth`` the states on a longest of the shortest traces, the initial one included.
+The counts are defined as in TLC, for comparison. ``generated`` counts the initial states and all successors, and
+``distinct`` the different ones. ``depth`` is the number of states on the longest of the shortest traces, including the
+initial state.
 """
 
 import time
@@ -24,30 +25,30 @@ ActionOut = TypeVar("ActionOut", covariant=True)
 _NO_PARENT: Final = -1
 _ORDINALS_MAX: Final = 0xFFFF
 _CLOCK_EVERY: Final = 256
-"""States expanded between two looks at the clock."""
+"""The number of states that are expanded between two checks of the clock."""
 
 End = Literal["complete", "violation", "states", "depth", "time"]
-"""Why an exploration ended: all was visited, a state that must not be was found, or which bound was reached."""
+"""The reason why an exploration ended: it visited all states, found a violation, or reached the named bound."""
 
 
 class Space(Protocol[State, ActionOut]):
-    """A system to explore. All answers depend on the arguments alone, and so does their order."""
+    """A system to explore. All results, and their order, must depend only on the arguments."""
 
     def initial(self) -> Iterable[State]:
-        """The states it may start in."""
+        """Return the initial states."""
 
     def successors(self, state: State) -> Sequence[tuple[ActionOut, State]]:
-        """Everything that may happen in a state, and the state that comes of it; at most 65,536 of them."""
+        """Return each enabled action with its resulting state. There may be at most 65,536."""
 
     def key(self, state: State) -> Hashable:
-        """Equal for two states exactly if they are the same state."""
+        """Return a value that is equal for two states if and only if they are the same."""
 
     def violation(self, state: State) -> str:
-        """Which invariant does not hold in a state, and how; empty if all hold."""
+        """Describe the invariant that the state violates, or return an empty string."""
 
 
 class Trace(Generic[State, Action]):
-    """A way from an initial state: ``steps[i]`` is what happened and the state it led to."""
+    """A path from an initial state. ``steps[i]`` is an action and its resulting state."""
 
     __slots__ = ("initial", "steps")
 
@@ -61,7 +62,7 @@ class Trace(Generic[State, Action]):
 
 
 class Exploration(Generic[State, Action]):
-    """What an exploration found."""
+    """The result of an exploration."""
 
     __slots__ = ("depth", "distinct", "end", "generated", "levels", "seconds", "trace", "violation")
 
@@ -77,17 +78,19 @@ class Exploration(Generic[State, Action]):
         self.end: End = end
         self.generated = generated
         self.levels = levels
-        """New states at each distance from the start."""
+        """The number of new states at each distance from the start."""
         self.distinct = sum(levels)
         self.depth = len(levels)
         self.seconds = seconds
         self.violation = violation
-        """Empty unless ``end`` is "violation"."""
+        """The violation. It is empty unless ``end`` is "violation"."""
         self.trace = trace
-        """A shortest way to the violation, if there is one."""
+        """A shortest trace to the violation, if there is one."""
 
 
 class Explorer(Generic[State, Action]):
+    """One breadth-first search of a ``Space``."""
+
     def __init__(
         self,
         space: Space[State, Action],
@@ -98,7 +101,16 @@ class Explorer(Generic[State, Action]):
         progress: Callable[[int, int, int], None] | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Bounds of 0 do not bind; ``time_budget`` in seconds. ``progress(depth, distinct, frontier)`` after each level."""
+        """Create an explorer. A bound of 0 means no limit.
+
+        Args:
+            space: The system to explore.
+            max_states: The limit on distinct states.
+            max_depth: The limit on the depth.
+            time_budget: The time limit in seconds.
+            progress: Called after each level with the depth, the distinct states and the size of the frontier.
+            clock: The clock for the time limit.
+        """
         self._space = space
         self._max_states = max_states
         self._max_depth = max_depth
@@ -112,7 +124,7 @@ class Explorer(Generic[State, Action]):
         self._began = 0.0
 
     def run(self) -> Exploration[State, Action]:
-        """Explore from the start; may be called once. Raises what the space raises."""
+        """Run the exploration. Call this only once. Exceptions of the space propagate."""
         self._began = self._clock()
         space = self._space
         key, violation = space.key, space.violation
@@ -173,7 +185,7 @@ class Explorer(Generic[State, Action]):
         return Exploration(end, self._generated, levels, self._clock() - self._began, "", None)
 
     def _found(self, wrong: str) -> Exploration[State, Action]:
-        """The state visited last must not be."""
+        """Return the result for a violation in the state that was visited last."""
         trace = self._trace(len(self._parents) - 1)
         return Exploration("violation", self._generated, self._levels, self._clock() - self._began, wrong, trace)
 

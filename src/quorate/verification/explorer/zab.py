@@ -1,19 +1,19 @@
-"""A Zab ensemble as a space to explore: every order of deliveries, writes, crashes and lost links, within bounds.
+"""The state space of a Zab ensemble: all orders of deliveries, writes, crashes and link failures, within bounds.
 
-A state is the members (:mod:`.zab_node`, the production cores), what is under way between them, what has happened so far as
-far as the invariants judge by it, and how much of each bound is spent. One step is one event at one member, and everything
-it does in consequence at once; deliveries on one link are in order, everything else is in any order.
+A state consists of the members (:mod:`.zab_node`, the production cores), the messages in flight, the history variables
+of the invariants, and the used part of each bound. A step is one event at one member, with all its immediate
+consequences. Deliveries on one link are ordered, and everything else can happen in any order.
 
-Links are connections of a learner to a leader. One that ends, by a member's will, a crash or by itself (``disconnects``), ends
-for each side at its own time, after all, some or none of what was still under way to it.
+A link is a learner's connection to a leader. It ends when a member closes it or crashes, or spontaneously
+(``disconnects``). Each side sees the end at its own time, after receiving all, some or none of the messages in flight.
 
-Who leads is decided by an oracle, as in the published protocol specification: any member that looks may be elected by any
-quorum that looks, whatever their histories, and others may join it; discovery has to sort that out. With ``elections`` the
-members' own fast leader election decides, over its own channels.
+An oracle elects the leader, as in the published protocol specification. Any looking quorum can elect any looking
+member, regardless of their histories, and others can join it. The discovery phase must handle that. With ``elections``,
+the members run their own fast leader election over separate channels.
 
-Members hold numbers for everything met before: a member in a given state, a message, the traffic, a record. A state is seven
-or so such numbers, so it is told from others exactly, and what an event does to a member in a given state is computed
-once by the real core and looked up afterwards.
+Member states, messages, network states and history variables are interned as numbers. A state is a tuple of about seven
+such numbers, so states are compared exactly. The real core computes the effect of an event on a member state once, and
+the result is cached.
 """
 
 import pickle
@@ -26,29 +26,35 @@ from quorate.verification.explorer.zab_invariants import HistoryVariables, first
 from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, NodeView, ZabNode
 
 CLOSE: Final = 0
-"""In a queue: the other side is gone, nothing follows."""
+"""The last item of a queue whose sender has closed the link."""
 GONE: Final = (-1,)
-"""For a queue: its receiver is gone, or will never read."""
+"""The value of a queue whose receiver is gone, or will never read."""
 
 MEMBERS_MAX: Final = 7
 BOUND_MAX: Final = 255
 
 Queue = tuple[int, ...]
 Link = tuple[int, Queue, Queue]
-"""(number, messages to the leader, messages to the learner); with a positive number an election channel and (queue, GONE)."""
+"""A link, as ``(number, messages to the leader, messages to the learner)``.
+
+A positive number denotes an election channel, which is ``(number, queue, GONE)``.
+"""
 Net = tuple[Link, ...]
 World = tuple[int, ...]
-"""Numbers: of each member's state, of the record, of the net, of the spent bounds; and 1 behind them if a core broke down."""
+"""The numbers of each member's state, the history variables, the network and the used bounds.
+
+An extra 1 at the end means that a core raised an error.
+"""
 Event = tuple[Any, ...]
 Action = tuple[Any, ...]
-"""What happens, by its name and where: see ``ZabSpace.successors``."""
+"""An action's name and its location. See ``ZabSpace.successors``."""
 
 CRASHES, DISCONNECTS, ELECTIONS = 0, 8, 16
-"""Where the counters of what is spent are in their number, in bits."""
+"""The bit offset of each counter in the number of the used bounds."""
 
 
 class Bounds:
-    """How much may happen. ``window``: committed entries a member keeps for learners, beyond which it sends its state."""
+    """The limits of an exploration."""
 
     __slots__ = ("crashes", "disconnects", "elections", "epochs", "members", "transactions", "window")
 
@@ -62,7 +68,20 @@ class Bounds:
         window: int = 500,
         elections: bool = False,
     ) -> None:
-        """``epochs``: how often a leader may be elected. Raises UsageError for what cannot be explored."""
+        """Validate the limits.
+
+        Args:
+            members: The size of the ensemble.
+            transactions: The limit on proposals.
+            crashes: The limit on crashes.
+            disconnects: The limit on link failures and leader timeouts.
+            epochs: The limit on elections of a leader.
+            window: The committed entries that a member keeps for learners. Beyond them, it sends a snapshot.
+            elections: True to run fast leader election instead of the oracle.
+
+        Raises:
+            UsageError: A limit is out of range.
+        """
         for name, value, least, most in (
             ("members", members, 1, MEMBERS_MAX),
             ("transactions", transactions, 0, BOUND_MAX),
@@ -82,7 +101,7 @@ class Bounds:
 
 
 class Effect:
-    """What an event does to a member: its new state, and what it sends and closes."""
+    """The effect of an event on a member: its new state, the messages that it sends and the links that it closes."""
 
     __slots__ = ("closes", "error", "node", "sends")
 
@@ -94,7 +113,7 @@ class Effect:
 
 
 class _Step:
-    """A state being changed into another."""
+    """A mutable state, used while one transition is computed."""
 
     __slots__ = ("error", "net", "nodes", "record", "spent")
 
@@ -109,7 +128,7 @@ class _Step:
 
 
 class ZabSpace:
-    """See the module's text. ``quorate.verification.explorer.explorer.Space`` of World and Action."""
+    """The ``explorer.Space`` of a Zab ensemble, over ``World`` and ``Action``."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
@@ -117,13 +136,13 @@ class ZabSpace:
         self.sids = tuple(range(1, bounds.members + 1))
         self.quorum = bounds.members // 2 + 1
         self.messages: list[Message] = [Message()]
-        """By number; 0 is CLOSE."""
+        """The messages by number. Number 0 is CLOSE."""
         self.nets: list[Net] = []
         self.records: list[HistoryVariables] = []
         self.views: list[NodeView] = []
-        """By the number of a member's state."""
+        """The view of each member state, by number."""
         self.local_steps = 0
-        """How many times a core was really run."""
+        """The number of times that a core was actually run."""
         self._frozen: list[bytes] = []
         self._nodes: dict[Hashable, int] = {}
         self._facts: dict[Hashable, int] = {}
@@ -136,7 +155,7 @@ class ZabSpace:
         self._verdicts: dict[tuple[int, ...], str] = {}
         self._start = self._first()
 
-    # ---- the space
+    # ---- Space
 
     def initial(self) -> list[World]:
         return [self._start]
@@ -195,7 +214,7 @@ class ZabSpace:
                 if len(self.records[state[self.count]].proposed) < bounds.transactions:
                     self._add(found, state, ("propose", index))
             else:
-                # without enough followers it can only wait for the end of initLimit, so that costs nothing
+                # Without enough followers, it can only wait for initLimit, so this uses no bound.
                 following = sum(other.following == index + 1 for other in views)
                 if following + 1 < self.quorum:
                     self._add(found, state, ("give up", index))
@@ -203,14 +222,14 @@ class ZabSpace:
                 self._add(found, state, ("time out", index))
 
     def _elect(self, found: list[tuple[Action, World]], state: World, views: list[NodeView], index: int) -> None:
-        """The oracle: join a leader, or be elected by a quorum that looks."""
+        """Add the oracle's choices: join a leader, or be elected by a looking quorum."""
         for other, leader in enumerate(views):
             if leader.role == LEADING:
                 self._add(found, state, ("follow", index, other))
         if self._spent(state, ELECTIONS) >= self.bounds.epochs:
             return
         if state == self._start:
-            # sids mean nothing to the oracle: all first elections are this one, renamed
+            # The oracle ignores sids, so all first elections are symmetric to this one.
             if index == 0:
                 self._add(found, state, ("elect", index, tuple(range(1, self.quorum))))
             return
@@ -233,7 +252,7 @@ class ZabSpace:
         if disconnects and _open(up) and _open(down):
             self._add(found, state, ("break", number))
 
-    # ---- one step
+    # ---- Transitions
 
     def _add(self, found: list[tuple[Action, World]], state: World, action: Action) -> None:
         count = self.count
@@ -257,7 +276,7 @@ class ZabSpace:
         return (state[self.count + 2] >> what) & 0xFF
 
     def _event(self, step: _Step, index: int, *event: Any) -> None:
-        """Something happens at a member; everything that comes of it follows."""
+        """Apply an event at a member, with all its consequences."""
         before = step.nodes[index]
         effect = self._effect(before, event)
         step.nodes[index] = effect.node
@@ -286,7 +305,7 @@ class ZabSpace:
             step.net[channel] = (up, down + queue)
 
     def _close(self, step: _Step, index: int, link: int) -> None:
-        """A member is done with a link: it reads no more of it, and the other side will see its end."""
+        """Close a member's side of a link. It reads no more from it, and the other side will see the end."""
         up, down = step.net.get(link, (GONE, GONE))
         if self.learner_of(link) == index:
             up, down = _ended(up), GONE
@@ -298,14 +317,14 @@ class ZabSpace:
             step.net[link] = up, down
 
     def learner_of(self, link: int) -> int:
-        """Index of the learner that a link's number stands for; the rest of the number are the leader and a count."""
+        """Return the index of a link's learner. The link's number also encodes the leader and a sequence number."""
         return (-link - 1) % (self.count * self.count) // self.count
 
     def leader_of(self, link: int) -> int:
         return (-link - 1) % self.count
 
     def _connect(self, step: _Step, learner: int) -> None:
-        """A dialling learner reaches its leader, if that leads."""
+        """Connect a learner to its chosen leader, if that member is leading."""
         leader = self.views[step.nodes[learner]].dialling - 1
         if leader < 0 or self.views[step.nodes[leader]].role != LEADING:
             return
@@ -316,7 +335,7 @@ class ZabSpace:
         self._event(step, leader, "accepted", link)
         self._event(step, learner, "connected", link)
 
-    # ---- the actions
+    # ---- Actions
 
     def _restart(self, step: _Step, index: int) -> None:
         running = [other for other, node in enumerate(step.nodes) if self.views[node].role != DOWN or other == index]
@@ -324,7 +343,7 @@ class ZabSpace:
             self._event(step, other, *self._reach(running, other, start=other == index))
 
     def _reach(self, running: list[int], index: int, start: bool = False) -> Event:
-        """An oracle hides who can be reached, which serves elections alone."""
+        """Return the event that reports reachable members. Only elections use it, so the oracle reports all."""
         reached = running if self.bounds.elections else range(self.count)
         return "start" if start else "reachable", tuple([other + 1 for other in reached if other != index])
 
@@ -396,7 +415,7 @@ class ZabSpace:
         up, down = step.net[link]
         step.net[link] = (*up, CLOSE), (*down, CLOSE)
 
-    # ---- what a member does, once for each state of it
+    # ---- Cached effects of events on members
 
     def _effect(self, number: int, event: Event) -> Effect:
         effect = self._effects.get((number, event))
@@ -405,7 +424,7 @@ class ZabSpace:
         return effect
 
     def run(self, frozen: bytes, event: Event) -> Effect:
-        """Let an event happen to a member as it was frozen."""
+        """Apply an event to a pickled member."""
         self.local_steps += 1
         node: ZabNode = pickle.loads(frozen)
         error = ""
@@ -419,7 +438,7 @@ class ZabSpace:
         return Effect(self.intern(node), sends, tuple(closes), error)
 
     def intern(self, node: ZabNode) -> int:
-        """The number of a member's state."""
+        """Return the number of a member's state."""
         state = node.sid, node.state()
         number = self._nodes.get(state)
         if number is None:
@@ -431,7 +450,7 @@ class ZabSpace:
         return number
 
     def node(self, number: int) -> ZabNode:
-        """A member as it was when its state was first met; the caller's own."""
+        """Return a new copy of the member with which this state was first seen."""
         node: ZabNode = pickle.loads(self._frozen[number])
         return node
 
@@ -458,7 +477,7 @@ class ZabSpace:
         return number
 
     def _first(self) -> World:
-        """All members start at once, on empty disks."""
+        """Return the initial state, in which all members start together with empty disks."""
         nodes = [
             self.intern(ZabNode(sid, self.sids, self.bounds.window, not self.bounds.elections)) for sid in self.sids
         ]
@@ -490,7 +509,7 @@ _ACTIONS: dict[str, Callable[..., None]] = {
 
 
 def freeze(node: ZabNode) -> bytes:
-    """A member for keeps. By pickling, not by a copy written out by hand, which would forget the first new field of a core."""
+    """Serialize a member. Pickling is safer than a hand-written copy, which would miss new fields of a core."""
     return pickle.dumps(node, pickle.HIGHEST_PROTOCOL)
 
 

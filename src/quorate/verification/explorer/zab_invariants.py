@@ -1,10 +1,12 @@
-"""What must never be in a Zab ensemble, as predicates of one state.
+"""The invariants of a Zab ensemble, as predicates of one state. Each describes its violation, or returns "".
 
-Names and meanings are those of the protocol specification of Apache ZooKeeper (protocol-spec/Zab.tla: Leadership1 to
-PrimaryIntegrity) and of the mixed specification (ProcessConsistency, LeaderLogCompleteness, CommittedLogDurability), whose
-"delivered" is here what a member's service applied in this life. Two are stated more strongly: PrefixConsistency also holds
-against everything applied by anyone ever, and CommittedLogDurability asks that a quorum has it on disk, not only that no
-truncation takes it away. LogOrder is ours: a disk holds an unbroken history.
+The names and meanings are those of Apache ZooKeeper's protocol specification (protocol-spec/Zab.tla: Leadership1 to
+PrimaryIntegrity) and of its mixed specification (ProcessConsistency, LeaderLogCompleteness, CommittedLogDurability).
+Their "delivered" is what a member's service has applied since its last start.
+
+Two invariants are stronger here. PrefixConsistency also compares with everything that any member ever applied.
+CommittedLogDurability requires a quorum to have the entries on disk, and not only that no truncation removes them.
+LogOrder is our own: the log on each disk has no gaps.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,7 +16,7 @@ from quorate.verification.explorer.zab_node import LEADING, Entries, NodeView
 
 
 class HistoryVariables:
-    """What the invariants remember of the past."""
+    """The facts about past states that the invariants need."""
 
     __slots__ = ("agreed", "leaders", "proposed")
 
@@ -25,17 +27,17 @@ class HistoryVariables:
         proposed: tuple[tuple[int, bytes, int], ...] = (),
     ) -> None:
         self.agreed = agreed
-        """The longest history that anyone ever applied."""
+        """The longest history that any member has applied."""
         self.leaders = leaders
-        """(epoch, sid) of every leader that a quorum acknowledged, sorted."""
+        """The sorted ``(epoch, sid)`` of every leader that a quorum acknowledged."""
         self.proposed = proposed
-        """(zxid, payload, sid) of every proposal, in order."""
+        """The ``(zxid, payload, sid)`` of every proposal, in order."""
 
     def state(self) -> tuple[Entries, tuple[tuple[int, int], ...], tuple[tuple[int, bytes, int], ...]]:
         return self.agreed, self.leaders, self.proposed
 
     def after(self, sid: int, view: NodeView) -> "HistoryVariables":
-        """The record once member ``sid`` is as ``view`` says."""
+        """Return the variables after member ``sid`` has changed to ``view``."""
         agreed, leaders = self.agreed, self.leaders
         if len(view.applied) > len(agreed):
             agreed = view.applied
@@ -47,11 +49,11 @@ class HistoryVariables:
 
 
 Views = Sequence[NodeView]
-"""Per member, in the order of their sids, which count from 1."""
+"""The view of each member, in sid order. Sids start at 1."""
 
 
 def leadership1(views: Views, record: HistoryVariables) -> str:
-    """At most one leader of an epoch."""
+    """Check that an epoch has at most one current leader."""
     leading: dict[int, int] = {}
     for sid, view in enumerate(views, 1):
         if view.role == LEADING and view.epoch:
@@ -62,7 +64,7 @@ def leadership1(views: Views, record: HistoryVariables) -> str:
 
 
 def leadership2(views: Views, record: HistoryVariables) -> str:
-    """Nor was there ever another."""
+    """Check that an epoch never had two leaders."""
     for (epoch, sid), (other_epoch, other) in zip(record.leaders, record.leaders[1:], strict=False):
         if epoch == other_epoch:
             return f"members {sid} and {other} both led epoch {epoch}"
@@ -70,7 +72,7 @@ def leadership2(views: Views, record: HistoryVariables) -> str:
 
 
 def prefix_consistency(views: Views, record: HistoryVariables) -> str:
-    """Of any two histories applied, one is the beginning of the other."""
+    """Check that of any two applied histories, one is a prefix of the other."""
     for sid, view in enumerate(views, 1):
         applied = view.applied
         if applied != record.agreed[: len(applied)]:
@@ -79,7 +81,7 @@ def prefix_consistency(views: Views, record: HistoryVariables) -> str:
 
 
 def integrity(views: Views, record: HistoryVariables) -> str:
-    """What is applied was proposed by a leader."""
+    """Check that every applied entry was proposed by a leader."""
     proposed = {(zxid, payload) for zxid, payload, _ in record.proposed}
     for sid, view in enumerate(views, 1):
         for entry in view.applied:
@@ -89,7 +91,7 @@ def integrity(views: Views, record: HistoryVariables) -> str:
 
 
 def agreement(views: Views, record: HistoryVariables) -> str:
-    """If one member applied a and another b, the one applied b or the other a."""
+    """Check that if one member applied a and another applied b, the first also applied b or the second a."""
     for one, first in enumerate(views, 1):
         for other, second in enumerate(views[one:], one + 1):
             only, alone = set(first.applied) - set(second.applied), set(second.applied) - set(first.applied)
@@ -99,7 +101,7 @@ def agreement(views: Views, record: HistoryVariables) -> str:
 
 
 def total_order(views: Views, record: HistoryVariables) -> str:
-    """If a member applied a before b, whoever applied b applied a before it."""
+    """Check that if a member applied a before b, every member that applied b applied a before it."""
     for one, first in enumerate(views, 1):
         for other, second in enumerate(views, 1):
             for index, entry in enumerate(first.applied):
@@ -108,14 +110,15 @@ def total_order(views: Views, record: HistoryVariables) -> str:
                     missing = [e for e in first.applied[:index] if e not in before]
                     if missing:
                         return (
-                            f"member {one} applied {text(missing)} before {text((entry,))}, which member {other} applied"
+                            f"member {one} applied {text(missing)} before {text((entry,))}, which member {other} "
+                            "applied"
                             " without"
                         )
     return ""
 
 
 def local_primary_order(views: Views, record: HistoryVariables) -> str:
-    """What one primary proposed is applied in that order, without gaps."""
+    """Check that one primary's proposals are applied in their order, without gaps."""
     for number, (zxid, payload, leader) in enumerate(record.proposed):
         for sid, view in enumerate(views, 1):
             applied = [(entry.zxid, entry.payload) for entry in view.applied]
@@ -129,7 +132,7 @@ def local_primary_order(views: Views, record: HistoryVariables) -> str:
 
 
 def global_primary_order(views: Views, record: HistoryVariables) -> str:
-    """Entries are applied in the order of their epochs."""
+    """Check that entries are applied in the order of their epochs."""
     for sid, view in enumerate(views, 1):
         epochs = [epoch_of(entry.zxid) for entry in view.applied]
         if epochs != sorted(epochs):
@@ -138,7 +141,7 @@ def global_primary_order(views: Views, record: HistoryVariables) -> str:
 
 
 def primary_integrity(views: Views, record: HistoryVariables) -> str:
-    """A leader that broadcasts has applied everything of older epochs that its followers have."""
+    """Check that an established leader has applied all entries of older epochs that its followers have applied."""
     for leader, primary in enumerate(views, 1):
         if not primary.established:
             continue
@@ -151,7 +154,7 @@ def primary_integrity(views: Views, record: HistoryVariables) -> str:
 
 
 def process_consistency(views: Views, record: HistoryVariables) -> str:
-    """From NEWLEADER on, a follower's history is a beginning of its leader's."""
+    """Check that after NEWLEADER, a follower's history is a prefix of its leader's."""
     for sid, view in enumerate(views, 1):
         if not view.synced or not view.following > 0:
             continue
@@ -167,17 +170,20 @@ def process_consistency(views: Views, record: HistoryVariables) -> str:
 
 
 def leader_log_completeness(views: Views, record: HistoryVariables) -> str:
-    """An established leader has everything of older epochs that anyone ever applied."""
+    """Check that an established leader has every entry of older epochs that any member has applied."""
     for sid, view in enumerate(views, 1):
         if view.established:
             missing = [e for e in record.agreed if epoch_of(e.zxid) < view.epoch and e not in view.history]
             if missing:
-                return f"leader {sid} of epoch {view.epoch} has {text(view.history)} without {text(missing)}, applied before"
+                return (
+                    f"leader {sid} of epoch {view.epoch} has {text(view.history)} without {text(missing)}, applied "
+                    "before"
+                )
     return ""
 
 
 def committed_log_durability(views: Views, record: HistoryVariables) -> str:
-    """A quorum has on disk what anyone ever applied."""
+    """Check that a quorum has on disk every entry that any member has applied."""
     agreed = record.agreed
     holders = [sid for sid, view in enumerate(views, 1) if view.durable[: len(agreed)] == agreed]
     if len(holders) * 2 <= len(views):
@@ -187,6 +193,7 @@ def committed_log_durability(views: Views, record: HistoryVariables) -> str:
 
 
 def log_order(views: Views, record: HistoryVariables) -> str:
+    """Check that the log on each disk has no gaps."""
     for sid, view in enumerate(views, 1):
         if view.log_gap:
             return f"on the disk of member {sid} {view.log_gap}"
@@ -211,7 +218,7 @@ INVARIANTS: dict[str, Callable[[Views, HistoryVariables], str]] = {
 
 
 def first_violation(views: Views, record: HistoryVariables) -> str:
-    """The first invariant that does not hold, and how; empty if all hold."""
+    """Describe the first violated invariant, or return an empty string."""
     for name, holds in INVARIANTS.items():
         if wrong := holds(views, record):
             return f"{name}: {wrong}"
@@ -219,7 +226,7 @@ def first_violation(views: Views, record: HistoryVariables) -> str:
 
 
 def text(entries: Iterable[ZabEntry]) -> str:
-    """Entries as ``epoch.counter``."""
+    """Format entries as ``epoch.counter``."""
     return ", ".join([f"{epoch_of(e.zxid)}.{e.zxid & 0xFFFFFFFF}" for e in entries]) or "nothing"
 
 

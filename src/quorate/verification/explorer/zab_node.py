@@ -1,11 +1,11 @@
-"""One member of a Zab ensemble as an explorer sees it: the production core, its disk, and what its service applied.
+"""The explorer's model of one Zab member: the production core, its disk and its applied entries.
 
-A :class:`ZabNode` is a life of a member: the real :class:`quorate.consensus.zab.peer.Peer` with a disk that carries out one
-write at a time, in order. The disk keeps exactly what was carried out; a crash loses the core and every write still waiting,
-but for a prefix of an append's entries that may have got there. The service is the list of entries applied.
+A :class:`ZabNode` wraps the real :class:`quorate.consensus.zab.peer.Peer` with a disk that performs one write at a
+time, in order. The disk keeps exactly the completed writes. A crash loses the core and all pending writes, except
+possibly a prefix of an append's entries. The service is the list of applied entries.
 
-No time passes in a node by itself: its clock stands still between events and is set on when a timer is to run out. That
-abstracts from every duration: whatever the limits are, they may end at any moment that the explorer picks.
+A node's clock stands still between events, and is advanced only to expire a timer. This abstracts from all durations:
+any timeout can expire at any moment that the explorer chooses.
 """
 
 from collections.abc import Hashable
@@ -32,9 +32,9 @@ from quorate.consensus.zab.replica import (
 
 TICK: Final = 1000 * MILLISECOND
 LIMIT: Final = 5
-"""initLimit and syncLimit in ticks; since time is abstract any value does."""
+"""The initLimit and syncLimit in ticks. Any value works, because time is abstract."""
 LONG: Final = 1000 * LIMIT * TICK
-"""Longer than every limit of a core together."""
+"""A duration longer than all timeouts of a core together."""
 
 Entries = tuple[ZabEntry, ...]
 
@@ -45,7 +45,7 @@ FOLLOWING: Final = "following"
 
 
 class Oracle(Election):
-    """An election that sends nothing and lasts until somebody outside says who won."""
+    """An election that sends no messages, and lasts until the explorer names the winner."""
 
     def look(self, now: int, last_zxid: int, current_epoch: int) -> None:
         self.state = 0
@@ -56,20 +56,20 @@ class Oracle(Election):
         self._reachable = sids
 
     def tick(self, now: int) -> None:
-        """Nothing happens by itself."""
+        """Do nothing, because the oracle has no timers."""
 
     def deadline(self) -> int:
         return NEVER
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
-        raise AssertionError("an oracle's electorate does not talk")
+        raise AssertionError("members do not exchange notifications when the oracle elects")
 
     def elect(self, leader: int) -> None:
         self._settle(Vote(leader, 0, 0))
 
 
 class NodeDisk:
-    """What survives a crash."""
+    """The state that survives a crash."""
 
     __slots__ = ("accepted_epoch", "current_epoch", "log", "snapshot", "snapshot_zxid")
 
@@ -79,7 +79,7 @@ class NodeDisk:
         self.log: Entries = ()
         self.snapshot_zxid = 0
         self.snapshot: Entries = ()
-        """The entries that the newest snapshot stands for."""
+        """The entries that the newest snapshot covers."""
 
     def apply_write(self, write: WriteRequest) -> None:
         if isinstance(write, Append):
@@ -98,7 +98,7 @@ class NodeDisk:
 
     @property
     def tail(self) -> Entries:
-        """What recovery hands to the core beside the snapshot."""
+        """The entries after the snapshot, which recovery passes to the core."""
         return tuple([entry for entry in self.log if entry.zxid > self.snapshot_zxid])
 
     @property
@@ -106,7 +106,7 @@ class NodeDisk:
         return self.snapshot + self.tail
 
     def find_gap(self) -> str:
-        """Where the log is not an unbroken history; empty if it is."""
+        """Describe the first gap in the log, or return an empty string."""
         before = self.snapshot_zxid
         for entry in self.tail:
             if not follows(before, entry.zxid):
@@ -119,12 +119,12 @@ class NodeDisk:
 
 
 class ZabNode:
-    """A member, running or not. What an event makes it do is taken with ``take``."""
+    """A running or stopped member. ``take`` collects the output of an event."""
 
     __slots__ = ("applied", "clock", "disk", "entered", "oracle", "peer", "sid", "voters", "window", "writes")
 
     def __init__(self, sid: int, voters: tuple[int, ...], window: int, oracle: bool) -> None:
-        """``window``: committed entries kept for learners. Down until ``start``."""
+        """Create a member, which is down until ``start``. It keeps ``window`` committed entries for learners."""
         self.sid = sid
         self.voters = voters
         self.window = window
@@ -135,9 +135,9 @@ class ZabNode:
         self.writes: list[WriteRequest] = []
         self.applied: Entries = ()
         self.entered = 0
-        """The epoch for which a quorum acknowledged this leader, which has told a learner so with NEWLEADER; else 0."""
+        """The epoch for which a quorum acknowledged this leader and it has sent NEWLEADER, or 0."""
 
-    # ---- events
+    # ---- Events
 
     def start(self, reachable: frozenset[int]) -> None:
         disk = self.disk
@@ -152,7 +152,7 @@ class ZabNode:
         peer.reachable(self.clock, reachable)
 
     def crash(self, torn: int) -> None:
-        """``torn``: how many entries of the append under way got to the disk all the same."""
+        """Crash the member. The first ``torn`` entries of the append in progress still reach the disk."""
         if torn:
             write = self.writes[0]
             assert isinstance(write, Append)
@@ -163,7 +163,7 @@ class ZabNode:
         self.entered = 0
 
     def write(self) -> None:
-        """The next write is carried out and reported."""
+        """Perform the next write, and report it to the core."""
         write = self.writes.pop(0)
         self.disk.apply_write(write)
         self._core.persisted(write.token)
@@ -184,7 +184,7 @@ class ZabNode:
         self._core.accepted(self.clock, link)
 
     def connected(self, link: int) -> None:
-        """The dial is answered; one that failed before is repeated first."""
+        """Complete the connection to the leader. If the last attempt failed, retry it first."""
         peer = self._core
         if not peer.dialling:
             self.clock = max(self.clock, peer.deadline())
@@ -195,12 +195,12 @@ class ZabNode:
         self._core.disconnected(self.clock, link)
 
     def time_out(self) -> None:
-        """The role's limits run out."""
+        """Expire the timeouts of the current role."""
         self.clock += LONG
         self._core.tick(self.clock)
 
     def settle(self) -> None:
-        """The election's wait for a better vote ends."""
+        """End the election's wait for a better vote."""
         self.clock = max(self.clock, self._core.deadline())
         self._core.tick(self.clock)
 
@@ -212,10 +212,10 @@ class ZabNode:
         assert self.peer is not None
         return self.peer
 
-    # ---- what came of them
+    # ---- Output
 
     def take(self) -> tuple[dict[int, list[Message]], list[int]]:
-        """Everything the core wants done is done or waits here; the messages it sends, by channel, and the links it closes."""
+        """Drain the core: queue its writes and apply its entries. Return its messages by channel and closed links."""
         if self.peer is None:
             return {}, []
         drained: ZabOutput = self.peer.drain()
@@ -234,19 +234,19 @@ class ZabNode:
                 if isinstance(message, NewLeader) and leader is not None:
                     self.entered = leader.epoch
                 elif isinstance(message, Snap):
-                    # its link asks the service for the state as it sends it
+                    # In production, the link gets the snapshot from the service when it sends this message.
                     message.snapshot = self.applied
         return drained.messages, drained.disconnects
 
     @property
     def dialling(self) -> int:
-        """The sid of the leader it wants to be connected to, -1 if none."""
+        """The sid of the leader that the member is connecting to, or -1."""
         learner = None if self.peer is None else self.peer.learner
         return learner.leader if learner is not None and learner.phase == LearnerPhase.CONNECTING else -1
 
     @property
     def torn(self) -> int:
-        """How many entries of the append under way, but not all, may get to the disk in a crash."""
+        """The largest number of entries of the append in progress that a crash can leave on disk, short of all."""
         write = self.writes[0] if self.writes else None
         return len(write.entries) - 1 if isinstance(write, Append) else 0
 
@@ -259,7 +259,7 @@ class ZabNode:
 
 
 class NodeView:
-    """What the invariants and the choice of actions look at."""
+    """The fields of a member that the invariants and the choice of actions use."""
 
     __slots__ = (
         "applied", "dialling", "durable", "epoch", "established", "following", "history", "log_gap", "role", "serving",
@@ -272,18 +272,18 @@ class NodeView:
         learner = None if peer is None else peer.learner
         self.role = DOWN if peer is None else LEADING if leader is not None else FOLLOWING if learner else LOOKING
         self.following = -1 if learner is None else learner.leader
-        """The sid of the leader followed, -1 if none."""
+        """The sid of the member's leader, or -1."""
         self.established = leader is not None and leader.established
         self.serving = learner is not None and learner.phase == LearnerPhase.SERVING
         self.synced = learner is not None and learner.phase >= LearnerPhase.ENTERING
-        """The leader's history has come to its end, NEWLEADER."""
+        """True once the learner has received the leader's whole history (NEWLEADER)."""
         self.epoch = node.entered if leader is not None else learner.epoch if learner is not None else 0
-        """Of a leader, only once a quorum acknowledged it."""
+        """The member's epoch. For a leader, it is set only once a quorum has acknowledged it."""
         self.applied = node.applied
         self.durable = node.disk.history
         self.log_gap = node.disk.find_gap()
         self.history: Entries = ()
-        """All that it has in memory, committed or not."""
+        """All entries in memory, committed or not."""
         if peer is not None:
             committed = peer.replica.history.committed
             self.history = node.applied + tuple([e for e in peer.replica.history.tail() if e.zxid > committed])
@@ -293,7 +293,7 @@ class NodeView:
         self.waiting = peer is not None and self.role == LOOKING and peer.election.waiting
 
     def facts(self) -> Hashable:
-        """What the invariants judge by."""
+        """Return the fields that the invariants depend on."""
         return (
             self.role, self.following, self.established, self.serving, self.synced, self.epoch, self.applied,
             self.durable, self.history, self.log_gap,

@@ -1,4 +1,4 @@
-"""A trace of a Zab ensemble, told for people: what each step did, in the words of the Zab papers and of ZooKeeper's packets."""
+"""The readable form of a Zab trace, in the terms of the Zab papers and of ZooKeeper's packets."""
 
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -32,7 +32,7 @@ from quorate.verification.explorer.zab_invariants import text
 from quorate.verification.explorer.zab_node import DOWN, NodeView
 
 Traffic = dict[tuple[int, int], Queue]
-"""By a link's number and way (0 to the leader, 1 to the learner), what is under way."""
+"""The messages in flight, by link number and direction (0 to the leader, 1 to the learner)."""
 
 _STATES = {
     State.LOOKING: "looking",
@@ -43,7 +43,7 @@ _STATES = {
 
 
 def format_trace(space: ZabSpace, trace: Trace[World, Action], violation: str) -> Counterexample:
-    """Draw a trace of ``space`` that ends in a violation."""
+    """Return the counterexample for a trace of ``space`` that ends in a violation."""
     formatter = _TraceFormatter(space, trace.initial)
     for action, world in trace.steps:
         formatter.add(action, world)
@@ -57,7 +57,7 @@ class _TraceFormatter:
         self._world = initial
         self._traffic = self._in_flight(initial)
         self._sent = {way: [-1] * len(queue) for way, queue in self._traffic.items()}
-        """Parallel to the traffic: the row in which each message was sent, -1 before the first."""
+        """The row in which each message in flight was sent, or -1 if that was before the first row."""
 
     def _in_flight(self, world: World) -> Traffic:
         traffic: Traffic = {}
@@ -67,7 +67,7 @@ class _TraceFormatter:
         return traffic
 
     def _ends(self, number: int, way: int) -> tuple[int, int]:
-        """Indices of the sender and the receiver."""
+        """Return the indices of the sender and the receiver."""
         space = self._space
         if number > 0:
             sender, receiver = divmod(number - 1, space.count)
@@ -134,7 +134,7 @@ class _TraceFormatter:
             row.add_line(index, f"history: {text(after.history)}")
 
     def _follow_traffic(self, row: Row, action: Action, traffic: Traffic) -> None:
-        """Say what was sent, and remember in which row."""
+        """Add the newly sent messages to the row, and record the row of each."""
         here = len(self.rows) - 1
         sent: dict[tuple[int, int], list[int]] = {}
         for way, queue in traffic.items():
@@ -151,12 +151,12 @@ class _TraceFormatter:
 
 
 _ACTION_TEXT = {
-    "restart": "starts again from its disk",
+    "restart": "restarts from its disk",
     "connect": "reaches the leader",
     "propose": "proposes a transaction",
     "give up": "gives up waiting",
-    "time out": "runs out of patience",
-    "settle": "waits no longer for a better vote",
+    "time out": "times out",
+    "settle": "stops waiting for a better vote",
 }
 
 
@@ -169,7 +169,7 @@ def _run(first: int, last: int) -> str:
 
 
 def describe(message: Message) -> str:
-    """A message in a few words; zxids as ``epoch.counter``."""
+    """Return a short description of a message, with zxids as ``epoch.counter``."""
     if isinstance(message, Notification):
         vote = message.vote
         return (
@@ -199,11 +199,11 @@ def _write(write: WriteRequest) -> str:
     if isinstance(write, Append):
         return f"entries {text(write.entries)}"
     if isinstance(write, Truncate):
-        return f"cut after {_zxid(write.zxid)}"
+        return f"truncated after {_zxid(write.zxid)}"
     if isinstance(write, StoreAcceptedEpoch):
         return f"accepted epoch {write.epoch}"
     if isinstance(write, StoreCurrentEpoch):
         return f"current epoch {write.epoch}"
     assert isinstance(write, InstallSnapshot)
     after = f" and {text(write.entries)}" if write.entries else ""
-    return f"snapshot as of {_zxid(write.zxid)}{after}, in place of all before"
+    return f"snapshot as of {_zxid(write.zxid)}{after}, replacing all earlier state"

@@ -1,4 +1,4 @@
-"""Each consumer alone: it goes through a partition in the order of its offsets, and leaves nothing out."""
+"""The checks of each consumer: it reads a partition in offset order, and skips no message."""
 
 from bisect import bisect_left
 from typing import Any
@@ -11,7 +11,7 @@ from quorate.verification.values import show
 
 
 class _Position:
-    """``next``: the offset from which the consumer reads on, None while it is not known; ``first``: where it was assigned to begin."""
+    """A consumer's position in a partition. ``next`` is its next offset (None if unknown), and ``first`` its start."""
 
     __slots__ = ("first", "next")
 
@@ -21,7 +21,7 @@ class _Position:
 
 
 def check(history: History, partitions: dict[Any, Partition], findings: Findings) -> None:
-    """Finds skips and steps back in polls, and notes in each partition what was passed. Raises UsageError."""
+    """Find skips and non-monotonic polls, and record the consumed ranges. Raise UsageError for an invalid history."""
     known = {
         name: sorted(offset for offset, message in partition.messages.items() if message in partition.polled)
         for name, partition in partitions.items()
@@ -78,6 +78,7 @@ def _advance(
                 more = f" and {len(skipped) - 1:,} more" if len(skipped) > 1 else ""
                 findings.add(
                     "poll skip",
-                    f"{process} went on to offset {offset} of {partition} without {skipped[0]}{more}, which others read",
+                    f"{process} skipped to offset {offset} of {partition} without {skipped[0]}{more}, which others "
+                    "read",
                 )
         position.next = offset + 1

@@ -1,9 +1,9 @@
-"""What was found wrong, by anomaly: thousands of one kind are told by the first few and a number."""
+"""The findings, grouped by anomaly. Each group reports its first few findings and the number of the others."""
 
 from typing import Final
 
 SHOWN: Final = 10
-"""Findings of one kind that are told in full."""
+"""The number of findings per anomaly that are reported in full."""
 
 
 class Findings:

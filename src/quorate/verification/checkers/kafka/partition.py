@@ -1,4 +1,4 @@
-"""What a history tells of each partition's log: which message is at which offset, who sent it, and what consumers have been over."""
+"""The log of each partition as a history shows it: offsets, senders and the ranges that consumers have read."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -10,33 +10,35 @@ from quorate.verification.values import freeze, show
 
 
 class Partition:
-    """One partition, as everybody together saw it."""
+    """The combined view of all clients of one partition."""
 
     __slots__ = ("deleted", "ends", "messages", "name", "offsets", "passed", "polled", "sends")
 
     def __init__(self, name: Any) -> None:
         self.name = name
         self.sends: dict[Any, Operation] = {}
-        """By message."""
+        """The send operation of each message."""
         self.messages: dict[int, Any] = {}
-        """By offset: the first message that was seen there."""
+        """The first message that was seen at each offset."""
         self.offsets: dict[Any, int] = {}
-        """By message: the first offset at which it was seen."""
+        """The first offset at which each message was seen."""
         self.polled: set[Any] = set()
-        """Messages that a consumer got."""
+        """The messages that any consumer received."""
         self.passed: list[tuple[int, int, str]] = []
-        """(from, below, consumer): offsets that a consumer has been over."""
+        """The offset ranges that consumers have passed, as ``(start, exclusive end, consumer)``."""
         self.ends: list[tuple[int, int, str]] = []
-        """(step, from, consumer): from that offset on, the consumer read all that was acknowledged before that step."""
+        """The reads to the end, as ``(step, start, consumer)``. Each covers all that was acknowledged before
+        ``step``.
+        """
         self.deleted = 0
-        """Messages before this offset may be gone."""
+        """The offset before which messages may have been deleted."""
 
     def __str__(self) -> str:
         return show(self.name)
 
 
 def records(operation: Operation) -> Iterator[tuple[Any, list[tuple[int, Any]]]]:
-    """Of a poll: each partition's name with (offset, message) pairs. Raises UsageError."""
+    """Yield each partition of a poll with its ``(offset, message)`` pairs. Raise UsageError for an invalid result."""
     result = operation.result
     if result is None:
         return
@@ -56,7 +58,11 @@ def _pairs(name: Any, found: Iterable[Any]) -> Iterator[tuple[int, Any]]:
 
 
 def partitions_of(history: History, findings: Findings, *, idempotent: bool) -> dict[Any, Partition]:
-    """Finds inconsistent offsets, duplicates, and reads of what was not written. Raises UsageError for what is no operation of Kafka's histories."""
+    """Build the partitions, and find inconsistent offsets, duplicates and reads of unwritten messages.
+
+    Raises:
+        UsageError: An operation does not belong to a Kafka history.
+    """
     partitions: dict[Any, Partition] = {}
 
     def learn(operation: Operation) -> None:
@@ -65,7 +71,7 @@ def partitions_of(history: History, findings: Findings, *, idempotent: bool) -> 
     def see(operation: Operation) -> None:
         _see(operation, partitions, findings, idempotent)
 
-    # whether a send failed must be known before its message is met
+    # The outcome of a send must be known before a read of its message is checked.
     for step in (learn, see):
         for number, operation in enumerate(history.operations):
             try:
@@ -76,7 +82,7 @@ def partitions_of(history: History, findings: Findings, *, idempotent: bool) -> 
 
 
 def _learn(operation: Operation, partitions: dict[Any, Partition]) -> None:
-    """Of an operation what must be known before reads are judged; its shape."""
+    """Validate an operation, and record what the checks of reads need."""
     name, key, value = operation.name, operation.key, operation.value
     if name == "send":
         partition = partitions.setdefault(key, Partition(key))
@@ -94,11 +100,11 @@ def _learn(operation: Operation, partitions: dict[Any, Partition]) -> None:
         if not isinstance(value, dict):
             raise UsageError(f"an assign of {show(value)}, expected {{partition: offset}}")
     elif name != "poll":
-        raise UsageError(f"the model kafka knows no operation {name!r}, only send, assign, poll and delete")
+        raise UsageError(f"the model kafka does not support the operation {name!r}, only send, assign, poll and delete")
 
 
 def _see(operation: Operation, partitions: dict[Any, Partition], findings: Findings, idempotent: bool) -> None:
-    """Of a send or poll that succeeded: what is where."""
+    """Record the offsets that a successful send or poll shows."""
     process = operation.process
     if operation.outcome != "ok":
         return
@@ -118,7 +124,7 @@ def _read(partition: Partition, message: Any, consumer: str, findings: Findings)
     partition.polled.add(message)
     send = partition.sends.get(message)
     if send is None:
-        findings.add("unwritten read", f"{consumer} read {show(message)} in {partition}, and nobody sent that")
+        findings.add("unwritten read", f"{consumer} read {show(message)} in {partition}, which was never sent")
     elif send.outcome == "fail" and send.finished != NEVER:
         findings.add(
             "aborted read", f"{consumer} read {show(message)} in {partition}, whose send by {send.process} failed"
@@ -126,7 +132,7 @@ def _read(partition: Partition, message: Any, consumer: str, findings: Findings)
 
 
 def _place(partition: Partition, offset: int, message: Any, process: str, findings: Findings, idempotent: bool) -> None:
-    """``process`` says that ``message`` is at ``offset``."""
+    """Record that ``process`` saw ``message`` at ``offset``."""
     there = partition.messages.setdefault(offset, message)
     if there != message:
         findings.add(

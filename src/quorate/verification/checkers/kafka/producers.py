@@ -1,4 +1,4 @@
-"""What was acknowledged to producers: it stays, and comes after all that was acknowledged before."""
+"""The checks of acknowledged sends: a message is not lost, and follows all that were acknowledged before it."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -17,7 +17,7 @@ def check(partitions: dict[Any, Partition], findings: Findings, *, idempotent: b
 
 
 def _check_losses(partition: Partition, acknowledged: Sequence[Operation], findings: Findings) -> None:
-    """A message that nobody read is lost if somebody has been over its offset, or read to the end after it was acknowledged."""
+    """Report each unread message whose offset a consumer passed, or that a later read to the end missed."""
     passed = _merged(partition.passed)
     for send in acknowledged:
         if freeze(send.value) in partition.polled or (send.result is not None and send.result < partition.deleted):
@@ -27,12 +27,13 @@ def _check_losses(partition: Partition, acknowledged: Sequence[Operation], findi
             where = f"{partition}" if send.result is None else f"offset {send.result} of {partition}"
             findings.add(
                 "lost write",
-                f"{show(send.value)} was acknowledged to {send.process} at {where}; nobody ever read it, though {reader} went past it",
+                f"{show(send.value)} was acknowledged to {send.process} at {where}; it was never read, although "
+                f"{reader} went past it",
             )
 
 
 def _reader(partition: Partition, passed: list[tuple[int, int, str]], send: Operation) -> str:
-    """A consumer that should have read the message; empty if there is none."""
+    """Return a consumer that should have read the message, or an empty string."""
     offset = send.result
     if offset is not None:
         for first, below, process in passed:
@@ -45,7 +46,7 @@ def _reader(partition: Partition, passed: list[tuple[int, int, str]], send: Oper
 
 
 def _merged(passed: list[tuple[int, int, str]]) -> list[tuple[int, int, str]]:
-    """The same offsets in few pieces, each with one of its consumers."""
+    """Merge overlapping ranges. Each result keeps one of its consumers."""
     merged: list[tuple[int, int, str]] = []
     for first, below, process in sorted(passed):
         if merged and first <= merged[-1][1]:
@@ -57,7 +58,10 @@ def _merged(passed: list[tuple[int, int, str]]) -> list[tuple[int, int, str]]:
 
 
 def _check_order(partition: Partition, sends: Sequence[Operation], findings: Findings, idempotent: bool) -> None:
-    """``sends`` are in the order of their invocations; each must come behind all that ended before it began, and an idempotent producer's own even if they were open at once."""
+    """Check that each send has a higher offset than all sends that completed before its invocation.
+
+    The sends of one idempotent producer must be ordered even if they were concurrent. ``sends`` is in invocation order.
+    """
     ended = sorted(sends, key=lambda send: send.finished)
     taken = 0
     highest: Operation | None = None
@@ -74,5 +78,6 @@ def _check_order(partition: Partition, sends: Sequence[Operation], findings: Fin
         if before is not None and before.result >= send.result:
             findings.add(
                 "non-monotonic send",
-                f"{send.process} was given offset {send.result} of {partition} for {show(send.value)}, after {before.process} was given {before.result}",
+                f"{send.process} was given offset {send.result} of {partition} for {show(send.value)}, after "
+                f"{before.process} was given {before.result}",
             )

@@ -1,29 +1,31 @@
-"""What ZooKeeper guarantees its clients, judged by what they saw, and by the committed log where it is to be had.
+"""The checker for ZooKeeper's guarantees. It uses the clients' history, and the committed log if that is available.
 
-Linearizable writes, FIFO order of each client, views that never go back, watch events before what they announce, sessions and
-their ephemerals, sequential names, all or nothing of a multi ("ZooKeeper: Wait-free coordination for Internet-scale systems",
-2010, section 2.3; "ZooKeeper Programmer's Guide").
+It checks linearizable writes, FIFO client order, monotonic reads, watch events that precede the data they announce,
+sessions and ephemeral nodes, sequential names, and the atomicity of multi ("ZooKeeper: Wait-free coordination for
+Internet-scale systems", 2010, section 2.3; "ZooKeeper Programmer's Guide").
 
-The operations of a history, all of JSON; a process is one session, and a client's next session is another process. Requests may
-be on their way at the same time; their replies come in order::
+All values in the history are JSON. A process is one session, so a client's next session is another process. Requests
+may be pipelined, and their replies arrive in order. The operations are::
 
-    name      key   value                                        result, if ok
-    connect   -     {"timeout": ms}                              {"session": int, "zxid": the last one seen}
+    name      key   value                                            result, if ok
+    connect   -     {"timeout": ms}                                  {"session": int, "zxid": the last one seen}
     create    path  {"data", "ephemeral", "sequential", "container"} {"path"}
-    delete    path  {"version"}                                  {}
-    set       path  {"data", "version"}                          {"stat"}
-    get       path  {"watch": bool}                              {"data", "stat"}
-    exists    path  {"watch": bool}                              {"stat": Stat or None}
-    children  path  {"watch": bool}                              {"children": sorted names, "stat"}
-    multi     -     {"ops": [[name, path, value], ...]}          {"results": a result for each}
-    sync      path  {}                                           {}
-    add_watch path  {"recursive": bool}                          {}
-    close     -     {}                                           {}
+    delete    path  {"version"}                                      {}
+    set       path  {"data", "version"}                              {"stat"}
+    get       path  {"watch": bool}                                  {"data", "stat"}
+    exists    path  {"watch": bool}                                  {"stat": Stat or None}
+    children  path  {"watch": bool}                                  {"children": sorted names, "stat"}
+    multi     -     {"ops": [[name, path, value], ...]}              {"results": a result for each}
+    sync      path  {}                                               {}
+    add_watch path  {"recursive": bool}                              {}
+    close     -     {}                                               {}
 
-Results also have ``"zxid"``, that of the reply's header, unless the client's library does not tell it: then less can be judged.
-Whatever the server refused is ``fail`` with ``{"zxid", "error": code}`` (a multi with ``"results"``, a code for each part). Data
-are strings; a Stat is ``{"czxid", "mzxid", "pzxid", "version", "cversion", "aversion", "ephemeralOwner", "dataLength",
-"numChildren"}``. Three things happen to a session without being asked for, as operations that end at once: ``event`` (path,
+A result also has the ``"zxid"`` of the reply header. If the client library does not expose it, fewer checks apply. A
+request that the server rejected is ``fail`` with ``{"zxid", "error": code}``, and a multi adds ``"results"`` with a
+code for each part. Data are strings. A Stat is ``{"czxid", "mzxid", "pzxid", "version", "cversion", "aversion",
+"ephemeralOwner", "dataLength", "numChildren"}``.
+
+Three notifications are recorded as operations that complete at once: ``event`` (with a path and
 ``{"type": "created" | "deleted" | "changed" | "child"}``), ``disconnected`` and ``expired``.
 """
 
@@ -36,7 +38,7 @@ __all__ = ["Log", "Replay", "check", "differences"]
 
 
 def check(history: History, replay: Replay | None = None) -> list[str]:
-    """What is wrong with the history, a sentence each. ``replay`` is of the history and every committed transaction."""
+    """Return one sentence per finding. ``replay`` is the replay of all committed transactions against ``history``."""
     found = order.check(history)
     if replay is None:
         known = AcknowledgedWrites(history)

@@ -1,6 +1,6 @@
-"""What clients know of the log between them, where nobody can show it: the transactions that were acknowledged.
+"""The checks that need no committed log: they use only the transactions that were acknowledged to clients.
 
-Every Stat names the transaction that made the node what it is, so that reads can be held against acknowledged writes.
+Every Stat names the transaction that last changed the node, so reads can be compared with acknowledged writes.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,18 +13,18 @@ from quorate.verification.history import NEVER, History, Operation
 
 
 class AcknowledgedWrites:
-    """``changes``: what acknowledged writes changed."""
+    """The acknowledged writes of a history. ``changes`` holds their effects."""
 
     def __init__(self, history: History) -> None:
         self.changes = Changes(complete=False)
         self._data: dict[tuple[str, int], tuple[str, Operation]] = {}
-        """What a transaction gave a node as its data."""
+        """The data that each transaction wrote to a node."""
         self._written: dict[str, list[tuple[int, Operation]]] = {}
-        """The acknowledged creations and changes of a node."""
+        """The acknowledged creates and updates of each node."""
         self._endings: dict[str, list[tuple[int, int]]] = {}
-        """What may have deleted a node: (zxid, or NEVER if that is not known, step of the history from which on it may have happened)."""
+        """The possible deletions of each node, as ``(zxid or NEVER if unknown, earliest step of the history)``."""
         self._persistent: set[str] = set()
-        """Nodes that only a deletion can end."""
+        """The nodes that only a delete request can remove."""
         expiring: set[str] = set()
         for op in history.operations:
             if op.name not in WRITES or op.outcome == "fail":
@@ -52,7 +52,7 @@ class AcknowledgedWrites:
                 self.changes.add("child", parent_of(path), zxid)
 
     def findings(self, history: History) -> Iterator[str]:
-        """What is wrong, a sentence each."""
+        """Yield one sentence per finding."""
         for written in self._written.values():
             written.sort(key=lambda entry: entry[0])
         for op in history.operations:
@@ -65,15 +65,22 @@ class AcknowledgedWrites:
         before = [entry for entry in self._written.get(path, ()) if entry[0] <= zxid]
         if stat is None:
             if before and path in self._persistent and not self._may_be_deleted(path, before[-1][0], zxid, op):
-                yield f"lost: {describe_op(op)} finds no node, but {describe_op(before[-1][1])} was acknowledged and nobody deleted it"
+                yield (
+                    f"lost: {describe_op(op)} finds no node, but {describe_op(before[-1][1])} was acknowledged and "
+                    "the node was not deleted"
+                )
             return
         if stat["mzxid"] > zxid:
             yield f"reads: {describe_op(op)} shows a change of {stat['mzxid']:#x}, which is later than its reply"
         if before and stat["mzxid"] < before[-1][0] and not self._may_be_deleted(path, before[-1][0], zxid, op):
-            yield f"lost: {describe_op(op)} shows the node as of {stat['mzxid']:#x}, without {describe_op(before[-1][1])}"
+            yield (
+                f"lost: {describe_op(op)} shows the node as of {stat['mzxid']:#x}, without {describe_op(before[-1][1])}"
+            )
         known = self._data.get((path, stat["mzxid"]))
         if known is not None and op.name == "get" and op.result["data"] != known[0]:
-            yield f"reads: {describe_op(op)} shows {op.result['data']!r}, but {describe_op(known[1])} wrote {known[0]!r}"
+            yield (
+                f"reads: {describe_op(op)} shows {op.result['data']!r}, but {describe_op(known[1])} wrote {known[0]!r}"
+            )
 
     def _may_be_deleted(self, path: str, after: int, until: int, read: Operation) -> bool:
         return any(
@@ -83,7 +90,7 @@ class AcknowledgedWrites:
 
 
 def _parts(op: Operation) -> Iterator[tuple[str, str, Mapping[str, Any], Mapping[str, Any]]]:
-    """Each single write of an operation, with its result ({} if that is not known)."""
+    """Yield each single write of an operation with its result, which is {} if it is unknown."""
     known = op.outcome == "ok" and isinstance(op.result, dict)
     if op.name == "multi":
         results = op.result["results"] if known else [{}] * len(op.value["ops"])

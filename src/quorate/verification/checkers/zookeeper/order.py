@@ -1,7 +1,7 @@
-"""In which order things happened: what holds between operations whatever is in the tree.
+"""The ordering guarantees between operations, which hold regardless of the tree's content.
 
-"ZooKeeper: Wait-free coordination for Internet-scale systems" (2010), section 2.3: writes are linearizable, and all requests of a
-client are executed in the order in which it sent them. The zxid of a reply tells both orders.
+Writes are linearizable, and a client's requests are executed in the order in which it sent them ("ZooKeeper: Wait-free
+coordination for Internet-scale systems", 2010, section 2.3). The zxid of a reply shows both orders.
 """
 
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ _EPOCH_BITS: Final = 32
 
 
 def zxid_of(operation: Operation) -> int:
-    """The zxid of the reply; -1 if there is none or the client's library does not tell it."""
+    """Return the zxid of the reply, or -1 if there is no reply or the client library does not expose it."""
     result = operation.result
     if operation.outcome == "unknown" or not isinstance(result, dict):
         return -1
@@ -29,7 +29,7 @@ def by_end(operations: list[Operation]) -> list[Operation]:
 
 
 def check(history: History) -> list[str]:
-    """What is wrong, a sentence each."""
+    """Return one sentence per finding."""
     requests = [op for op in history.operations if op.name in REQUESTS]
     return [
         *_writes_in_real_time(requests),
@@ -40,7 +40,7 @@ def check(history: History) -> list[str]:
 
 
 def _writes_in_real_time(requests: list[Operation]) -> Iterator[str]:
-    """A write that was asked for after another one had been acknowledged comes after it."""
+    """Check that a write that was sent after another one was acknowledged is ordered after it."""
     done = by_end([op for op in requests if op.name in WRITES and zxid_of(op) >= 0])
     latest: Operation | None = None
     place = 0
@@ -51,24 +51,26 @@ def _writes_in_real_time(requests: list[Operation]) -> Iterator[str]:
             place += 1
         if latest is not None and zxid_of(op) <= zxid_of(latest):
             yield (
-                f"real time: {describe_op(op)} was asked for after {describe_op(latest)} had been acknowledged, "
+                f"real time: {describe_op(op)} was sent after {describe_op(latest)} had been acknowledged, "
                 f"but does not come after it"
             )
 
 
 def _one_write_each(requests: list[Operation]) -> Iterator[str]:
-    """No two writes are the same transaction."""
+    """Check that no two writes have the same zxid."""
     seen: dict[int, Operation] = {}
     for op in requests:
         if op.name in WRITES and op.outcome == "ok" and zxid_of(op) >= 0:
             other = seen.setdefault(zxid_of(op), op)
             if other is not op:
-                yield f"zxids: {describe_op(other)} and {describe_op(op)} have the same"
+                yield f"zxids: {describe_op(other)} and {describe_op(op)} have the same zxid"
 
 
 def _syncs(requests: list[Operation]) -> Iterator[str]:
-    """A sync shows what its leader had committed. It asks no quorum, so that a leader that has been replaced and does not
-    know it yet may still answer: what later epochs wrote is not compared."""
+    """Check that a sync reflects all that its leader had committed.
+
+    A sync needs no quorum, so a deposed leader may still reply to it. Writes of later epochs are therefore ignored.
+    """
     writes = by_end([op for op in requests if op.name in WRITES and op.outcome == "ok" and zxid_of(op) >= 0])
     latest: dict[int, Operation] = {}
     place = 0
@@ -82,11 +84,14 @@ def _syncs(requests: list[Operation]) -> Iterator[str]:
             place += 1
         known = latest.get(zxid_of(op) >> _EPOCH_BITS)
         if known is not None and zxid_of(op) < zxid_of(known):
-            yield f"sync: {describe_op(op)} does not show {describe_op(known)}, which had been acknowledged before it was asked for"
+            yield (
+                f"sync: {describe_op(op)} does not show {describe_op(known)}, which had been acknowledged before it "
+                "was sent"
+            )
 
 
 def _each_client(history: History) -> Iterator[str]:
-    """Replies come in the order of the requests, and what a client sees never goes back, whichever servers it asks."""
+    """Check that replies arrive in request order, and that a client's zxid never decreases, on any server."""
     sessions: dict[str, list[Operation]] = {}
     for op in history.operations:
         sessions.setdefault(op.process, []).append(op)
@@ -101,7 +106,10 @@ def _one_client(operations: list[Operation]) -> Iterator[str]:
         if op.name not in REQUESTS or op.outcome == "unknown":
             continue
         if previous is not None and op.began < previous.began:
-            yield f"FIFO: the reply to {describe_op(op)} comes after that to {describe_op(previous)}, which was asked for later"
+            yield (
+                f"FIFO: the reply to {describe_op(op)} comes after that to {describe_op(previous)}, which was sent "
+                "later"
+            )
         previous = op
         if zxid_of(op) < 0:
             continue

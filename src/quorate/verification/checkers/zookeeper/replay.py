@@ -1,7 +1,8 @@
-"""The committed log against what clients saw: each write had its effect, once and in order, and each read shows a state that was.
+"""The comparison of the committed log with the clients' history.
 
-The log is carried out on the specification's tree. A reply with zxid Z speaks of the state after Z: a write was decided on the
-state before it, a read was taken from the state after the last transaction that its server had applied.
+Each write must take effect once and in order, and each read must show a state that existed. The log is applied to the
+specification's tree. A reply with zxid Z describes the state after Z. A write was validated against the state before
+it, and a read saw the state after the last transaction that its server had applied.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -38,14 +39,20 @@ Log = Sequence[tuple[int, Txn]]
 
 
 class Replay:
-    """``findings``: what is wrong, a sentence each; ``tree``: the state after the log; ``changes``: what watches could see."""
+    """The result of replaying a log against a history.
+
+    Attributes:
+        findings: One sentence per finding.
+        tree: The state after the log.
+        changes: The changes that can trigger watches.
+    """
 
     def __init__(self, history: History, log: Log) -> None:
         self.tree = Tree()
         self.changes = Changes(complete=True)
         self.findings: list[str] = []
         self._data: dict[tuple[str, int], bytes] = {("/", 0): b""}
-        """What each change of a node left in it."""
+        """The data of each node after each change."""
         self._log = log
         self._sessions = {
             op.result["session"]: op.process for op in history.operations if op.name == "connect" and op.outcome == "ok"
@@ -81,7 +88,7 @@ class Replay:
             self._read_without_zxid(op)
         for zxid, lost in sorted(writes.items()):
             for op in lost:
-                # an error need not be a transaction of its own
+                # An error does not always have its own transaction.
                 if op.outcome == "ok":
                     self._find(f"durability: {describe_op(op)} was acknowledged, but {zxid:#x} is not in the log")
         self._match(history)
@@ -97,7 +104,7 @@ class Replay:
             if session not in created:
                 self._find(f"durability: {process} was given session {session:#x}, but the log does not create it")
 
-    # ---- transactions
+    # ---- Transactions
 
     def _apply(self, txn: Txn) -> None:
         try:
@@ -106,12 +113,12 @@ class Replay:
                 if kind in ("created", "changed"):
                     self._data[path, txn.zxid] = self.tree.nodes[path].data
         except InvalidTransactionError as error:
-            self._find(f"log: {_described(txn)} cannot be carried out: {error}")
+            self._find(f"log: {_described(txn)} cannot be applied: {error}")
 
-    # ---- writes
+    # ---- Writes
 
     def _decide(self, op: Operation, txn: Txn) -> None:
-        """Whether the answer is right for the state just before the transaction."""
+        """Check the result code against the state just before the transaction."""
         expected_code = self.tree.expected_code(op.name, op.key, op.value)
         if op.outcome == "ok":
             if expected_code != Code.OK:
@@ -120,13 +127,13 @@ class Replay:
                 self._find(f"zxids: {describe_op(op)} is not what the log has there: {_described(txn)}")
             return
         if self._sessions.get(txn.session) != op.process or not (isinstance(txn.record, Error) or _failed(txn.record)):
-            return  # refused before it became a transaction; the zxid only says what the server had applied
+            return  # It was rejected without a transaction, so the zxid is only the server's last applied one.
         got = op.result["results"] if op.name == "multi" and "results" in op.result else op.result["error"]
         if got != expected_code and got not in _OF_SESSIONS:
-            self._find(f"writes: {describe_op(op)} failed with {got}, but should have been answered {expected_code}")
+            self._find(f"writes: {describe_op(op)} failed with {got}, but should have returned {expected_code}")
 
     def _show(self, op: Operation, txn: Txn) -> None:
-        """Whether what came back is what the transaction did."""
+        """Check that the reply matches what the transaction did."""
         if op.outcome != "ok":
             return
         record, result = txn.record, op.result
@@ -135,7 +142,7 @@ class Replay:
         elif op.name == "create":
             assert isinstance(record, Create)
             if result["path"] != record.path or not self._has_expected_name(op.key, op.value, record.path):
-                self._find(f"writes: {describe_op(op)} created {record.path}, and was told {result['path']}")
+                self._find(f"writes: {describe_op(op)} created {record.path}, but returned {result['path']}")
         elif op.name == "set":
             node = self.tree.nodes.get(op.key)
             self._compare(op, "stat", result["stat"], None if node is None else node.stat())
@@ -145,22 +152,22 @@ class Replay:
                 if name == "create" and isinstance(part, Create):
                     sequential = value.get("sequential")
                     if shown["path"] != part.path or (part.path != path and not sequential):
-                        self._find(f"writes: {describe_op(op)} created {part.path}, and was told {shown['path']}")
+                        self._find(f"writes: {describe_op(op)} created {part.path}, but returned {shown['path']}")
 
     def _has_expected_name(self, requested: str, value: Mapping[str, Any], path: str) -> bool:
         if not value.get("sequential"):
             return path == requested
-        # this creation has been counted already
+        # The counter already includes this create.
         parent = self.tree.nodes.get(parent_of(path))
         return parent is not None and path == sequential_name(requested, parent.creates - 1)
 
-    # ---- reads
+    # ---- Reads
 
     def _read(self, op: Operation) -> None:
-        """Whether it shows the state as it is now."""
+        """Check that a read shows the current state."""
         last = self._last_zxid(zxid_of(op))
         if last != zxid_of(op) and zxid_of(op) & _COUNTER:
-            self._find(f"dirty read: {describe_op(op)} shows what nobody has committed")
+            self._find(f"dirty read: {describe_op(op)} shows a state that was never committed")
             return
         node = self.tree.nodes.get(op.key)
         if op.outcome == "fail":
@@ -181,7 +188,7 @@ class Replay:
             self._compare(op, "children", op.result["children"], sorted(node.children))
 
     def _read_without_zxid(self, op: Operation) -> None:
-        """Of a read whose zxid the client's library does not tell: whether its data were there as of the Stat beside them."""
+        """Check a read without a zxid: its data must match the mzxid of its Stat."""
         mzxid = op.result["stat"]["mzxid"]
         right = self._data.get((op.key, mzxid))
         if right is None:
@@ -190,7 +197,7 @@ class Replay:
             self._compare(op, "data", op.result["data"], right.decode("latin-1"))
 
     def _last_zxid(self, zxid: int) -> int:
-        """The last transaction of the log up to ``zxid``."""
+        """Return the zxid of the last logged transaction up to ``zxid``."""
         low, high = 0, len(self._log)
         while low < high:
             middle = (low + high) // 2
@@ -205,12 +212,12 @@ class Replay:
             wrong = [name for name in right if shown.get(name) != right[name]]
             shown, right = {name: shown.get(name) for name in wrong}, {name: right[name] for name in wrong}
         if shown != right:
-            self._find(f"reads: {describe_op(op)} shows {what} {shown}, but there it is {right}")
+            self._find(f"reads: {describe_op(op)} shows {what} {shown}, expected {right}")
 
-    # ---- sessions
+    # ---- Sessions
 
     def _match(self, history: History) -> None:
-        """What a session has in the log is what it asked for, in that order and once."""
+        """Check that a session's transactions in the log are its requests, in order and without duplicates."""
         requested: dict[str, list[Operation]] = {}
         for op in history.operations:
             if op.name in WRITES and op.outcome != "fail":
@@ -228,12 +235,12 @@ class Replay:
                 if _same(op, txn.record) and zxid_of(op) in (-1, zxid):
                     break
             else:
-                self._find(f"log: {_described(txn)} is not what {process} asked for then, or is there twice")
+                self._find(f"log: {_described(txn)} is not what {process} requested at that point, or is a duplicate")
                 return
             places[process] = place
 
     def _after_close(self, history: History) -> None:
-        """A session that is closed is not answered any more."""
+        """Check that no request of a closed session succeeds."""
         closed = {
             self._sessions[session]: zxid for session, zxid in self.tree.closed.items() if session in self._sessions
         }
@@ -242,7 +249,7 @@ class Replay:
             if end is None or op.name not in WRITES | _READS or zxid_of(op) < end:
                 continue
             if op.outcome == "ok" and not (op.name == "close" and zxid_of(op) == end):
-                self._find(f"sessions: {describe_op(op)} was answered, but the session was closed at {end:#x}")
+                self._find(f"sessions: {describe_op(op)} succeeded, but the session was closed at {end:#x}")
 
 
 def _failed(record: Record) -> bool:
@@ -250,7 +257,7 @@ def _failed(record: Record) -> bool:
 
 
 def _same(op: Operation, record: Record) -> bool:
-    """Whether the record is what the operation asks for."""
+    """Return whether the record matches the operation's request."""
     if op.name == "multi":
         parts = op.value["ops"]
         if not isinstance(record, Multi) or len(record.parts) != len(parts):
@@ -294,13 +301,15 @@ def _shown_stat(stat: Mapping[str, int] | None) -> str:
 
 
 def differences(tree: Tree, shown: Mapping[str, tuple[bytes, Mapping[str, int]]]) -> Iterator[str]:
-    """Where a server's tree (data and Stat by path) is not what the log makes of it."""
+    """Yield the differences between a server's tree (data and Stat by path) and the tree that the log produces."""
     for path in sorted(tree.nodes.keys() | shown.keys()):
         node, other = tree.nodes.get(path), shown.get(path)
         if path == "/zookeeper/config":
-            continue  # its data are the ensemble's configuration, which is no transaction
+            continue  # Its data is the ensemble's configuration, which no transaction wrote.
         if node is None or other is None:
-            yield f"state: {path} is {_shown(node)} by the log, and {'not ' if other is None else ''}in the server's tree"
+            yield (
+                f"state: {path} is {_shown(node)} by the log, and {'not ' if other is None else ''}in the server's tree"
+            )
             continue
         right = {"data": node.data, **node.stat()}
         there = {"data": other[0], **other[1]}

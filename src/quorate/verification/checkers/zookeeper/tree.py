@@ -1,7 +1,7 @@
-"""ZooKeeper's tree as a specification: what each transaction does to it and what each request must be answered.
+"""The specification of ZooKeeper's tree: the effect of each transaction, and the result code of each request.
 
-Written for being right by reading, independent of the server's own tree ("ZooKeeper Programmer's Guide", chapters "The ZooKeeper
-Data Model" and "ZooKeeper Stat Structure"; PrepRequestProcessor.java for which error comes first).
+It is independent of the server's tree, and simple enough to verify by reading. Sources: "ZooKeeper Programmer's Guide",
+chapters "The ZooKeeper Data Model" and "ZooKeeper Stat Structure"; PrepRequestProcessor.java for the order of errors.
 """
 
 from collections.abc import Iterator, Mapping
@@ -24,15 +24,15 @@ from quorate.zookeeper.protocol.txns import (
 ANY_VERSION: Final = -1
 
 Change = tuple[str, str]
-"""What a watch can see: "created", "deleted", "changed" or "child", and the path."""
+"""A change that can trigger a watch: its kind ("created", "deleted", "changed" or "child") and the path."""
 
 
 class InvalidTransactionError(Exception):
-    """The transaction makes no sense on this tree."""
+    """The transaction cannot be applied to this tree."""
 
 
 class DataNode:
-    """``creates`` counts the children ever created, which is what names sequential ones."""
+    """One node. ``creates`` counts all children that were ever created, which numbers sequential nodes."""
 
     __slots__ = ("aversion", "children", "creates", "czxid", "data", "mzxid", "owner", "pzxid", "version")
 
@@ -51,10 +51,10 @@ class DataNode:
             "mzxid": self.mzxid,
             "pzxid": self.pzxid,
             "version": self.version,
-            # creations and deletions of children
+            # This counts the creates and the deletes of children.
             "cversion": 2 * self.creates - len(self.children),
             "aversion": self.aversion,
-            # the mark of a container is for the servers alone
+            # Clients do not see the container marker.
             "ephemeralOwner": 0 if self.owner == CONTAINER_OWNER else self.owner,
             "dataLength": len(self.data),
             "numChildren": len(self.children),
@@ -72,12 +72,12 @@ class Tree:
         self.nodes["/"].children = {"zookeeper"}
         self.nodes["/zookeeper"].children = {"quota", "config"}
         self.closed: dict[int, int] = {}
-        """Sessions that were closed or have expired, and the zxid of that."""
+        """The zxid at which each session was closed or expired."""
 
-    # ---- transactions
+    # ---- Transactions
 
     def apply(self, txn: Txn) -> Iterator[Change]:
-        """What changes, as it changes. Raises CannotApply."""
+        """Apply a transaction, and yield its changes as they happen. Raise InvalidTransactionError if it is invalid."""
         session, zxid, record = txn.session, txn.zxid, txn.record
         changes_tree = not isinstance(record, Error | CloseSession | CreateSession)
         if session in self.closed and changes_tree:
@@ -96,7 +96,7 @@ class Tree:
     def _apply(self, record: Record, session: int, zxid: int) -> Iterator[Change]:
         if isinstance(record, Create):
             if record.path in self.nodes:
-                raise InvalidTransactionError(f"{record.path} is there already")
+                raise InvalidTransactionError(f"{record.path} already exists")
             parent = self.node(parent_of(record.path))
             owner = CONTAINER_OWNER if record.op == Op.CREATE_CONTAINER else session if record.ephemeral else 0
             parent.children.add(record.path.rpartition("/")[2])
@@ -118,7 +118,7 @@ class Tree:
             node.mzxid = zxid
             yield "changed", record.path
         elif not isinstance(record, Error | CreateSession | Check):
-            raise InvalidTransactionError(f"{type(record).__name__} is nothing that was asked for")
+            raise InvalidTransactionError(f"{type(record).__name__} is an unexpected record type")
 
     def _delete(self, path: str, zxid: int) -> Iterator[Change]:
         parent = self.node(parent_of(path))
@@ -131,13 +131,13 @@ class Tree:
     def node(self, path: str) -> DataNode:
         node = self.nodes.get(path)
         if node is None:
-            raise InvalidTransactionError(f"{path} is not there")
+            raise InvalidTransactionError(f"{path} does not exist")
         return node
 
-    # ---- requests
+    # ---- Requests
 
     def expected_code(self, name: str, path: str | None, value: Mapping[str, Any]) -> int | list[int]:
-        """The code that a write must be answered now; for a multi that fails those of its parts."""
+        """Return the result code that a write must get now. For a multi that fails, return the code of each part."""
         if name == "multi":
             return self._expected_multi(value["ops"])
         if name in ("close", "sync"):
@@ -156,7 +156,7 @@ class Tree:
 
 
 class _NodeSummary:
-    """What of a node decides the fate of requests."""
+    """The fields of a node that determine the results of requests."""
 
     __slots__ = ("children", "creates", "ephemeral", "version")
 
@@ -168,7 +168,7 @@ class _NodeSummary:
 
 
 class _PendingTree:
-    """The tree as it would be after some requests."""
+    """An overlay of the tree with the effects of some requests."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree

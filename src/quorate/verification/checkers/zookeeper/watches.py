@@ -1,11 +1,11 @@
-"""Watches: a client hears of a change before it sees anything that comes after it, once, and of nothing else.
+"""The checks of watches: a client gets each due event once, before it sees any later state, and gets no other events.
 
-"ZooKeeper Programmer's Guide", "What ZooKeeper Guarantees about Watches": a client that watches sees the event before it sees
-the new data, and events come in the order of the changes. After a reconnection the client sets its watches again and hears of
-what it missed; one thing it may miss: a node that was not there, created and deleted meanwhile.
+A watching client sees the event before the new data, and events arrive in the order of the changes ("ZooKeeper
+Programmer's Guide", "What ZooKeeper Guarantees about Watches"). After a reconnection, the client restores its watches
+and gets the events that it missed. The exception is an absent node that was created and deleted in the meantime.
 
-Watches of addWatch stay (ZOOKEEPER-1416): between two replies a client hears of every change that they cover, each once, in the order of the log. What
-happens while it has no connection is not told later.
+Watches from addWatch are persistent (ZOOKEEPER-1416). Between two replies, the client gets one event for every change
+that they cover, in log order. Changes during a disconnection are not reported later.
 """
 
 from bisect import bisect_right
@@ -24,7 +24,7 @@ _TRIGGERS: Final = {
     "absent": ("created",),
     "children": ("child", "deleted"),
 }
-"""What fires a watch of each kind."""
+"""The changes that trigger each kind of watch."""
 _CONSUMES: Final = {
     "created": ("data", "absent"),
     "changed": ("data", "absent"),
@@ -33,7 +33,7 @@ _CONSUMES: Final = {
 }
 _EXPLAINS: Final = {
     "created": ("created",),
-    # a node that was deleted and created again while the client was away has changed
+    # A node that was deleted and recreated during a disconnection is reported as changed.
     "changed": ("changed", "created"),
     "deleted": ("deleted",),
     "child": ("child",),
@@ -41,7 +41,7 @@ _EXPLAINS: Final = {
 
 
 class Changes:
-    """What is known to have changed, path by path, in the order of zxids. ``complete``: this is all that has."""
+    """The known changes by path, in zxid order. ``complete`` is True if there are no others."""
 
     def __init__(self, complete: bool) -> None:
         self.complete = complete
@@ -53,17 +53,17 @@ class Changes:
         self._log.append((zxid, kind, path))
 
     def sort(self) -> None:
-        """For changes that were not added in order."""
+        """Sort the changes, if they were not added in order."""
         self._log.sort()
         for zxids in self._all.values():
             zxids.sort()
 
     def between(self, after: int, until: int) -> Sequence[tuple[int, str, str]]:
-        """Zxid, kind and path of the changes after ``after``, up to and with ``until``."""
+        """Return ``(zxid, kind, path)`` of the changes after ``after``, up to and including ``until``."""
         return self._log[bisect_right(self._log, after, key=_zxid) : bisect_right(self._log, until, key=_zxid)]
 
     def first_after(self, kinds: tuple[str, ...], path: str, zxid: int) -> int:
-        """The first change of one of these kinds after ``zxid``; NEVER if there is none."""
+        """Return the zxid of the first change of one of ``kinds`` after ``zxid``, or NEVER."""
         first = NEVER
         for kind in kinds:
             zxids = self._all.get((kind, path), ())
@@ -73,7 +73,7 @@ class Changes:
         return first
 
     def exists(self, path: str, zxid: int) -> bool:
-        """Whether a node that was created at some time is there at ``zxid``."""
+        """Return whether a node that was created at some point exists at ``zxid``."""
         return self._last("created", path, zxid) > self._last("deleted", path, zxid)
 
     def _last(self, kind: str, path: str, zxid: int) -> int:
@@ -93,11 +93,11 @@ class _Watch:
         self.operation = operation
         self.since = zxid_of(operation)
         self.disconnected = False
-        """Whether the client was disconnected since."""
+        """True if the client has been disconnected since it set the watch."""
 
 
 def check(history: History, changes: Changes) -> list[str]:
-    """What is wrong, a sentence each."""
+    """Return one sentence per finding."""
     sessions: dict[str, list[Operation]] = {}
     for op in history.operations:
         sessions.setdefault(op.process, []).append(op)
@@ -112,9 +112,9 @@ class _Session:
         self._changes = changes
         self._watches: dict[tuple[str, str], _Watch] = {}
         self._twice: set[str] = set()
-        """Nodes whose deletion may be told again: to a client that comes back, for its data and its children each."""
+        """The nodes whose deletion may be reported again: after a reconnection, for both the data and child watch."""
         self._last_event_zxid = -1
-        """The zxid of the latest change whose event has come."""
+        """The zxid of the latest change whose event has arrived."""
         self._persistent = _PersistentWatches(changes)
 
     def findings(self, operations: list[Operation]) -> Iterator[str]:
@@ -131,13 +131,16 @@ class _Session:
     def _reply(self, op: Operation) -> Iterator[str]:
         zxid = zxid_of(op)
         if zxid < self._last_event_zxid:
-            yield f"watches: {describe_op(op)} shows a state before {self._last_event_zxid:#x}, of which the client has heard"
+            yield (
+                f"watches: {describe_op(op)} shows a state before {self._last_event_zxid:#x}, whose event the client "
+                "has received"
+            )
         yield from self._persistent.reply(op)
         for (kind, path), watch in list(self._watches.items()):
             change = self._changes.first_after(_TRIGGERS[kind], path, watch.since)
             if change <= zxid and not self._may_be_missed(kind, path, watch, zxid):
                 yield (
-                    f"watches: {op.process} sees {zxid:#x} ({op.name}) and has not heard of {change:#x}, "
+                    f"watches: {op.process} sees {zxid:#x} ({op.name}) without an event for {change:#x}, "
                     f"which changed {path} after {describe_op(watch.operation)} watched it"
                 )
                 del self._watches[kind, path]
@@ -145,7 +148,7 @@ class _Session:
             kind = _KINDS[op.name]
             if op.name == "exists" and op.result["stat"] is None:
                 kind = "absent"
-            # the server has one watch for each of these, so the first stays
+            # The server keeps one watch per kind and path, so the first one stays.
             self._watches.setdefault((kind, op.key), _Watch(op))
 
     def _may_be_missed(self, kind: str, path: str, watch: _Watch, zxid: int) -> bool:
@@ -161,7 +164,7 @@ class _Session:
             if event == "deleted" and path in self._twice:
                 self._twice.remove(path)
             elif not persistent:
-                yield f"watches: {op.process} hears that {path} is {event} and does not watch it"
+                yield f"watches: {op.process} gets the event that {path} is {event}, but does not watch it"
             return
         if event == "deleted" and len(fired) > 1 and any(watch.disconnected for _, watch in fired):
             self._twice.add(path)
@@ -170,36 +173,39 @@ class _Session:
         since = min(watch.since for _, watch in fired)
         change = self._changes.first_after(_EXPLAINS[event], path, since)
         if change == NEVER:
-            yield f"watches: {op.process} hears that {path} is {event}, which it never was after {since:#x}"
+            yield f"watches: {op.process} gets the event that {path} is {event}, which it never was after {since:#x}"
         elif not any(watch.disconnected for _, watch in fired):
             if change < self._last_event_zxid:
-                yield f"watches: {op.process} hears of {change:#x} ({path} {event}) after it has heard of {self._last_event_zxid:#x}"
+                yield (
+                    f"watches: {op.process} gets the event for {change:#x} ({path} {event}) after that for "
+                    f"{self._last_event_zxid:#x}"
+                )
             self._last_event_zxid = max(self._last_event_zxid, change)
 
 
 class _PersistentWatches:
-    """A session's watches that stay, and the events that they explain."""
+    """A session's persistent watches, and the events that they explain."""
 
     def __init__(self, changes: Changes) -> None:
         self.disconnected = False
-        """Whether the client was disconnected since the last reply: it cannot know yet from where on its new server tells it of changes."""
+        """True if the client was disconnected since the last reply, so that the start of its events is unknown."""
         self._changes = changes
         self._watches: dict[tuple[str, bool], None] = {}
-        """Path, and whether it is recursive."""
+        """The watches, as ``(path, recursive)``."""
         self._seen = -1
         """The zxid of the last reply."""
         self._events: list[tuple[str, str]] = []
-        """What has been heard since then."""
+        """The events since that reply."""
 
     def event(self, kind: str, path: str) -> bool:
-        """Whether a watch that stays explains the event."""
+        """Record an event. Return whether a persistent watch explains it."""
         covered = self._covers(kind, path)
         if covered:
             self._events.append((kind, path))
         return covered
 
     def reply(self, op: Operation) -> Iterator[str]:
-        """All that was changed until then has been told, if it is watched."""
+        """Check that every watched change up to this reply has been reported."""
         zxid = zxid_of(op)
         if self._watches and not self.disconnected:
             yield from self._compare(op, zxid)
@@ -224,20 +230,24 @@ class _PersistentWatches:
         if not self._changes.complete:
             missing = Counter(change[1:] for change in due) - Counter(received)
             for kind, path in missing:
-                yield f"watches: {describe_op(op)} comes before the event that {path} is {kind}, which {op.process} watches for good"
+                yield (
+                    f"watches: {describe_op(op)} comes before the event that {path} is {kind}, which {op.process} "
+                    "watches persistently"
+                )
             return
         for changed, group in groupby(due, _zxid):
-            # one transaction may change several nodes, in any order
+            # One transaction can change several nodes, in any order.
             expected = Counter(change[1:] for change in group)
             found = Counter(event for _, event in zip(range(expected.total()), received, strict=False))
             if found != expected:
                 yield (
-                    f"watches: before {describe_op(op)} {op.process}, which watches for good, should have heard of {changed:#x} "
-                    f"{_listed(expected)}, and heard {_listed(found)}"
+                    f"watches: before {describe_op(op)} {op.process}, which watches persistently, should have got "
+                    f"the events of {changed:#x} "
+                    f"{_listed(expected)}, but got {_listed(found)}"
                 )
                 return
         for kind, path in received:
-            yield f"watches: {op.process} hears once more, before {describe_op(op)}, that {path} is {kind}"
+            yield f"watches: {op.process} gets a duplicate event, before {describe_op(op)}, that {path} is {kind}"
 
 
 def _listed(events: Counter[tuple[str, str]]) -> str:
