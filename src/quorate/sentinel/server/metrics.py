@@ -24,7 +24,7 @@ class WriteStats(Protocol):
 
 
 class Metrics:
-    """The HTTP handler for ``PATH``. It is also a prometheus_client collector."""
+    """The HTTP handler for ``PATH``."""
 
     def __init__(
         self, server: SentinelServer, writes: WriteStats, events: Mapping[str, int], usage: Callable[[], ProcessUsage]

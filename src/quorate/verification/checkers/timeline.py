@@ -170,13 +170,11 @@ def html_page(failure: Failure) -> str:
             '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">',
             f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">',
             f"<title>{escape(head)}</title><style>{_STYLE}</style></head><body>\n",
-            f"<h1>{escape(head)}</h1>\n<p>Model {escape(failure.model.name)}, {len(failure.calls):,} operations. "
-            "Until ",
-            f"{escape(blocked.process)}'s <code>{escape(title(blocked, 200))}</code> ended there is an order of the "
-            "operations; ",
-            "up to that end there is none.</p>\n<h2>What ran when</h2>\n<p>Numbers are places in the longest order. "
-            "Hover for ",
-            f'details.{legend}</p>\n<div id="lanes">{_svg(failure)}</div>\n<h2>None of these can come next</h2>\n',
+            f"<h1>{escape(head)}</h1>\n<p>Model {escape(failure.model.name)}, {len(failure.calls):,} operations. ",
+            f"Until {escape(blocked.process)}'s <code>{escape(title(blocked, 200))}</code> ended there is an order ",
+            "of the operations; up to that end there is none.</p>\n<h2>What ran when</h2>\n",
+            "<p>Numbers are places in the longest order. Hover for details.",
+            f'{legend}</p>\n<div id="lanes">{_svg(failure)}</div>\n<h2>None of these can come next</h2>\n',
             _table(("process", "operation", "why not"), candidates),
             "<h2>The longest order</h2>\n",
             _table(("", "process", "operation", "state after it"), steps),
@@ -237,7 +235,7 @@ def _bar(failure: Failure, row: _Row, left: int, top: int, last: int) -> str:
     label = title(operation) if not row.order else f"{row.order}  {title(operation)}"
     room = max(width // 7, 1)
     return (
-        f'<g><title>{escape(hover)}</title><rect class="{kind}" x="{x}" y="{top + 3}" width="{width}" height="20" '
-        'rx="3"/>'
+        f"<g><title>{escape(hover)}</title>"
+        f'<rect class="{kind}" x="{x}" y="{top + 3}" width="{width}" height="20" rx="3"/>'
         f'<text class="on" x="{x + 4}" y="{top + 17}">{escape(label[:room])}</text></g>\n'
     )

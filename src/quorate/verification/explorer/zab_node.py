@@ -47,7 +47,7 @@ FOLLOWING: Final = "following"
 class Oracle(Election):
     """An election that sends no messages, and lasts until the explorer names the winner."""
 
-    def look(self, now: int, last_zxid: int, current_epoch: int) -> None:
+    def start_round(self, now: int, last_zxid: int, current_epoch: int) -> None:
         self.state = 0
         self.decided = None
         self.vote = Vote(self.sid, 0, 0)
