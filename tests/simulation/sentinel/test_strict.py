@@ -197,7 +197,9 @@ def fail_over_with_full_disks(scenario: Scenario, patch: pytest.MonkeyPatch, lea
 
     def fill(elected: int) -> None:
         for sid in [elected] * leader + [sid for sid in world.sentinels if sid != elected][:others]:
-            patch.setattr(scenario.monitor(sid), "save", lambda done: world.scheduler.after(0, done, "disk full"))
+            patch.setattr(
+                scenario.monitor(sid).persistence, "_write", lambda done: world.scheduler.after(0, done, "disk full")
+            )
 
     world.event_triggers["+selected-slave"] = fill
     scenario.kill(FIRST)
