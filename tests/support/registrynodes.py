@@ -74,7 +74,7 @@ class RegistryNode:
 def refusals(process: ServerProcess) -> list[str]:
     """The lines of a node's log about requests that another member refused. A timeout is none: this machine may be busy."""
     lines = process.output().splitlines()
-    return [line for line in lines if "does not answer /quorate" in line and "time" not in line.rpartition("/")[2]]
+    return [line for line in lines if "does not respond to /quorate" in line and "time" not in line.rpartition("/")[2]]
 
 
 @contextlib.contextmanager

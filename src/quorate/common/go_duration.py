@@ -8,12 +8,12 @@ _NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
 
 
 def parse_duration(text: str) -> int:
-    """Nanoseconds of a duration in Go's notation, "1m30s". Raises ValueError with Go's words."""
+    """Return a duration such as "1m30s" in nanoseconds. Raises ValueError with Go's error text."""
     unsigned = text[1:] if text[:1] in ("+", "-") else text
     if unsigned == "0":
         return 0
     total, at = 0.0, 0
-    # a search, unlike a match, would go through a long number again from each of its digits
+    # ``search`` would rescan a long number from each of its digits, so this uses ``match``.
     while part := _PART.match(unsigned, at):
         total += float(part[1]) * _UNITS[part[2]]
         at = part.end()
@@ -24,7 +24,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(ns: int) -> str:
-    """As Go prints it: "500ms", "1.5s", "1m0s", "24h0m0s"."""
+    """Format nanoseconds as Go does: "500ms", "1.5s", "1m0s", "24h0m0s"."""
     if ns < 10**9:
         return f"{ns / 10**6:g}ms" if ns else "0s"
     minutes, rest = divmod(ns, 60 * 10**9)

@@ -1,13 +1,15 @@
-"""Consul's HTTP face without any service behind it. A service brings its endpoints, and one router serves those of several.
+"""Consul's HTTP API and DNS interface, on top of the key-value store (``quorate.kv``) and ``quorate.registry``.
 
-``http.router``
-    finds the endpoint, and answers itself for what does not exist;
-``http.parameters``, ``http.go_json``
-    queries, durations and JSON bodies, read as Consul reads them;
-``http.blocking_query``
-    reads that wait for a change;
-``http.responses``
-    JSON, headers and refusals.
+``api``
+    builds one router from ``store_endpoints``, ``registry_endpoints`` or both;
+``kv``, ``session``
+    ``/v1/kv``, ``/v1/txn`` and ``/v1/session``, which the store serves;
+``agent``, ``catalog``, ``query``, ``dns``
+    services, health checks, events, prepared queries and DNS, which the registry serves;
+``acl``, ``acl_api``
+    authorization, and the ``/v1/acl`` endpoints;
+``http``, ``errors``
+    routing, parameters, JSON bodies, blocking queries and errors.
 
-Source: Consul's API documentation and the behaviour of Consul 1.8.7.
+Source: Consul's API documentation and the behavior of Consul 1.8.7.
 """

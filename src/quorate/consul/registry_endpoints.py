@@ -1,4 +1,4 @@
-"""The registry's endpoints for ``quorate.consul``."""
+"""The routes of Consul's API that the registry serves."""
 
 from quorate.consul.agent.checks import CheckEndpoints
 from quorate.consul.agent.events import EventEndpoints
@@ -14,6 +14,7 @@ from quorate.consul.query.prepared_queries import QueryEndpoints
 
 
 def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpoint]:
+    """Return the endpoints by path."""
     agent, check, catalog = ServiceEndpoints(backend), CheckEndpoints(backend), CatalogEndpoints(backend)
     health, event, status = HealthEndpoints(backend), EventEndpoints(backend), RegistryStatus(backend)
     return {

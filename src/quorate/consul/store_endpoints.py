@@ -1,4 +1,4 @@
-"""The store's endpoints for ``quorate.consul``."""
+"""The routes of Consul's API that the key-value store serves."""
 
 from quorate.consul.agent.status import status_endpoints
 from quorate.consul.agent.store_status import StoreStatus
@@ -13,6 +13,7 @@ _OPTIONS = "https://www.consul.io/docs/agent/options.html"
 
 
 def endpoints(backend: KvBackend, settings: ConsulSettings) -> dict[str, Endpoint]:
+    """Return the endpoints by path."""
     session, status = SessionEndpoints(backend, settings), StoreStatus(backend, settings)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {

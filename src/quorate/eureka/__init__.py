@@ -1,21 +1,22 @@
-"""Eureka's REST API over the registry: Eureka clients, and Eureka servers that replicate to us, find what they know.
+"""Eureka's REST API on top of the registry, for Eureka clients and for peer Eureka servers.
 
 ``endpoints``
-    the endpoints below ``/eureka/``;
+    the routes below ``/eureka/``;
 ``leases``, ``edits``
-    calls on one instance, and what they make of its record;
+    the operations on one instance, and the changes that they make to its record;
 ``statuses``
-    Eureka's rules on who decides an instance's status;
+    Eureka's rules for an instance's status;
 ``instance_info``, ``registrations``
-    records in Eureka's words, and a client's words as a record;
+    conversion from a record to Eureka's ``InstanceInfo``, and back;
 ``applications``
-    the catalogue by application, its recent changes and its hash code;
+    the catalog by application, its delta and its hash code;
 ``bodies``, ``xml_codec``
-    JSON, XML, gzip;
+    JSON, XML and gzip;
 ``replication``, ``peers``
-    what other Eureka servers tell us, and what we tell them;
+    replication from and to other Eureka servers;
 ``settings``
-    the table of a node's file.
+    the ``[registry.eureka]`` table of node.toml.
 
-Source: Netflix's wiki and source of eureka-core 2.0.6 for the behaviour, Spring Cloud's server of the same version for the answers.
+Source: Netflix's wiki and the source of eureka-core 2.0.6 for the behavior, and Spring Cloud's server of the same
+version for the responses.
 """

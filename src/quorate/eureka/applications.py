@@ -1,6 +1,7 @@
-"""The catalogue by application, as Eureka's clients fetch it: as a whole, or the changes of the last minutes with a hash code of the whole.
+"""The catalog by application, as Eureka clients fetch it: in full, or as a delta with a hash code of the whole.
 
-An answer is made once for all clients that ask for it before the next change, and an instance is written once while it stays as it is.
+Like Eureka's ``ResponseCache``, it builds each response once for all clients until the next change. An instance is
+encoded once while it is unchanged.
 """
 
 import json
@@ -27,39 +28,39 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import CRITICAL, UP, Instance, Key, Node
 
 DELTA_RETENTION: Final = 180_000 * MILLISECOND
-"""For so long a change is told to those who ask for changes."""
+"""The time for which a change stays in the delta."""
 JSON: Final = "application/json"
 XML: Final = "application/xml"
 _ENCODE_BATCH_SIZE: Final = 20
 _GZIP_CHUNK_SIZE: Final = 64 << 10
-"""Bytes."""
+"""The number of bytes that are compressed in one time slice."""
 _WHOLE: Final = 1
 _PART: Final = -1
 
 
 BodyCallback = Callable[[bytes], None]
 Encoding = Generator[None, None, bytes]
-"""Gives an answer in the end, and stops often on the way."""
+"""A generator that yields between time slices and returns a response body."""
 
 
 class Format(NamedTuple):
-    """How an answer is written."""
+    """The format of a response: its media type, and whether it is compact or compressed."""
 
     type: str
     compact: bool = False
     gzip: bool = False
-    """With gzip."""
+    """True for gzip compression."""
 
 
 class _EncodedInstance:
-    """An instance as it is told to clients, while it and its node stay the same."""
+    """The cached encodings of an instance, valid while the instance and its node are unchanged."""
 
     __slots__ = ("instance", "json", "node", "status", "xml")
 
     def __init__(self, instance: Instance, node: Node | None) -> None:
         self.instance = instance
         self.node = node
-        # a node's failure is that of its instances
+        # If a node is critical, its instances are down.
         lost = node is not None and node.health == CRITICAL
         found = status(instance)
         self.status = DOWN if lost and found == UP else found
@@ -67,11 +68,13 @@ class _EncodedInstance:
         self.xml = ""
 
     def fields(self, action: str = "") -> dict[str, Any]:
+        """Return the instance's ``InstanceInfo`` fields."""
         fields = instance_info(self.instance, self.node.address if self.node is not None else "", action)
         fields["status"] = self.status
         return fields
 
     def text(self, format: Format) -> str:
+        """Return the encoded instance."""
         if format.compact:
             return _text("instance", compact(self.fields()), format)
         if format.type == JSON:
@@ -86,11 +89,12 @@ class _Change(NamedTuple):
     at_ms: int
     written: _EncodedInstance
     action: str
-    """Empty for what the record says itself."""
+    """The action type; empty to use the one in the record."""
 
     def text(self, format: Format) -> str:
+        """Return the encoded instance with its action type."""
         if self.action in ("", ADDED):
-            # as in the whole: after a member's start all instances are new
+            # The encoding of the full fetch is reused, because after a member's start all instances are new.
             return self.written.text(format)
         fields = self.written.fields(self.action)
         if self.action == DELETED:
@@ -99,19 +103,21 @@ class _Change(NamedTuple):
 
 
 class Applications:
+    """Follows the catalog and builds the responses that list applications."""
+
     def __init__(self, env: Environment, catalog: Catalog, backlog: Backlog) -> None:
         self._env = env
         self._backlog = backlog
         self._catalog = catalog
         self._names: dict[str, dict[str, None]] = {}
-        """The services of each application: their names may differ in case."""
+        """The services of each application. Their names may differ in case."""
         self._encoded: dict[Key, _EncodedInstance] = {}
         self._statuses: dict[str, int] = {}
-        """How many instances have each."""
+        """The number of instances with each status."""
         self._changes: OrderedDict[Key, _Change] = OrderedDict()
-        """The oldest first."""
+        """The recent changes, oldest first."""
         self._responses: dict[tuple[object, Format], bytes | list[BodyCallback]] = {}
-        """Those that are being made have a list of who waits."""
+        """The cached bodies. A body that is still being built has a list of waiting callbacks instead."""
         self._responses_version = -1
         for key, instance in catalog.all().items():
             self._changed(key, None, instance)
@@ -121,18 +127,18 @@ class Applications:
     # ---- one instance
 
     def find(self, app: str, id: str) -> Instance | None:
-        """``app`` in upper case."""
+        """Return the instance with this Eureka ID, or None. ``app`` is in upper case."""
         for instance in self._catalog.with_id(id):
             if app_name(instance.service) == app and eureka_id(instance) == id:
                 return instance
         return next((instance for instance in self._instances(app) if eureka_id(instance) == id), None)
 
     def services(self, app: str) -> list[str]:
-        """Their names differ only in case."""
+        """Return the services of an application. Their names differ only in case."""
         return list(self._names.get(app, ()))
 
     def with_id(self, id: str) -> Instance | None:
-        """Of any application."""
+        """Return the instance with this Eureka ID in any application, or None."""
         found = next((instance for instance in self._catalog.with_id(id) if eureka_id(instance) == id), None)
         if found is None and ":" in id:
             found = next(
@@ -142,7 +148,7 @@ class Applications:
         return found
 
     def fields(self, instance: Instance) -> dict[str, Any]:
-        """It may be one that has changed since, or is gone."""
+        """Return the ``InstanceInfo`` fields of an instance, even if it has since changed or been removed."""
         known = self._encoded.get(instance.key)
         if known is None or known.instance is not instance:
             known = _EncodedInstance(instance, self._catalog.nodes().get(instance.node))
@@ -156,7 +162,7 @@ class Applications:
         return self._encoded[instance.key]
 
     def _write(self, key: Key, instance: Instance | None) -> None:
-        """Forget how the instance was written, and count its status."""
+        """Discard the instance's cached encodings and update the status counts."""
         old = self._encoded.pop(key, None)
         if old is not None:
             self._count(old.status, -1)
@@ -169,9 +175,11 @@ class Applications:
         if not self._statuses[status]:
             del self._statuses[status]
 
-    # ---- answers
+    # ---- responses
 
     def whole(self, format: Format, callback: BodyCallback) -> None:
+        """Pass the body that lists all applications to ``callback``."""
+
         def write() -> Encoding:
             apps = [(app, [self._entry(instance) for instance in self._instances(app)]) for app in sorted(self._names)]
             return _applications(apps, _WHOLE, self.hash_code(), format)
@@ -179,7 +187,7 @@ class Applications:
         self._cached("whole", format, write, callback)
 
     def one(self, app: str, format: Format, callback: BodyCallback) -> bool:
-        """False if there is no such application."""
+        """Pass the body for one application to ``callback``. Return False if it does not exist."""
 
         def write() -> Encoding:
             texts = yield from _texts([self._entry(instance) for instance in self._instances(app)], format)
@@ -190,7 +198,7 @@ class Applications:
         return app in self._names
 
     def with_address(self, field: str, address: str, format: Format, callback: BodyCallback) -> None:
-        """``field``: "vipAddress" or "secureVipAddress"."""
+        """Pass the body for a VIP address to ``callback``. ``field`` is "vipAddress" or "secureVipAddress"."""
 
         def write() -> Encoding:
             apps = []
@@ -208,9 +216,9 @@ class Applications:
         self._cached((field, address), format._replace(gzip=False), write, callback)
 
     def changes(self, format: Format, callback: BodyCallback) -> None:
-        """Those of the last three minutes, each instance once, and the hash code of the whole.
+        """Pass the delta to ``callback``: each instance that changed in the last three minutes, and the hash code.
 
-        Their version is the catalogue's index: a client that sees the same one again, perhaps at another member, looks no further.
+        Its version is the catalog's index. A client that sees the same version again, from any member, skips the delta.
         """
         self._drop_old_changes()
 
@@ -223,13 +231,13 @@ class Applications:
         self._cached("changes", format, write, callback)
 
     def hash_code(self) -> str:
-        """The number of instances with each status: a client compares it with what it has."""
+        """Return the count of instances per status, which a client compares with its own copy."""
         return _hash_code(self._statuses)
 
     def _cached(self, name: object, format: Format, write: Callable[[], Encoding], callback: BodyCallback) -> None:
-        """Tell the answer that was made since the last change, or that is made now: in parts, for it may be long."""
+        """Pass the cached body to ``callback``, or build it first, in time slices because it may be large."""
         if self._responses_version != self._catalog.changes:
-            # what is being made from older news is for those who have asked already
+            # Bodies that are still being built from older data go only to the clients that already wait.
             self._responses = {}
             self._responses_version = self._catalog.changes
         responses, key = self._responses, (name, format)
@@ -253,7 +261,7 @@ class Applications:
             else:
                 self._backlog.run_parts(make(write()))
 
-    # ---- following the catalogue
+    # ---- updates from the catalog
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         app = app_name(key.service)
@@ -266,7 +274,7 @@ class Applications:
                 self._names.pop(app, None)
         instance = after or before
         assert instance is not None, "a change has a record before it or after it"
-        # this face says itself what it did to an instance of its own
+        # An instance that was registered through Eureka stores its own action type.
         own = SOURCE in instance.extra
         action = DELETED if after is None else "" if own else ADDED if before is None else MODIFIED
         written = self._encoded[key] if after is None else None
@@ -284,7 +292,7 @@ class Applications:
             self._responses_version = -1
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
-        """Its address and its health are those of its instances."""
+        """Encode the node's instances again, because they inherit its address and health."""
         for instance in self._catalog.on_node(name):
             self._write(instance.key, instance)
 

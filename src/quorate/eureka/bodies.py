@@ -1,4 +1,4 @@
-"""Bodies of requests and answers: JSON or XML, gzip where the other side takes it."""
+"""Encodes and decodes bodies: JSON or XML, optionally with gzip."""
 
 import json
 import zlib
@@ -12,18 +12,19 @@ from quorate.net.http import json_body
 from quorate.net.http.message import Request
 
 BODY_MAX: Final = 8 << 20
-"""Other servers send up to 250 instances at once."""
+"""The size limit of a request body. Peers send up to 250 instances at once."""
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _ACCEPTED: Final = (JSON, XML, "application/*", "*/*")
 
 
 def acceptable(request: Request) -> bool:
+    """Return whether the client accepts JSON or XML."""
     accept = request.headers.get("accept")
     return accept is None or any(part.partition(";")[0].strip() in _ACCEPTED for part in accept.split(","))
 
 
 def response_format(request: Request) -> Format:
-    """What the client asks for; XML if it does not say."""
+    """Return the format that the client requests. The default is XML."""
     headers = request.headers
     return Format(
         JSON if "json" in headers.get("accept", "") else XML,
@@ -33,11 +34,12 @@ def response_format(request: Request) -> Format:
 
 
 def encode_body(name: str, value: Any, type: str) -> bytes:
+    """Encode ``value`` under the root ``name``, in the media type ``type``."""
     return json.dumps({name: value}, separators=(",", ":")).encode() if type == JSON else element(name, value).encode()
 
 
 def decode_body(request: Request) -> dict[str, Any]:
-    """The body's one object. Raises Unreadable."""
+    """Return the object in the request body. Raises MalformedBodyError."""
     body = request.body
     if "gzip" in request.headers.get("content-encoding", ""):
         body = _gunzip(body)
@@ -54,7 +56,7 @@ def decode_body(request: Request) -> dict[str, Any]:
 
 
 def _name_classes(found: dict[str, Any]) -> None:
-    """In XML a data center's class does not matter, in JSON it must be there."""
+    """Set the data center's class, which JSON requires and XML ignores."""
     instance = found.get("instance")
     center = instance.get("dataCenterInfo") if isinstance(instance, dict) else None
     if isinstance(center, dict):
@@ -62,7 +64,7 @@ def _name_classes(found: dict[str, Any]) -> None:
 
 
 def _gunzip(body: bytes) -> bytes:
-    """Raises Unreadable, also for a small body that would become a large one."""
+    """Decompress a body. Raises MalformedBodyError if it is invalid or would exceed ``BODY_MAX``."""
     unpacker = zlib.decompressobj(_GZIP)
     try:
         found = unpacker.decompress(body, BODY_MAX)

@@ -1,4 +1,4 @@
-"""What Eureka's calls make of a record, as edits for ``Registry.change``."""
+"""The record changes of Eureka's operations, as edits for ``Registry.change``."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -21,7 +21,10 @@ _OF_REGISTRY = ("owner", *Instance._fields[Instance._fields.index("created") :])
 
 
 def registration(new: Instance, member: str, now: int, replicated: bool) -> Edit:
-    """Older news than what is known are dropped. ``member`` owns a new record. ``replicated``: another server says so, and not the instance."""
+    """Return the edit that registers ``new``, unless the existing record has a newer dirty timestamp.
+
+    ``member`` becomes the owner of a new record. ``replicated`` is true if a peer sent the registration.
+    """
 
     def edit(old: Instance | None) -> Instance:
         known = dict(new.extra[SOURCE])
@@ -48,7 +51,7 @@ def registration(new: Instance, member: str, now: int, replicated: bool) -> Edit
 
 
 def _same(old: Instance, new: Instance) -> bool:
-    """But for when it was registered: another server tells every member of each registration."""
+    """Compare two records, ignoring the registration time: a peer sends each registration to every member."""
 
     def known(instance: Instance) -> dict[str, Any]:
         found = {name: value for name, value in instance.extra.get(SOURCE, {}).items() if name not in _RECEIVED}
@@ -59,7 +62,7 @@ def _same(old: Instance, new: Instance) -> bool:
 
 
 def _with_service_up_time(instance: Instance, now: int) -> Instance:
-    """Note the first time that it was UP."""
+    """Record the first time at which the instance is UP."""
     known = instance.extra[SOURCE]
     if status(instance) != UP or "serviceUpTimestamp" in known:
         return instance
@@ -67,7 +70,7 @@ def _with_service_up_time(instance: Instance, now: int) -> Instance:
 
 
 def _with_reported_status(instance: Instance, own: str) -> Instance:
-    """The instance says that it has the status ``own``."""
+    """Return the instance with ``own`` as the status that it reports."""
     known = {name: value for name, value in instance.extra[SOURCE].items() if name != "status"}
     if own != UP:
         known["status"] = own
@@ -79,7 +82,7 @@ def _with_reported_status(instance: Instance, own: str) -> Instance:
 
 
 def heard_from(replicated: bool) -> Edit:
-    """The instance's client speaks to a member now; or, ``replicated``, to another server."""
+    """Return the edit that records whether the instance's client talks to a peer (``replicated``) or to a member."""
 
     def edit(old: Instance | None) -> Instance | None:
         if old is None or bool(old.extra.get(SOURCE, {}).get(PEER)) == replicated:
@@ -91,7 +94,7 @@ def heard_from(replicated: bool) -> Edit:
 
 
 def status_update(value: str, dirty_ms: int, now: int) -> Edit:
-    """Set the instance's status from outside. ``dirty_ms``: the dirty timestamp that comes with it, 0 for none."""
+    """Return the edit that overrides the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
 
     def edit(old: Instance | None) -> Instance:
         if old is None:
@@ -101,7 +104,7 @@ def status_update(value: str, dirty_ms: int, now: int) -> Edit:
         new = old._replace(override=value, reason="")
         if SOURCE not in old.extra:
             return new
-        # what it says of itself is found again when another face ends the override
+        # The reported status applies again when another API removes the override.
         own = reported(old)
         return _with_service_up_time(
             _with_reported_status(_modified(new, dirty_ms), own if own in (UP, OUT_OF_SERVICE) else UP), now
@@ -111,7 +114,7 @@ def status_update(value: str, dirty_ms: int, now: int) -> Edit:
 
 
 def delete_status_override(value: str, dirty_ms: int) -> Edit:
-    """Remove the override. The instance has the status ``value`` until it says something."""
+    """Return the edit that removes the override. The status is ``value`` until the instance reports another."""
 
     def edit(old: Instance | None) -> Instance:
         if old is None:
@@ -130,7 +133,7 @@ def _modified(instance: Instance, dirty_ms: int) -> Instance:
 
 
 def metadata_update(added: Mapping[str, str]) -> Edit:
-    """Add to the instance's metadata, or replace some of it."""
+    """Return the edit that adds or replaces metadata entries."""
 
     def edit(old: Instance | None) -> Instance:
         if old is None:

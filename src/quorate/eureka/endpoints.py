@@ -1,6 +1,7 @@
 """The endpoints below ``/eureka/`` and ``/eureka/v2/``.
 
-What Eureka would show late, this shows at once: no cache is between a change and its readers. A lease ends after its duration, and not after twice that time.
+Unlike in Eureka, changes are visible at once, because no cache delays them. A lease expires after its duration, not
+after twice that time.
 """
 
 import json
@@ -37,27 +38,28 @@ _UNREADABLE: Final = "cannot parse request body"
 
 
 class _StatusError(Exception):
-    """Answered with the status that it is made with."""
+    """Ends a request with the HTTP status that is its argument."""
 
 
 class _Call(NamedTuple):
     request: Request
     format: Format
     names: tuple[str, ...]
-    """What the path has where the endpoint's has a star."""
+    """The path segments that match the route's wildcards."""
 
     @property
     def instance(self) -> tuple[str, str]:
-        """(application in upper case, id)"""
+        """The application in upper case, and the instance ID."""
         return self.names[0].upper(), self.names[1]
 
     @property
     def replicated(self) -> bool:
+        """Whether a peer sent the request."""
         return self.request.headers.get(REPLICATED) == "true"
 
     @property
     def dirty_ms(self) -> int | None:
-        """The dirty timestamp. Raises _Failed."""
+        """The request's dirty timestamp, or None. Raises _StatusError if it is invalid."""
         found = self.request.argument("lastDirtyTimestamp")
         if found is None:
             return None
@@ -66,7 +68,7 @@ class _Call(NamedTuple):
         return int(found)
 
     def status(self, default: str | None = None) -> str:
-        """Raises _Failed."""
+        """Return the status in ``?value=``, or ``default``. Raises _StatusError if it is invalid."""
         found = self.request.argument("value")
         found = default if found is None else found
         if found not in STATUSES:
@@ -80,12 +82,12 @@ Endpoint = Callable[[_Call], Result]
 
 
 class EurekaEndpoints:
-    """Answers requests whose path begins with PREFIX."""
+    """Serves the requests whose path starts with ``PREFIX``."""
 
     def __init__(
         self, env: Environment, registry: Registry, settings: EurekaSettings = _DEFAULTS, backlog: Backlog | None = None
     ) -> None:
-        """``backlog``: for answers that may be large."""
+        """Create the endpoints. Large responses are built in time slices."""
         self._env = env
         self._registry = registry
         self._applications = Applications(env, registry.catalog, backlog or Backlog(env))
@@ -105,6 +107,7 @@ class EurekaEndpoints:
         }
 
     def stop(self) -> None:
+        """Stop replicating to peers."""
         self._peers.stop()
 
     def __call__(self, request: Request) -> Result:
@@ -123,7 +126,7 @@ class EurekaEndpoints:
         if not acceptable(request):
             return self._error(request, 406)
         if not self._registry.loaded:
-            # a client asks the next server then
+            # The client then tries the next server.
             return self._error(request, 503)
         names = tuple(part for part, name in zip(parts, path, strict=True) if name == "*")
         if request.authorizer.restricted and not self._allowed(request, names):
@@ -141,14 +144,17 @@ class EurekaEndpoints:
             return self._error(request, error.args[0])
 
     def _allowed(self, request: Request, names: tuple[str, ...]) -> bool:
-        """Clients compare what they have with a hash code of all applications, so they see all or none. ``names``: as in ``_Call``."""
+        """Return whether the ACLs allow the request. ``names`` are as in ``_Call``.
+
+        A read requires access to all services, because clients verify their copy against a hash code of all of them.
+        """
         write = request.method != "GET"
         if not write or not names:
             return bool(request.authorizer.allows_prefix("service", write=write))
         return self._may_write(request, names[0])
 
     def _may_write(self, request: Request, name: str) -> bool:
-        """``name``: of an application or a VIP address. Clients ignore the case of both."""
+        """Return whether the client may write an application or VIP address. Clients ignore the case of both."""
         app = name.upper()
         services = {app.lower(), *self._applications.services(app)}
         return all(request.authorizer.allows("service", service, write=True) for service in services)
@@ -181,7 +187,7 @@ class EurekaEndpoints:
         return Response(status, encode_body("instance", self._fields(instance, type), type), type)
 
     def _fields(self, instance: Instance, type: str) -> dict[str, Any]:
-        """Of an instance alone. In XML it has the words of Eureka's first version, which knew no OUT_OF_SERVICE."""
+        """Return the fields of a single instance. XML uses the statuses of Eureka v1, which has no OUT_OF_SERVICE."""
         fields = self._applications.fields(instance)
         if type == XML and fields["status"] == OUT_OF_SERVICE:
             fields["status"] = DOWN
@@ -197,7 +203,7 @@ class EurekaEndpoints:
         start = partial(self._applications.with_address, field, call.names[0], call.format)
         return _pending(start, lambda body: Response(200, body, call.format.type))
 
-    # ---- changes
+    # ---- writes
 
     def _register(self, call: _Call) -> Result:
         type = call.request.headers.get("content-type", "").partition(";")[0].strip()
@@ -206,7 +212,7 @@ class EurekaEndpoints:
         body = decode_body(call.request)
         if "instance" not in body:
             raise MalformedBodyError
-        # clients find a service by these addresses, whatever its application is called
+        # Clients find a service by its VIP addresses, whatever the application's name.
         if call.request.authorizer.restricted and not all(
             self._may_write(call.request, vip) for vip in vips(body["instance"])
         ):
@@ -236,7 +242,7 @@ class EurekaEndpoints:
         )
 
     def _update_metadata(self, call: _Call) -> Result:
-        # the first value of a name counts
+        # The first value of a repeated parameter wins.
         added = dict(reversed(call.request.query))
         return self._later(call, lambda callback: self._leases.update_metadata(*call.instance, added, callback))
 
@@ -271,7 +277,7 @@ class EurekaEndpoints:
         return _pending(start, respond)
 
     def _error(self, request: Request, status: int, headers: tuple[tuple[str, str], ...] = ()) -> Response:
-        """In the words of Spring Boot."""
+        """Return an error response in Spring Boot's format."""
         when = datetime.fromtimestamp(self._env.wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         fields = {
             "timestamp": when.replace("+00:00", "Z"),
@@ -292,14 +298,14 @@ def _fits(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
 
 
 def _pending(start: Callable[[Callable[[Value], None]], None], respond: Callable[[Value], Response]) -> Pending:
-    """Answer with ``respond`` of what ``start`` tells."""
+    """Call ``start``, and build the response from its result with ``respond``."""
     pending = Pending()
 
     def callback(value: Value) -> None:
         try:
             response = respond(value)
         except Exception:
-            # a bug of ours ends this request, and nothing else
+            # A bug fails only this request.
             log.exception("a request failed")
             response = error_response(500)
         pending.respond(response)

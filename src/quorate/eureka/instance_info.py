@@ -1,7 +1,7 @@
-"""Instances of the registry in Eureka's words.
+"""Converts the registry's instances to Eureka's ``InstanceInfo``.
 
-An application's name is the service's in upper case. An instance that another face registered gets what Eureka clients need: its service's name as
-``vipAddress``, by which Spring Cloud looks it up, and its address as ``hostName``.
+An application's name is the service name in upper case. An instance from another API gets the fields that Eureka
+clients need: its service name as ``vipAddress``, by which Spring Cloud looks it up, and its address as ``hostName``.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ ADDRESSES: Final = (
     "vipAddress",
     "secureVipAddress",
 )
-"""Fields that are given back as they came."""
+"""The fields that are stored and returned unchanged."""
 
 ADDED: Final = "ADDED"
 MODIFIED: Final = "MODIFIED"
@@ -51,26 +51,30 @@ _COMPACT: Final = (
 
 
 def app_name(service: str) -> str:
+    """Return the application name of a service."""
     return service.upper()
 
 
 def eureka_id(instance: Instance) -> str:
-    """Unique within the application: Consul's ids are so only within a node."""
+    """Return an ID that is unique within the application. Consul's IDs are unique only within a node."""
     return instance.id if instance.node == OWN_NODE else f"{instance.node}:{instance.id}"
 
 
 def dirty_timestamp(instance: Instance) -> int:
-    """Milliseconds since the Unix epoch at which the instance last changed what it says of itself."""
+    """Return the time at which the instance last changed its own data, in milliseconds since the Unix epoch."""
     return int(instance.extra.get(SOURCE, {}).get("lastDirtyTimestamp", instance.modified_ms))
 
 
 def address_of(instance: Instance, field: str) -> str:
-    """``field``: "vipAddress" or "secureVipAddress"."""
+    """Return the instance's "vipAddress" or "secureVipAddress", as ``field`` selects."""
     return str(instance.extra[SOURCE].get(field, "")) if SOURCE in instance.extra else instance.service
 
 
 def instance_info(instance: Instance, address: str, action: str = "") -> dict[str, Any]:
-    """All fields in Eureka's order. ``address``: for an instance that has none itself. ``action``: instead of the last one that is known."""
+    """Return all fields in Eureka's order.
+
+    ``address`` is used if the instance has none. ``action``, if given, replaces the stored action type.
+    """
     own = SOURCE in instance.extra
     known: Mapping[str, Any] = instance.extra.get(SOURCE, {})
     ip = instance.address or address or LOCALHOST
@@ -113,7 +117,7 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
 
 
 def compact(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """What is left of an instance for ``X-Eureka-Accept: compact``."""
+    """Return the fields that remain for ``X-Eureka-Accept: compact``."""
     result = {name: fields[name] for name in _COMPACT if name in fields}
     result["lastUpdatedTimestamp"] = int(fields["lastUpdatedTimestamp"])
     return result

@@ -1,4 +1,4 @@
-"""Eureka's calls on one instance, whoever makes them: a client, or another server for one."""
+"""Eureka's operations on one instance, requested by its client or replicated by a peer."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -26,26 +26,30 @@ UNAVAILABLE: Final = 503
 
 
 class LeaseResult(NamedTuple):
+    """The result of an operation."""
+
     status: int
-    """Of HTTP."""
+    """The HTTP status."""
     instance: Instance | None = None
-    """With CONFLICT: what is known, for a server that knows less."""
+    """With CONFLICT, the newer record for the peer."""
 
 
 LeaseCallback = Callable[[LeaseResult], None]
 
 
 class Leases:
+    """The operations, like Eureka's ``LeaseManager``. Every ``app`` argument is in upper case."""
+
     def __init__(self, env: Environment, registry: Registry, applications: Applications) -> None:
         self._env = env
         self._registry = registry
         self._applications = applications
 
     def register(self, app: str, fields: object, replicated: bool, callback: LeaseCallback) -> None:
-        """``app``: in upper case, here as below. Raises Unreadable, Incomplete."""
+        """Register an instance. Raises MalformedBodyError or InvalidInstanceError."""
         now = self._env.wall_ms()
         new = parse_instance(fields, app, now)
-        # perhaps another face knows it, by a name that differs in case
+        # Another API may have registered it under a name that differs in case.
         old = self._applications.find(app, new.id)
         new = new if old is None else new._replace(service=old.service, node=old.node)
 
@@ -53,13 +57,13 @@ class Leases:
             if error:
                 callback(_outcome(error))
             else:
-                # the same registration again starts a lease again, though there was nothing to write
+                # A repeated registration renews the lease, even if nothing was written.
                 self._heartbeat(new.key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
 
         self._registry.change(new.key, registration(new, self._registry.member, now, replicated), written)
 
     def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
-        """``dirty_ms``: the dirty timestamp that the caller knows. NOT_FOUND asks for a registration."""
+        """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""
 
         def renewed(instance: Instance, error: str) -> None:
             if error:
@@ -76,7 +80,7 @@ class Leases:
                 callback(LeaseResult(NOT_FOUND))
 
         def located(instance: Instance | None) -> None:
-            # one that another face registered has no lease: its client is to register
+            # An instance from another API has no lease, so its Eureka client must register.
             if instance is None or SOURCE not in instance.extra or status(instance) == UNKNOWN:
                 callback(LeaseResult(NOT_FOUND))
             else:
@@ -90,6 +94,8 @@ class Leases:
         self._registry.heartbeat(key, lease_id(key.id), PASSING, "", done)
 
     def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
+        """Cancel a lease and remove its instance."""
+
         def located(instance: Instance | None) -> None:
             if instance is None:
                 callback(LeaseResult(NOT_FOUND))
@@ -99,14 +105,15 @@ class Leases:
         self._locate(app, id, located)
 
     def override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
-        """``dirty_ms``: the dirty timestamp that comes with it, or 0."""
+        """Override the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
         self._edit(app, id, status_update(value, dirty_ms, self._env.wall_ms()), callback)
 
     def delete_override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
-        """End the override. The status is ``value`` until the instance says something."""
+        """Remove the override. The status is ``value`` until the instance reports another."""
         self._edit(app, id, delete_status_override(value, dirty_ms), callback)
 
     def update_metadata(self, app: str, id: str, added: Mapping[str, str], callback: LeaseCallback) -> None:
+        """Add or replace metadata entries."""
         self._edit(app, id, metadata_update(added), callback)
 
     def _edit(self, app: str, id: str, edit: Edit, callback: LeaseCallback) -> None:
@@ -119,7 +126,7 @@ class Leases:
         self._locate(app, id, located)
 
     def _locate(self, app: str, id: str, located: Callable[[Instance | None], None]) -> None:
-        """One that this member does not know yet was perhaps registered with another a moment ago."""
+        """Find an instance. If it is unknown, sync first: it may have just been registered at another member."""
         found = self._applications.find(app, id)
         if found is not None:
             located(found)
@@ -129,5 +136,5 @@ class Leases:
 
 def _outcome(error: str) -> LeaseResult:
     if error not in ("", ABSENT, UNREACHABLE):
-        log.debug("a call of a Eureka client failed: %s", error)
+        log.debug("a Eureka request failed: %s", error)
     return LeaseResult({"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE}.get(error, FAILED))

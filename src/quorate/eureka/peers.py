@@ -1,10 +1,10 @@
-"""Other Eureka servers, which still run Netflix's code, are told what happens here: so clients may ask either, while servers are replaced one by one.
+"""Replicates changes to peer Eureka servers, so that clients can use either kind during a rolling migration.
 
-The member that looks after an instance sends its changes, and heartbeats for as long as it lives. What a server told us is not sent back: an instance whose
-client speaks to one of those is marked, until its client speaks to a member.
+The member that owns an instance sends its changes, and heartbeats while it is alive. Changes from a peer are not sent
+back: an instance whose client talks to a peer is marked until the client talks to a member.
 
-Nothing is lost for long if a server cannot be reached, or if a member dies: the answer to a heartbeat says that the server does not know the instance as
-it is, and a registration follows.
+An unreachable peer or a failed member loses nothing for long. The response to a heartbeat shows that the peer's copy is
+missing or outdated, and a registration follows.
 """
 
 import json
@@ -31,7 +31,7 @@ _BATCH_DELAY: Final = 50 * MILLISECOND
 _RETRY_DELAY: Final = 1000 * MILLISECOND
 _TIMEOUT_MS: Final = 5000
 _BATCH_MAX: Final = 250
-"""In one request, as Netflix's servers do."""
+"""The maximum number of items per request, as in Netflix's server."""
 _RESPONSE_MAX: Final = 64 << 20
 _JSON: Final = (("Content-Type", "application/json"), ("Accept", "application/json"))
 
@@ -43,6 +43,8 @@ _DELETE_OVERRIDE: Final = "DeleteStatusOverride"
 
 
 class Peers:
+    """Replicates to all peers, like Eureka's ``PeerEurekaNodes``."""
+
     def __init__(
         self, env: Environment, registry: Registry, applications: Applications, leases: Leases, peers: Sequence[Peer]
     ) -> None:
@@ -56,6 +58,7 @@ class Peers:
             self._heartbeat()
 
     def stop(self) -> None:
+        """Stop replicating."""
         if self._timer is not None:
             self._timer.cancel()
         for server in self._servers:
@@ -77,7 +80,7 @@ class Peers:
             server.enqueue(instance, actions)
 
     def _heartbeat(self) -> None:
-        """Each second for those whose turn it is: as often as their clients say that they send one."""
+        """Queue the heartbeats that are due this second, at the renewal interval of each instance's client."""
         self._timer = self._env.call_at(self._env.now() + _TICK, self._heartbeat)
         if not self._registry.loaded:
             return
@@ -90,7 +93,7 @@ class Peers:
 
 
 class _PeerNode:
-    """What one of them has to be told: at most one change of each kind for an instance, in their order."""
+    """The replication queue of one peer. It holds at most one action of each type per instance, in order."""
 
     def __init__(
         self, env: Environment, registry: Registry, applications: Applications, leases: Leases, peer: Peer
@@ -114,11 +117,12 @@ class _PeerNode:
             self._exchange.cancel()
 
     def enqueue(self, instance: Instance, actions: list[str]) -> None:
+        """Queue actions for an instance. A registration or cancellation replaces its earlier actions."""
         for action in actions:
             if action in (_REGISTER, _CANCEL):
                 for other in (_REGISTER, _HEARTBEAT, _CANCEL, _OVERRIDE, _DELETE_OVERRIDE):
                     self._waiting.pop((instance.key, other), None)
-            # the latest one comes last
+            # The latest action goes last.
             self._waiting.pop((instance.key, action), None)
             self._waiting[instance.key, action] = instance
         self._soon(_BATCH_DELAY)
@@ -127,7 +131,7 @@ class _PeerNode:
         if self._timer is None and self._exchange is None:
             self._timer = self._env.call_at(self._env.now() + pause, self._send)
 
-    # ---- to the server
+    # ---- to the peer
 
     def _send(self) -> None:
         self._timer = None
@@ -158,11 +162,11 @@ class _PeerNode:
         return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT_MS, callback, _RESPONSE_MAX)
 
     def _log_health(self, error: str) -> None:
-        """Once for each change of it."""
+        """Log when the peer becomes unreachable or reachable."""
         if error and self._healthy:
-            log.warning("Eureka server %s cannot be told of changes: %s", self._peer, error)
+            log.warning("cannot replicate to Eureka server %s: %s", self._peer, error)
         elif not error and not self._healthy:
-            log.info("Eureka server %s is told of changes again", self._peer)
+            log.info("replication to Eureka server %s has resumed", self._peer)
         self._healthy = not error
 
     def _item(self, instance: Instance, action: str) -> dict[str, Any]:
@@ -187,12 +191,12 @@ class _PeerNode:
                 elif outcome["statusCode"] == CONFLICT and "responseEntity" in outcome:
                     self._import(app_name(key.service), outcome["responseEntity"])
         except (ValueError, TypeError, KeyError, RecursionError) as error:
-            log.warning("Eureka server %s gave an answer that is none: %r", self._peer, error)
+            log.warning("Eureka server %s sent an invalid response: %r", self._peer, error)
 
-    # ---- from the server
+    # ---- from the peer
 
     def _fetch(self) -> None:
-        """What it knows already. All later news it sends by itself."""
+        """Fetch the peer's registry once. The peer replicates all later changes itself."""
 
         def callback(status: int, content: bytes) -> None:
             self._exchange = None
@@ -207,7 +211,7 @@ class _PeerNode:
                         if self._applications.find(app["name"], fields.get("instanceId", fields["hostName"])) is None:
                             self._import(app["name"], fields)
             except (ValueError, TypeError, KeyError, RecursionError, AttributeError) as error:
-                log.warning("Eureka server %s gave applications that are none: %r", self._peer, error)
+                log.warning("Eureka server %s sent an invalid list of applications: %r", self._peer, error)
             self._soon(_BATCH_DELAY)
 
         self._timer = None
@@ -220,4 +224,4 @@ class _PeerNode:
         try:
             self._leases.register(app, dict(fields), True, lambda _: None)
         except (InvalidInstanceError, MalformedBodyError):
-            log.warning("Eureka server %s has an instance of %s that is none", self._peer, app)
+            log.warning("Eureka server %s has an invalid instance of %s", self._peer, app)

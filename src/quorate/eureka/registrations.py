@@ -1,4 +1,4 @@
-"""What an Eureka client says when it registers, as an instance of the registry."""
+"""Parses the ``InstanceInfo`` of a Eureka registration into an instance of the registry."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -17,15 +17,25 @@ _DATA_CENTERS: Final = ("Netflix", _AMAZON, "MyOwn")
 
 
 class MalformedBodyError(Exception):
-    """A body of which Eureka cannot make an instance."""
+    """Eureka could not parse this request body."""
 
 
 class InvalidInstanceError(Exception):
-    """An instance without a field that Eureka needs. The text is Eureka's own."""
+    """An instance lacks a required field, or names another application. The text is Eureka's."""
 
 
 def parse_instance(fields: object, app: str, now: int) -> Instance:
-    """``app``: the application that the request names, in upper case. ``now``: milliseconds since the Unix epoch. Raises Unreadable, Incomplete."""
+    """Return the instance that ``fields`` describes.
+
+    Args:
+        fields: The decoded ``InstanceInfo``.
+        app: The application in the request's path, in upper case.
+        now: The current time, in milliseconds since the Unix epoch.
+
+    Raises:
+        MalformedBodyError: A field has the wrong form.
+        InvalidInstanceError: A required field is missing, or the application does not match.
+    """
     if not isinstance(fields, dict):
         raise MalformedBodyError
     given = {name: value for name, value in fields.items() if value is not None}
@@ -76,7 +86,7 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
 
 
 def vips(fields: object) -> set[str]:
-    """All VIP addresses that a registration claims. Raises Unreadable."""
+    """Return all VIP addresses that a registration claims. Raises MalformedBodyError."""
     if not isinstance(fields, dict):
         raise MalformedBodyError
     given = [text(fields, name) for name in ("vipAddress", "secureVipAddress") if fields.get(name) is not None]
@@ -84,7 +94,7 @@ def vips(fields: object) -> set[str]:
 
 
 def _validate(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
-    """Raises Incomplete."""
+    """Raise InvalidInstanceError if a required field is missing, or the application does not match."""
     named = text(given, "app").upper()
     for value, error_text in (
         (id, "instanceId"),
@@ -103,18 +113,18 @@ def _validate(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, 
 
 
 def text(fields: Mapping[str, Any], name: str) -> str:
-    """Empty if it is missing. Raises Unreadable."""
+    """Return a field as a string, which is empty if it is missing. Raises MalformedBodyError."""
     value = fields.get(name, "")
     if isinstance(value, dict | list):
         raise MalformedBodyError
     if isinstance(value, bool):
         return "true" if value else "false"
-    # half of a surrogate pair is no character
+    # A lone surrogate is replaced, because it cannot be encoded.
     return str(value).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def number(value: object, default: int) -> int:
-    """Of a text as well; 0 for what is none."""
+    """Convert a number or a string to an integer. None gives ``default``, and an invalid value gives 0."""
     if value is None:
         return default
     try:
@@ -136,7 +146,7 @@ def _port(value: object, default: int, enabled: bool) -> tuple[int, bool]:
 
 
 def _data_center(value: object) -> dict[str, Any] | None:
-    """Raises Unreadable."""
+    """Parse ``dataCenterInfo``. Raises MalformedBodyError."""
     if value is None:
         return None
     if not isinstance(value, dict) or value.get("@class") not in _CLASSES:
@@ -152,7 +162,7 @@ def _data_center(value: object) -> dict[str, Any] | None:
 
 
 def _metadata(value: object) -> dict[str, str]:
-    """Raises Unreadable."""
+    """Parse a metadata map. Raises MalformedBodyError."""
     if value is None or value == "":
         return {}
     if not isinstance(value, dict):

@@ -1,6 +1,7 @@
-"""Batches of calls that another Eureka server makes for its clients.
+"""Applies the replication batches of peer Eureka servers, like Eureka's ``PeerReplicationResource``.
 
-A server that still runs Netflix's code has us among its peers, and sends us what its clients do. All members share one catalogue, so none of it is sent on.
+A Netflix server that lists a member as its peer replicates its clients' operations to it. All members share one
+catalog, so nothing is forwarded.
 """
 
 from collections import deque
@@ -13,7 +14,7 @@ from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyErro
 from quorate.eureka.statuses import STATUSES, UNKNOWN
 
 ITEMS_MAX: Final = 10_000
-"""Netflix's server sends 250 at most."""
+"""The maximum number of items in a batch. Netflix's server sends at most 250."""
 _ACTIONS: Final = ("Register", "Heartbeat", "Cancel", "StatusUpdate", "DeleteStatusOverride")
 _FAILED: Final = LeaseResult(500)
 
@@ -26,10 +27,10 @@ class _Item(NamedTuple):
 
 
 class Batch:
-    """Calls for one instance are made one after the other, those for several at once. ``callback`` gets the outcomes in the order of the calls."""
+    """One batch. The items of one instance run in order, and those of different instances run concurrently."""
 
     def __init__(self, env: Environment, leases: Leases, listed: object) -> None:
-        """``listed``: the calls. Raises Unreadable."""
+        """Parse ``listed``, the batch's ``replicationList``. Raises MalformedBodyError."""
         if not isinstance(listed, list) or len(listed) > ITEMS_MAX:
             raise MalformedBodyError
         self._env = env
@@ -40,6 +41,7 @@ class Batch:
         self._callback: Callable[[list[LeaseResult]], None] | None = None
 
     def run(self, callback: Callable[[list[LeaseResult]], None]) -> None:
+        """Apply the items, and pass their results to ``callback`` in the order of the batch."""
         self._callback = callback
         if not self._items:
             callback([])
@@ -65,7 +67,7 @@ class Batch:
         try:
             self._call(item, callback)
         except (InvalidInstanceError, MalformedBodyError):
-            # as Eureka answers a registration that it does not take
+            # Eureka reports success for a replicated registration that it rejects.
             callback(LeaseResult(200 if item.action == "Register" else 500))
 
     def _call(self, item: _Item, callback: Callable[[LeaseResult], None]) -> None:
@@ -91,7 +93,6 @@ def _registered(outcome: LeaseResult) -> LeaseResult:
 
 
 def _item(fields: object) -> _Item:
-    """Raises Unreadable."""
     if not isinstance(fields, dict) or fields.get("action") not in _ACTIONS:
         raise MalformedBodyError
     return _Item(fields["action"], text(fields, "appName").upper(), text(fields, "id"), fields)

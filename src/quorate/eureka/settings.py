@@ -1,8 +1,8 @@
-"""The ``[registry.eureka]`` table of a node's file.
+"""The ``[registry.eureka]`` table of node.toml::
 
 [registry.eureka]
-peers = ["http://10.0.0.9:8761/eureka/"]    # servers of Netflix's kind, beside which the members stand for others of theirs
-self_preservation = true                    # while more than 15 % of all leases are overdue, none ends
+peers = ["http://10.0.0.9:8761/eureka/"]    # Netflix Eureka servers that treat the members as their peers
+self_preservation = true                    # no lease is evicted while more than 15 % are overdue
 """
 
 from base64 import b64encode
@@ -15,24 +15,28 @@ from quorate.errors import ConfigError
 
 
 class Peer(NamedTuple):
+    """The address of a peer Eureka server."""
+
     host: str
     port: int
     path: str
-    """Ends in a slash."""
+    """The base path, with a trailing slash."""
     authorization: str = ""
-    """The header's value."""
+    """The value of the Authorization header, or empty."""
 
     def __str__(self) -> str:
         return f"http://{self.host}:{self.port}{self.path}"
 
 
 class EurekaSettings(NamedTuple):
+    """The parsed table."""
+
     peers: Sequence[Peer] = ()
     self_preservation: bool = False
 
 
 def load(table: Table) -> EurekaSettings:
-    """Raises ConfigError."""
+    """Parse the table. Raises ConfigError."""
     peers = []
     for text in table.texts("peers", []):
         peer = _peer(text)

@@ -1,6 +1,7 @@
-"""Who decides an instance's status: the instance itself, or somebody from outside.
+"""Eureka's rules for combining the status that an instance reports with an operator's override.
 
-What an instance says of itself counts while it says DOWN, STARTING or UNKNOWN. An override decides between UP and OUT_OF_SERVICE.
+A reported DOWN, STARTING or UNKNOWN always wins. An override decides between UP and OUT_OF_SERVICE.
+
 Source: the rules in com.netflix.eureka.registry.rule.
 """
 
@@ -15,23 +16,23 @@ STATUSES: Final = (UP, DOWN, STARTING, OUT_OF_SERVICE, UNKNOWN)
 _OPEN: Final = (UP, OUT_OF_SERVICE)
 
 SOURCE: Final = "eureka"
-"""The key of what only this face knows, in ``Instance.extra``."""
+"""The source of Eureka's instances, and the key of Eureka's data in ``Instance.extra``."""
 PEER: Final = "peer"
-"""In there: the instance's client speaks to another Eureka server, which tells us of it."""
+"""The key in that data that marks an instance whose client talks to a peer Eureka server."""
 
 
 def lease_id(id: str) -> str:
-    """Of the check that a heartbeat renews."""
+    """Return the ID of the check that heartbeats renew."""
     return f"lease:{id}"
 
 
 def report_id(id: str) -> str:
-    """Of the check that tells other faces what the instance says of itself. Only one that does not say UP has it."""
+    """Return the ID of the check that shows the reported status to other APIs. It exists only if that is not UP."""
     return f"status:{id}"
 
 
 def reported(instance: Instance) -> str:
-    """What the instance says of itself; DOWN if a check that another face added fails."""
+    """Return the status that the instance reports, or DOWN if that is UP and a check from another API fails."""
     reported_status = str(instance.extra.get(SOURCE, {}).get("status", UP))
     ours = (lease_id(instance.id), report_id(instance.id))
     others = tuple(check for check in instance.checks if check.id not in ours)
@@ -39,21 +40,23 @@ def reported(instance: Instance) -> str:
 
 
 def status(instance: Instance) -> str:
+    """Return the status that Eureka clients see."""
     return effective_status(reported(instance), instance.override)
 
 
 def effective_status(reported_status: str, override: str) -> str:
+    """Combine a reported status with an override, which may be empty."""
     return override if override and reported_status in _OPEN else reported_status
 
 
 def status_on_registration(reported_status: str, override: str, before: str) -> str:
-    """The status of an instance that registers again with ``reported_status``. ``before``: its status until now, empty if it does not matter.
+    """Return the status of an instance that registers again. ``before`` is its old status, or empty to ignore it.
 
-    An instance cannot take itself out of service, or back, while it has a lease: only an override can.
+    While it has a lease, an instance cannot switch itself between UP and OUT_OF_SERVICE. Only an override can.
     """
     return before if reported_status in _OPEN and not override and before in _OPEN else reported_status
 
 
 def report_check_status(reported_status: str, override: str) -> str:
-    """The status of the check ``report_id``. Other faces see an override to OUT_OF_SERVICE by itself."""
+    """Return the status of the check ``report_id``. Other APIs see an OUT_OF_SERVICE override directly."""
     return PASSING if reported_status == UP or (reported_status == OUT_OF_SERVICE and override == UP) else CRITICAL

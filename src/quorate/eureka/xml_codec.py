@@ -1,6 +1,7 @@
-"""XML as Eureka writes it, to and from the values of its JSON.
+"""Converts between Eureka's XML and the values of its JSON.
 
-Both have the same fields in the same order. An attribute ``enabled`` is a key ``@enabled`` in JSON, and the text beside it the key ``$``.
+Both have the same fields in the same order. The XML attribute ``enabled`` is the JSON key ``@enabled``, and the text of
+an element with attributes is the key ``$``.
 """
 
 import re
@@ -18,7 +19,7 @@ _NOT_IN_TEXTS = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff
 
 
 def element(name: str, value: Any) -> str:
-    """``value``: a dict for an element with others in it, a list for one element each, else its text."""
+    """Encode ``value`` as XML: a dict gives child elements, a list repeats the element, and the rest is text."""
     name = _encode_name(name)
     if isinstance(value, list):
         return "".join([element(name, item) for item in value])
@@ -37,7 +38,7 @@ def element(name: str, value: Any) -> str:
 
 @lru_cache(1000)
 def _encode_name(name: str) -> str:
-    """Keys of metadata are names of elements, whatever is in them."""
+    """Return a valid element name. Metadata keys become element names, and may contain any character."""
     if name == "overriddenStatus":
         return "overriddenstatus"
     if _NAME.fullmatch(name):
@@ -59,6 +60,7 @@ class _Element:
         self.text: list[str] = []
 
     def value(self) -> Any:
+        """Return the element as a JSON value."""
         attributes = {f"@{name}": value for name, value in self.attributes.items()}
         if self.children:
             return attributes | self.children
@@ -67,7 +69,7 @@ class _Element:
 
 
 def parse(text: bytes) -> dict[str, Any]:
-    """The root element's name with its value. An element that occurs more than once has a list. Raises ValueError."""
+    """Return a dict from the root element's name to its value. Repeated elements give a list. Raises ValueError."""
     parser = expat.ParserCreate()
     parser.buffer_text = True
     root = _Element({})
@@ -95,7 +97,7 @@ def parse(text: bytes) -> dict[str, Any]:
         stack[-1].text.append(data)
 
     def refuse(*_: object) -> None:
-        # entities can make a small text large
+        # Entities could expand a small document into a huge one.
         raise ValueError("a document type is not allowed")
 
     parser.StartElementHandler = start

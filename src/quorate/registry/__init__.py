@@ -1,15 +1,15 @@
-"""One service registry on a ZooKeeper ensemble, for the clients of Consul, Eureka and Curator.
+"""A service registry on a ZooKeeper ensemble, shared by Consul, Eureka and Curator clients.
 
-``catalog.records``
-    instances, checks and nodes, and the JSON in which the ensemble keeps them;
-``catalog.catalog``
-    all of them in this member's memory, with the watches of blocking reads;
+``catalog``
+    the records of instances, checks and nodes, in memory and on the ensemble;
+``health``
+    health checks, heartbeats and expiry;
+``curator``
+    the bridge to Curator's service discovery;
 ``registry``
-    the catalogue's way to and from the ensemble: what the faces call to change something;
-``consul/``, ``eureka/``
-    the faces;
-``client/``
-    the client for Python programs, which speaks Consul's API.
+    the interface through which ``quorate.consul`` and ``quorate.eureka`` read and write;
+``client``
+    the client library for Python programs, which uses Consul's API.
 
-It reaches the ensemble only as a ZooKeeper client. So it runs on ours and on Apache's.
+The registry is an ordinary ZooKeeper client, so it runs on Quorate's ensemble and on Apache ZooKeeper.
 """

@@ -1,12 +1,13 @@
-"""Curator's service discovery (x-discovery) and the catalogue see one another.
+"""Synchronizes the catalog with Curator's service discovery (curator-x-discovery), in both directions::
 
     <base>/<service>/<id>     one instance, in Curator's JSON
 
-An instance that Curator's clients have registered is in the catalogue for as long as its node exists, on the node ``CURATOR``. An instance of the catalogue
-that is not critical has such a node, too. It is persistent, so that a member's death changes nothing, and has the field ``registry``, by which it is known as
-ours: so nothing goes round in circles. Where both have registered one id, Curator's client has the node, and the catalogue shows its own record.
+An instance that a Curator client registers is imported into the catalog, on the node ``CURATOR``, while its znode
+exists. A catalog instance that is not critical is published as a znode. That znode is persistent, so a member's failure
+does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
+same ID, the Curator client keeps the znode and the catalog shows its own record.
 
-Curator deletes and makes each node again when its client reconnects: a removal is held back for a moment.
+Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 """
 
 import json
@@ -27,12 +28,12 @@ from quorate.zookeeper.protocol.constants import Code
 log = logging.getLogger(__name__)
 
 CURATOR: Final = "curator"
-"""The node of instances that Curator's clients have registered, and their source."""
+"""The node and the source of instances that Curator clients registered."""
 _MARK: Final = ("registry", "quorate")
 _HOLD: Final = 1000 * MILLISECOND
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
-"""The class of the payload in which Spring Cloud's clients keep an instance's metadata."""
+"""The payload class in which Spring Cloud clients keep an instance's metadata."""
 _URI: Final = {
     "parts": [
         {"value": "scheme", "variable": True},
@@ -45,14 +46,18 @@ _URI: Final = {
 
 
 class _Published(NamedTuple):
-    """A node of ours."""
+    """A znode that the registry published."""
 
     data: bytes
     version: int
 
 
 class CuratorBridge:
-    """``base``: a path without a slash at its end. ``spring``: all clients are Spring Cloud's, who find metadata in a payload that no other program can read."""
+    """Imports Curator's instances and publishes the catalog's.
+
+    ``base`` is a path without a trailing slash. With ``spring``, metadata is published in a payload that only Spring
+    Cloud clients can read.
+    """
 
     def __init__(
         self,
@@ -70,17 +75,17 @@ class CuratorBridge:
         self._catalog = catalog
         self._base = base
         self._published: dict[str, _Published] = {}
-        """By path below the base."""
+        """The published znodes, by path relative to the base."""
         self._imported: dict[str, Instance] = {}
         self._paths: dict[Key, dict[str, None]] = {}
-        """Of theirs: clients of the type DYNAMIC_SEQUENTIAL leave several nodes with one id."""
+        """The paths of each imported instance. DYNAMIC_SEQUENTIAL clients leave several znodes with one ID."""
         self._wanted: dict[str, Key] = {}
-        """What is to be shown."""
+        """The instances that should be published, by path."""
         ensemble.follow(base, self._found)
         catalog.listeners.append(self._changed)
 
     def remove(self, key: Key, done: Callable[[str], None]) -> None:
-        """Delete the nodes of an instance of theirs."""
+        """Delete the znodes of an imported instance."""
         paths = list(self._paths.get(key, ()))
 
         def deleted(reply: Reply) -> None:
@@ -107,7 +112,7 @@ class CuratorBridge:
         else:
             done("")
 
-    # ---- theirs
+    # ---- importing
 
     def _found(self, found: list[ChildData], whole: bool) -> None:
         self._catalog.begin()
@@ -143,7 +148,7 @@ class CuratorBridge:
         self._reconcile(path)
 
     def _import(self, key: Key, zxid: int) -> None:
-        """In the catalogue what there is now."""
+        """Update the catalog from the instance's current znodes."""
         paths = self._paths.get(key, {})
         known = self._catalog.instance(key)
         if not paths:
@@ -166,15 +171,15 @@ class CuratorBridge:
             if not self._catalog.on_node(CURATOR):
                 self._catalog.remove_node(CURATOR, zxid)
 
-    # ---- ours
+    # ---- publishing
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        """In the catalogue."""
+        """Handle a change in the catalog."""
         if key.node == CURATOR:
             return
         twin = Key(key.service, key.id, CURATOR)
         if twin in self._paths and (before is None) != (after is None):
-            # at once, so that nobody sees neither of them
+            # Update the twin at once, so that readers always see one of the two.
             self._import(twin, 0)
         path = _path(key)
         if not path:
@@ -186,12 +191,12 @@ class CuratorBridge:
         self._reconcile(path)
 
     def settle(self) -> None:
-        """All of ours, for another member may have left something undone."""
+        """Reconcile all published znodes, because another member may have left work undone."""
         for path in {**self._published, **self._wanted}:
             self._reconcile(path)
 
     def _reconcile(self, path: str) -> None:
-        """Make the node what it should be, if that is for this member to do."""
+        """Create, update or delete the znode as needed, if this member is responsible for it."""
         if path in self._imported or not self._ensemble.loaded or not self._members.chosen(path):
             return
         key, shown = self._wanted.get(path), self._published.get(path)
@@ -203,7 +208,7 @@ class CuratorBridge:
             return
         data = self._data(instance)
         if shown is None:
-            # never of version 0, as a node is that Curator's client has just made in the place of ours
+            # A published znode never has version 0, which is that of a replacement by a Curator client.
             made = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
             self._send(requests.multi(made), path)
         elif shown.data != data:
@@ -239,10 +244,10 @@ class CuratorBridge:
         try:
             self._ensemble.submit(request, done)
         except UnsentError:
-            return  # everything is looked at again with the next connection
+            return  # The next connection reconciles everything.
 
     def _make_parents(self, parent: str, path: str) -> None:
-        """Containers, as Curator makes them."""
+        """Create the parents as container znodes, as Curator does."""
 
         def made(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
@@ -257,7 +262,7 @@ class CuratorBridge:
 
 
 def _path(key: Key) -> str:
-    """Below the base; empty for a service that Curator's clients could not name."""
+    """Return the instance's path relative to the base; empty if Curator clients could not name the service."""
     name, id = key.service, key.id
     if "/" in name or not name.isprintable() or name in (".", "..", ""):
         return ""
@@ -273,7 +278,7 @@ def _fields(data: bytes) -> dict[str, Any] | None:
 
 
 def _instance(service: str, fields: dict[str, Any], stat: Stat) -> Instance | None:
-    """None where Curator's own readers would find nothing to connect to."""
+    """Convert Curator's JSON to an instance. Return None if it is disabled or has no usable address."""
     id, address = fields.get("id"), fields.get("address")
     port = fields.get("port") or fields.get("sslPort") or 0
     if not isinstance(id, str) or not isinstance(address, str) or type(port) is not int or not 0 <= port <= _PORT_MAX:

@@ -1,13 +1,16 @@
-"""The registry as its faces use it: reads from ``catalog``, changes through the calls below.
+"""The registry's interface for the Consul and Eureka APIs: read from ``catalog``, and write through the methods.
 
-Every change is a compare-and-set on the record's znode, tried again with the newer record if another member was faster. ``done`` is called once, with an
-empty text when the change is committed and in this member's catalogue, else with what went wrong: ``UNKNOWN``, ``UNAVAILABLE`` or one sentence.
+Every change is a compare-and-set on the record's znode, retried with the newer record after a conflict. ``done`` is
+called once. It receives an empty string when the change is committed and visible in this member's catalog, and
+otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another error text.
+
+The znodes are::
 
     /quorate/registry/services/<service>/<id>     an instance
                      /nodes/<name>                a node
-                     /members/<name>              a member that lives, as an ephemeral node
+                     /members/<name>              a live member (ephemeral)
                      /guards/<number>             its version counts removals of records
-                     /offset                      added to zxids, after the ensemble went back to an older state
+                     /offset                      added to zxids after the ensemble was restored or emptied
 """
 
 from collections.abc import Callable, Sequence
@@ -45,20 +48,33 @@ ROOT: Final = "/quorate/registry"
 OUTPUT_EVERY: Final = 300_000 * MILLISECOND
 
 Edit = Callable[[Instance | None], Instance | None]
-"""Gets the present record, and returns the one to write: the same object for no change, None to remove it. May raise Refused. It can be called more than once."""
+"""Maps the current record to the one to write: the same object for no change, or None to remove it.
+
+It may be called more than once, and may raise EditRejectedError.
+"""
 EditNode = Callable[[Node | None], Node | None]
 
 
 def _ignore(_: str) -> None:
-    """A record that could not be changed is looked at again with the next heartbeat."""
+    """Ignore a failed write. The next heartbeat tries again."""
 
 
 class Registry:
-    """``servers`` are those of the ensemble, ``member`` is this member's name. The others reach its HTTP at ``address``, and it theirs through ``members_env``.
+    """One member of the service registry.
 
-    ``curator``: the path at which Curator's clients look for instances, if they are to see these; ``spring``: as Spring Cloud's. ``secured``: for checks over TLS.
-    ``token``: what the other members want to see. ``script``: runs programs as checks, None if that is not allowed.
-    ``credentials``: "name:password" for the ensemble, where others may not see or change what the registry keeps there.
+    Args:
+        env: The clock and the network.
+        servers: The addresses of the ZooKeeper ensemble.
+        member: This member's name.
+        address: The "host:port" at which other members reach this one over HTTP.
+        members_env: The environment for connections to other members.
+        curator: The base path of Curator's service discovery; empty to disable it.
+        secured: Provides the TLS connections of health checks.
+        self_preservation: Enables Eureka's self-preservation.
+        credentials: The "name:password" that protects the registry's znodes; empty to leave them open.
+        spring: Publishes metadata for Spring Cloud's Curator clients.
+        token: The ACL token for requests to other members.
+        script: Runs script checks; None if they are disabled.
     """
 
     def __init__(
@@ -100,53 +116,57 @@ class Registry:
         )
         self._outputs: Deadlines[tuple[Key, str]] = Deadlines(env, self._output_due)
         self._output: dict[tuple[Key, str], str | None] = {}
-        """Of checks whose output was written lately: what else it was since."""
+        """The checks whose output was written recently, each with its newer, deferred output or None."""
         self._curator = (
             CuratorBridge(env, self._ensemble, self.members, self.catalog, curator, spring) if curator else None
         )
 
     @property
     def loaded(self) -> bool:
-        """The catalogue was read as a whole once. Nobody is answered from it before."""
+        """Whether the whole catalog has been read once. No client is served from it before that."""
         return self._ensemble.loaded
 
     @property
     def stopped(self) -> bool:
+        """Whether ``stop`` was called."""
         return self._ensemble.stopped
 
     @property
     def silent_ms(self) -> int:
-        """For how long nothing was heard from the ensemble: what stale answers may lack."""
+        """The time without a connection to the ensemble, in milliseconds. Stale reads may lack its changes."""
         return self._ensemble.silent_ms
 
     def start(self) -> None:
+        """Connect to the ensemble."""
         self._ensemble.start()
 
     def stop(self, stopped: Callable[[], None]) -> None:
+        """Stop the health checks and close the session, then call ``stopped``."""
         self.health.stop()
         self._outputs.clear()
         self._ensemble.stop(stopped)
 
-    # ---- reading
+    # ---- reads
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0, quorum: bool = False) -> None:
-        """Call ``callback`` once the catalogue is at most ``staleness`` nanoseconds old (as ``consul.http.blocking_query.BlockingRead`` wants it); with False if the ensemble cannot be asked.
+        """Call ``callback`` once the catalog is at most ``staleness`` nanoseconds old, or with False on failure.
 
-        ``quorum``: also if the ensemble's leader was replaced without knowing it yet.
+        With ``quorum``, the guarantee holds even if the ensemble's leader has been replaced and does not know it yet.
         """
         self._ensemble.sync_read(callback, staleness, quorum)
 
     def hold(self, work: Callable[[], None]) -> None:
-        """Call ``work`` with the next connection to the ensemble, once everything was read on it, unless it is dropped."""
+        """Call ``work`` once the next connection to the ensemble has loaded the catalog."""
         self._writer.hold(work)
 
     def drop(self, work: Callable[[], None]) -> None:
+        """Cancel a ``hold``."""
         self._writer.drop(work)
 
-    # ---- changes
+    # ---- writes
 
     def change(self, key: Key, edit: Edit, done: Done) -> None:
-        """All other calls for instances are made of this one."""
+        """Apply ``edit`` to an instance. All other writes of instances use this method."""
         if key.node == CURATOR and self._curator is not None:
             self._change_curators(key, edit, done)
             return
@@ -154,7 +174,7 @@ class Registry:
         self._writer.change(path, lambda: self.catalog.instance(key), stamped(edit), done)
 
     def _change_curators(self, key: Key, edit: Edit, done: Done) -> None:
-        """One that a client of Curator has registered can be removed, but not be changed."""
+        """Apply ``edit`` to an instance that a Curator client registered. It can be removed but not changed."""
         before = self.catalog.instance(key)
         try:
             after = edit(before)
@@ -162,13 +182,15 @@ class Registry:
             done(str(error))
             return
         if after is not None and after != before:
-            done(f"{key.id} was registered by a client of Curator, and only that client can change it")
+            done(f"{key.id} was registered by a Curator client, and only that client can change it")
         elif after is not None or before is None or self._curator is None:
             done("")
         else:
             self._curator.remove(key, done)
 
     def change_node(self, name: str, edit: EditNode, done: Done) -> None:
+        """Apply ``edit`` to a node."""
+
         def read() -> Node | None:
             found = self.catalog.nodes().get(name)
             return found if found is not None and found.version >= 0 else None
@@ -183,10 +205,15 @@ class Registry:
         keep_checks: bool = False,
         refuse: Callable[[Instance], str] = lambda before: "",
     ) -> None:
-        """Add the instance or take its record's place. An override stays. ``refuse`` may tell why a record must not be replaced.
+        """Add an instance, or replace its record. An existing override is kept.
 
-        A check without a status keeps the one that it had, and is critical if it is new. ``keep_checks``: checks that the record had and that are not in
-        ``instance`` stay, as in Consul.
+        A check without a status keeps its previous status, and is critical if it is new.
+
+        Args:
+            instance: The new record.
+            done: Receives the result.
+            keep_checks: Keeps the existing checks that ``instance`` lacks, as Consul does.
+            refuse: Returns an error text if the existing record must not be replaced.
         """
         unchanged: list[Check] = []
 
@@ -217,13 +244,15 @@ class Registry:
             if error or not unchanged:
                 done(error)
             else:
-                # the same registration again is a sign of life
+                # A repeated registration counts as a heartbeat.
                 check = unchanged.pop()
                 self._heartbeat(CheckMessage(instance.key, check.id, check.status), itself, check.output)
 
         self.change(instance.key, edit, registered)
 
     def deregister(self, key: Key, done: Done) -> None:
+        """Remove an instance. ``done`` receives ``UNKNOWN`` if it does not exist."""
+
         def edit(before: Instance | None) -> None:
             if before is None:
                 raise EditRejectedError(UNKNOWN)
@@ -231,7 +260,7 @@ class Registry:
         self.change(key, edit, done)
 
     def override(self, key: Key, status: str, reason: str, done: Done) -> None:
-        """Set a status from outside, in Eureka's words; empty to leave it to the checks again."""
+        """Set a status override, with Eureka's name for it. An empty status removes the override."""
 
         def edit(before: Instance | None) -> Instance:
             if before is None:
@@ -241,10 +270,13 @@ class Registry:
         self.change(key, edit, done)
 
     def maintenance(self, key: Key, enable: bool, reason: str, done: Done) -> None:
+        """Enable or disable Consul's maintenance mode for an instance."""
         self.override(key, OUT_OF_SERVICE if enable else "", reason if enable else "", done)
 
     def heartbeat(self, key: Key, check: str, status: str, output: str, done: Done) -> None:
-        """Start a check's time to live again, and write its status and output if they changed. One that changes nothing costs no write."""
+        """Restart a check's TTL, and write its status and output if they changed. Otherwise it normally needs no
+        write.
+        """
         heartbeat = CheckMessage(key, check, status)
         found = self._check(heartbeat)
         if found is not None and status == found.status and (output == found.output or self._defer(key, check, output)):
@@ -252,7 +284,7 @@ class Registry:
             return
         if found is not None and status == found.status:
             self._spread(heartbeat)
-        # another member may have written the same before, so the write alone proves no heartbeat
+        # Another member may have written the same values already, so the write alone does not renew the TTL.
         self._report(
             key,
             check,
@@ -262,7 +294,7 @@ class Registry:
         )
 
     def heartbeat_node(self, node: str, check: str, status: str, output: str, done: Done) -> None:
-        """The same for a check of the node itself."""
+        """Like ``heartbeat``, for a node check."""
         self.heartbeat(node_key(node), check, status, output, done)
 
     def _probed(self, key: Key, check: str, status: str, output: str) -> None:
@@ -278,7 +310,7 @@ class Registry:
         self._change_record(key, edit, done)
 
     def _defer(self, key: Key, check: str, output: str) -> bool:
-        """Whether an output that comes without another status is written later: many checks tell the time in theirs."""
+        """Return whether to defer a change of the output alone. Many checks put the time in their output."""
         late = (key, check) in self._outputs
         self._output[key, check] = output if late else None
         if not late:
@@ -293,7 +325,7 @@ class Registry:
             self._report(*place, None, output, _ignore)
 
     def deregister_node(self, name: str, done: Done) -> None:
-        """Remove the node with all its instances."""
+        """Remove a node and all its instances."""
         left = [instance.key for instance in self.catalog.on_node(name)]
 
         @recursive
@@ -325,7 +357,7 @@ class Registry:
 
     def _found(self, found: list[ChildData], whole: bool) -> None:
         self._updater.found(found, whole)
-        # last, because a listener of the catalogue may write while other records are still old
+        # The guards come last, because a catalog listener may write while other records are still old.
         self._writer.guards.found(found, whole)
 
     def _read(self) -> None:
@@ -340,7 +372,7 @@ class Registry:
             self._read()
 
     def _heartbeat(self, heartbeat: CheckMessage, done: Done, output: str) -> None:
-        """Acknowledge a heartbeat once it would outlive this member: a second member vouches for it, or it is written."""
+        """Acknowledge a heartbeat once it would outlive this member: another vouches for it, or it is written."""
         came = self.env.now()
 
         def seen(fresh: bool) -> None:
@@ -354,7 +386,7 @@ class Registry:
             if before is None or found is None:
                 raise EditRejectedError(UNKNOWN)
             if self.env.now() - came > TRUST:
-                # it would revive a dead instance, or undo what the client has told another member since
+                # The write could revive a dead instance, or undo what the client has since reported to another member.
                 raise EditRejectedError(UNAVAILABLE)
             return before.with_check(found._replace(status=heartbeat.state, output=output, stamp=found.stamp + 1))
 
@@ -367,7 +399,7 @@ class Registry:
         if self._ensemble.trusted():
             self._spread(heartbeat, witnessed)
         else:
-            # the others may hold this member for dead; a heartbeat that is refused is still a sign of life
+            # The others may consider this member dead. Even a rejected heartbeat shows that the instance is alive.
             self._spread(heartbeat)
             self._ensemble.sync_read(seen)
 

@@ -105,7 +105,7 @@ def test_a_lock_that_two_may_hold(addresses: str, tmp_path: Path) -> None:
                 client.lock("two", limit=2, wait=0.2)
             with pytest.raises(RequestRejectedError, match="its limit is 2, not 3"):
                 client.lock("two", limit=3)
-            with pytest.raises(RequestRejectedError, match="as something else"):
+            with pytest.raises(RequestRejectedError, match="exists but is not a lock"):
                 client.lock("two", wait=1)
             waiting = started(addresses, "--limit", "2", "two", "echo", "mine")
             wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, PATIENCE, "the third one waits")

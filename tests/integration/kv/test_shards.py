@@ -580,7 +580,7 @@ def test_a_blocking_query_of_consul_is_answered_by_the_finish(kv: Client, cluste
 def test_consul_transactions_over_shards_stay_refused(cluster: KvCluster) -> None:
     operations = [{"KV": {"Verb": "get", "Key": key}} for key in ("a", "n")]
     status, body = ask(cluster, 1, "PUT", "/v1/txn", json.dumps(operations).encode())
-    assert (status, body) == (400, "the keys are in several shards, and a transaction of this interface is of one")
+    assert (status, body) == (400, "the keys are in several shards, expected one shard per transaction")
 
 
 def test_metrics_count_them(kv: Client, cluster: KvCluster) -> None:

@@ -159,7 +159,7 @@ def test_refusals(nodes: RegistryNodes, tmp_path: Path) -> None:
         pytest.raises(RequestRejectedError, match=r"no key-value store, .* a table \[kv\]"),
     ):
         client.lock("x")
-    with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a name for a lock"):
+    with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a valid lock name"):
         client.lock("a/..")
     with (
         KvCluster(tmp_path, 1) as cluster,

@@ -36,7 +36,7 @@ def test_what_the_registry_keeps_is_closed_to_others(ensemble: Ensemble, caplog:
         await fresh(two)
         assert two.catalog.instance(WEB.key) is not None
         stranger = member(environment, servers, "m3")
-        while "is closed to this member" not in caplog.text:  # noqa: ASYNC110
+        while "is denied: expected the credentials" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         assert not await call(stranger.sync_read)
         assert not stranger.loaded, "it must not take what it may not see for nothing"

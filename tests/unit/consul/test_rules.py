@@ -64,7 +64,7 @@ def test_the_strictest_of_equal_rules_counts(first: str) -> None:
         ('key "a" {', "line 1: expected policy, found the end"),
         ('key = "read"', 'line 1: key: expected key "name" { policy = "read" }'),
         ('operator "x" { policy = "read" }', 'line 1: operator: expected operator = "read"'),
-        ('key "a" { policy = read }', 'line 1: expected a quoted text, found read'),
+        ('key "a" { policy = read }', 'line 1: expected a quoted string, found read'),
         ("key 'a'", "line 1: expected a rule, found '"),
         ('{"key": ["a"]}', "key: expected"),
     ],

@@ -82,10 +82,10 @@ def test_mistakes(text: str, old: str, new: str, message: str, tmp_path: Path) -
     [
         ("[acl]", "acl.tokens is missing, expected a table"),
         ("[acl.tokens]", "acl.tokens.initial_management is missing, expected a text"),
-        ('[acl.tokens]\ninitial_management = "a "', "acl.tokens.initial_management: expected a text of printable ASCII"),
+        ('[acl.tokens]\ninitial_management = "a "', "acl.tokens.initial_management: expected a string of printable ASCII"),
         ('[acl]\ndefault_policy = "none"', "acl.default_policy: expected one of allow, deny, found 'none'"),
         ('[acl.tokens]\ninitial_management = "a"\ndefault = "b"', "acl.tokens.default: expected the secret of another token"),
-        ('[acl.tokens]\ninitial_management = "a"\nweb = {secret = "a", rules = ""}', "acl.tokens.web.secret: initial_management has the same one"),
+        ('[acl.tokens]\ninitial_management = "a"\nweb = {secret = "a", rules = ""}', "acl.tokens.web.secret: initial_management has the same secret"),
         ('[acl.tokens]\ninitial_management = "a"\nweb = {secret = "b", rules = "x"}', "acl.tokens.web.rules: line 1: expected"),
     ],
 )  # fmt: skip

@@ -1,1 +1,1 @@
-"""Consul's ACL system: rules, tokens and ``/v1/acl``."""
+"""Consul's ACL system: the rule language, and the resolution of tokens to authorizers."""

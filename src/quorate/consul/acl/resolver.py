@@ -1,18 +1,19 @@
-"""Tokens, and what the clients that send them may do.
+"""Resolves the token of a request to an ``Authorizer``, like Consul's ``ACLResolver``.
 
-A client of Consul sends its token as Consul's clients do (``X-Consul-Token``, ``Authorization: Bearer``, ``?token=``); one of Eureka, or a browser, as the password
-of a name that does not matter. The tokens and their rules are the table ``[acl]`` of a node's file, the same on all nodes:
+A Consul client sends its token in ``X-Consul-Token``, ``Authorization: Bearer`` or ``?token=``. A Eureka client or a
+browser sends it as the password of HTTP basic authentication, with any user name. Static tokens and their rules are in
+the ``[acl]`` table of node.toml, which must be the same on all nodes::
 
-[acl]
-default_policy = "deny"                     # for what no rule names; or "allow"
+    [acl]
+    default_policy = "deny"             # applies where no rule matches; or "allow"
 
-[acl.tokens]
-initial_management = "secret"               # may do everything; the members use it for one another
-default = "other"                           # the token of clients that send none
+    [acl.tokens]
+    initial_management = "secret"       # allows everything; members use it with each other
+    default = "other"                   # the token of clients that send none
 
-[acl.tokens.web]                            # a name for the log and for people
-secret = "other"
-rules = 'service_prefix "" { policy = "read" }'   # see ``rules``
+    [acl.tokens.web]                    # the name is for logs and operators
+    secret = "other"
+    rules = 'service_prefix "" { policy = "read" }'   # see ``rules``
 """
 
 import binascii
@@ -41,49 +42,51 @@ _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 
 
 class Authorizer:
-    """What one client may do. ``kind`` is one of ``rules``, ``name`` that of a thing."""
+    """The permissions of one token. ``kind`` is a resource type of ``rules``, and ``name`` is a resource's name."""
 
     __slots__ = ("_rules", "name", "secret", "text")
 
     def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None, text: str = "") -> None:
-        """``rules``: None for a client that may do everything. ``text``: that of the rules."""
+        """Create an authorizer. ``rules`` is None if everything is allowed, and ``text`` is the rules' source."""
         self.name = name
         self.secret = secret
         self.text = text
         self._rules = rules
 
     def replace_rules(self, other: "Authorizer") -> None:
-        """From now on those of another one: a client that waits for an answer is held to what its token may do when the answer comes."""
+        """Adopt the rules of ``other``, so that a blocking query is checked against the rules at response time."""
         self._rules = other._rules
 
     @property
     def rules(self) -> Rules | None:
-        """The present ones. ``become`` replaces the object."""
+        """The current rules. ``replace_rules`` replaces the object."""
         return self._rules
 
     @property
     def restricted(self) -> bool:
+        """Whether any rules apply. False for a management token, and when ACLs are disabled."""
         return self._rules is not None
 
     @property
     def id(self) -> str:
-        """That may be shown."""
+        """The accessor ID, which is not secret."""
         return str(UUID(bytes=blake2b(self.name.encode(), digest_size=16).digest()))
 
     def allows(self, kind: str, name: str = "", *, write: bool = False) -> bool:
+        """Return whether the resource may be read, or written if ``write`` is set."""
         return self._rules is None or self._rules.allows(kind, name, write)
 
     def allows_prefix(self, kind: str, prefix: str = "", *, write: bool = False) -> bool:
-        """Whether everything whose name begins with ``prefix`` may be read, or changed."""
+        """Return whether every resource whose name starts with ``prefix`` may be read, or written."""
         return self._rules is None or self._rules.allows_prefix(kind, prefix, write)
 
     def require(self, kind: str, name: str = "", *, write: bool = False) -> None:
-        """Raises Refusal."""
+        """Raise HttpError 403 unless the access is allowed."""
         if not self.allows(kind, name, write=write):
             raise denied()
 
     def require_write(self, kind: str, name: str) -> None:
-        """The same in the words of Consul's agents. Raises Refusal."""
+        """Raise HttpError 403, with the text of a Consul agent, unless the resource may be written."""
         if not self.allows(kind, name, write=True):
             raise denied(f": Missing {kind}:{WRITE} on {name}")
 
@@ -92,6 +95,7 @@ DENIED: Final = (403, "Permission denied")
 
 
 def denied(why: str = "") -> HttpError:
+    """Return Consul's "Permission denied" error, with ``why`` appended."""
     status, text = DENIED
     return HttpError(status, text + why)
 
@@ -105,7 +109,13 @@ ALLOW_ALL: Final = Authorizer()
 
 
 class AclResolver:
-    """``tokens``: by their secrets. ``anonymous``: the rights of clients that send none. ``allowed``: what no rule names is. Without arguments everybody may do everything."""
+    """Finds the authorizer of a token. Without arguments, ACLs are disabled and everything is allowed.
+
+    Args:
+        tokens: The static tokens, by secret.
+        anonymous: The authorizer of clients that send no token.
+        allowed: True if the default policy is "allow".
+    """
 
     def __init__(
         self, tokens: Mapping[str, Authorizer] | None = None, anonymous: Authorizer = ALLOW_ALL, allowed: bool = False
@@ -114,25 +124,25 @@ class AclResolver:
         self.default_allow = allowed
         self.anonymous = anonymous
         self.tokens = list((tokens or {}).values())
-        # Python's dictionaries compare hashes of which no client knows the key: the time of a look tells nothing of a secret
+        # Clients do not know the key of Python's string hash, so the time of a lookup reveals nothing about a secret.
         self._known = dict(tokens or {})
         self.find_managed: Callable[[str], Authorizer | None] = lambda secret: None
-        """Finds the rights of a token that was made over HTTP. The registry knows them."""
+        """Finds a token that was created over HTTP. ``TokenStore`` sets this function."""
 
     @property
     def management_token(self) -> str:
-        """The token that members use for one another; empty if nobody needs one."""
+        """The token that members send to each other; empty if ACLs are disabled."""
         return next((authorizer.secret for authorizer in self.tokens if not authorizer.restricted), "")
 
     def resolve_request(self, request: Request) -> Authorizer:
-        """Those of the client that sent the request. Raises Refusal for an unknown token."""
+        """Return the authorizer of the request's client. Raises HttpError for an unknown token."""
         if not self.enabled:
             return ALLOW_ALL
         given = token_of(request)
         return self.resolve(given) if given else self.anonymous
 
     def resolve(self, secret: str) -> Authorizer:
-        """Those of a token. Raises Refusal for an unknown one."""
+        """Return the authorizer of a token. Raises HttpError for an unknown token."""
         if not self.enabled:
             return ALLOW_ALL
         found = self._known.get(secret) or self.find_managed(secret)
@@ -141,10 +151,14 @@ class AclResolver:
         return found
 
     def is_static(self, secret: str) -> bool:
+        """Return whether node.toml defines the token."""
         return secret in self._known
 
     def protect(self, router: Router, enough: Callable[[Authorizer], bool] = lambda authorizer: True) -> Router:
-        """``router`` for clients whose rights are enough. The others are asked for a password, as browsers and Eureka's clients know it."""
+        """Wrap ``router`` so that it serves only clients whose authorizer satisfies ``enough``.
+
+        Other clients get a basic authentication challenge, which browsers and Eureka clients understand.
+        """
 
         def route(request: Request) -> Response | Pending:
             try:
@@ -160,11 +174,12 @@ ACLS_DISABLED: Final = AclResolver()
 
 
 def unauthorized() -> Response:
-    return Response(401, b"a token with the rights for this is needed, as the password\n", headers=_CHALLENGE)
+    """Return a 401 response with a basic authentication challenge."""
+    return Response(401, b"expected a token with the required permissions as the password\n", headers=_CHALLENGE)
 
 
 def token_of(request: Request) -> str:
-    """Empty if there is none."""
+    """Return the request's token, or an empty string."""
     kind, _, value = request.headers.get("authorization", "").partition(" ")
     if kind.lower() == "basic":
         try:
@@ -177,7 +192,7 @@ def token_of(request: Request) -> str:
 
 
 def load(table: Table) -> AclResolver:
-    """Raises ConfigError, which names the file and the key."""
+    """Parse the ``[acl]`` table. Raises ConfigError, which names the file and the key."""
     allowed = table.one_of("default_policy", _POLICIES, "deny") == "allow"
     tokens = table.table("tokens")
     table.reject_unknown_keys()
@@ -190,7 +205,7 @@ def load(table: Table) -> AclResolver:
         token = tokens.table(name)
         secret = _secret(token, "secret")
         if secret in found:
-            raise ConfigError(f"{token.key('secret')}: {found[secret].name} has the same one", table.file)
+            raise ConfigError(f"{token.key('secret')}: {found[secret].name} has the same secret", table.file)
         try:
             text = token.text("rules")
             rules = parse(text)
@@ -199,15 +214,15 @@ def load(table: Table) -> AclResolver:
         token.reject_unknown_keys()
         found[secret] = Authorizer(name, secret, Rules(rules, allowed), text)
     if default and default not in found:
-        # the value is a secret
+        # The message omits the value, because it is a secret.
         raise ConfigError(f"{tokens.key(_DEFAULT)}: expected the secret of another token", table.file)
     anonymous = found[default] if default else Authorizer("anonymous", "", Rules([], allowed))
     return AclResolver(found, anonymous, allowed)
 
 
 def _secret(table: Table, key: str) -> str:
-    """Raises ConfigError."""
+    """Return the secret at ``key``. Raises ConfigError."""
     found = table.text(key)
     if not (found.isascii() and found.isprintable() and found.strip() == found):
-        raise ConfigError(f"{table.key(key)}: expected a text of printable ASCII characters", table.file)
+        raise ConfigError(f"{table.key(key)}: expected a string of printable ASCII characters", table.file)
     return found

@@ -1,12 +1,13 @@
-"""Consul's rules: what a token may read and write.
+"""Consul's ACL rules, which say what a token may read and write::
 
     service_prefix "web-" { policy = "write" }
     key "web/secret"      { policy = "deny" }
     operator = "read"
 
-The same as JSON is understood, too. Of the rules for one kind of thing, the one with the exact name counts, else that with the longest prefix.
+The JSON form is accepted too. For each resource, a rule with the exact name wins, and otherwise the rule with the
+longest prefix.
 
-Source: Consul's documentation ("ACL Rules") and the behaviour of Consul 1.8.7.
+Source: Consul's documentation ("ACL Rules") and the behavior of Consul 1.8.7.
 """
 
 import json
@@ -18,27 +19,29 @@ READ: Final = "read"
 WRITE: Final = "write"
 DENY: Final = "deny"
 _LIST: Final = "list"
-"""Of keys: the same as ``read``, as long as Consul's ``enable_key_list_policy`` is off."""
+"""A policy for keys. It equals ``read`` while Consul's ``enable_key_list_policy`` is off."""
 NAMED_RESOURCES: Final = ("agent", "event", "key", "node", "query", "service", "session")
 GLOBAL_RESOURCES: Final = ("acl", "keyring", "operator")
-"""Kinds of which there is only one thing."""
+"""The resource types that have no names."""
 _PRECEDENCE: Final = (READ, WRITE, DENY)
-"""Of several rules for the same, the last in this order counts."""
+"""If several rules name the same resource, the policy that is last in this order wins."""
 _TOKEN: Final = re.compile(r'\s+|(?:#|//)[^\n]*|/\*.*?\*/|("(?:[^"\\\n]|\\.)*"|[A-Za-z_]\w*|[{}=,])', re.DOTALL)
 _IGNORED_SETTINGS: Final = ("intentions",)
-"""Settings of a block that concern Consul's proxies."""
+"""The block settings that apply only to Consul's proxies."""
 
 
 class Rule(NamedTuple):
+    """One rule: the policy for a resource, or for all resources with a name prefix."""
+
     kind: str
     name: str
-    """Empty for the kinds in WHOLE."""
+    """Empty for the types in ``GLOBAL_RESOURCES``."""
     prefix: bool
     policy: str
 
 
 class Rules:
-    """Of one token. ``allowed``: whether it may do what no rule names."""
+    """The rules of one token. ``allowed`` is the result where no rule matches."""
 
     def __init__(self, rules: Sequence[Rule], allowed: bool) -> None:
         self._default_allow = allowed
@@ -51,38 +54,37 @@ class Rules:
                 self._exact[rule.kind, rule.name] = rule.policy
 
     def allows(self, kind: str, name: str, write: bool) -> bool:
-        """Whether one thing may be read, or changed. ``kind``: one of NAMED, or of WHOLE without a name."""
+        """Return whether one resource may be read, or written. ``name`` is empty for ``GLOBAL_RESOURCES``."""
         policy = self._exact.get((kind, name)) or self._by_prefix(kind, name)
         return self._fits(policy, kind, write)
 
     def allows_prefix(self, kind: str, prefix: str, write: bool) -> bool:
-        """The same of everything whose name begins with ``prefix``."""
+        """Return whether every resource whose name starts with ``prefix`` may be read, or written."""
         below = [policy for name, policy in self._prefixes.get(kind, {}).items() if name.startswith(prefix)]
         below += [policy for (of, name), policy in self._exact.items() if of == kind and name.startswith(prefix)]
         return all(self._fits(policy, kind, write) for policy in (self._by_prefix(kind, prefix), *below))
 
     def _by_prefix(self, kind: str, name: str) -> str:
-        """Empty if there is no such rule."""
+        """Return the policy of the longest matching prefix, or an empty string."""
         found = self._prefixes.get(kind, {})
         longest = max((prefix for prefix in found if name.startswith(prefix)), key=len, default=None)
         return "" if longest is None else found[longest]
 
     def _fits(self, policy: str, kind: str, write: bool) -> bool:
         if not policy:
-            # a policy that allows everything does not allow to change the policies
+            # The default policy "allow" does not grant access to the ACL system itself.
             return self._default_allow and kind != "acl"
         return policy == WRITE or (policy == READ and not write)
 
 
 def parse(text: str) -> list[Rule]:
-    """Raises ValueError, whose text says where what was expected."""
+    """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected."""
     if text.lstrip().startswith("{"):
         return list(_parse_json(text))
     return list(_HclParser(text))
 
 
 def _parse_json(text: str) -> Iterator[Rule]:
-    """Raises ValueError."""
     try:
         found = json.loads(text)
     except RecursionError:
@@ -98,7 +100,7 @@ def _parse_json(text: str) -> Iterator[Rule]:
 
 
 def _rule(kind: str, name: str | None, policy: Any) -> Rule:
-    """Raises ValueError."""
+    """Validate and return one rule. Raises ValueError."""
     policy = READ if policy == _LIST and kind in ("key", "key_prefix") else policy
     plain = kind.removesuffix("_prefix")
     if plain not in NAMED_RESOURCES and kind not in GLOBAL_RESOURCES:
@@ -113,7 +115,7 @@ def _rule(kind: str, name: str | None, policy: Any) -> Rule:
 
 
 class _HclParser:
-    """The rules of a text, one after another."""
+    """Iterates over the rules in HCL text. Iteration raises ValueError for invalid text."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -121,7 +123,6 @@ class _HclParser:
         self._end = False
 
     def __iter__(self) -> Iterator[Rule]:
-        """Raises ValueError."""
         while kind := self._next():
             where = self._line()
             name: str | None = None
@@ -141,13 +142,13 @@ class _HclParser:
                 raise ValueError(f"line {where}: {error}") from None
 
     def _block(self) -> str | None:
-        """The policy in it."""
+        """Parse the rest of a block and return its policy."""
         policy = None
         while (setting := _unquoted(self._next())) != "}":
             if setting != "policy" and setting not in _IGNORED_SETTINGS:
                 raise self._error_prefix("policy", setting)
             self._expect("=", "=")
-            value = _unquoted(self._expect("a quoted text", '"'))
+            value = _unquoted(self._expect("a quoted string", '"'))
             policy = value if setting == "policy" else policy
         return policy
 
@@ -158,7 +159,7 @@ class _HclParser:
         return found
 
     def _next(self) -> str:
-        """The next word, name or sign; empty at the end. Raises ValueError."""
+        """Return the next word, string or symbol, or an empty string at the end. Raises ValueError."""
         while self._at < len(self._text):
             found = _TOKEN.match(self._text, self._at)
             if found is None:

@@ -1,6 +1,9 @@
-"""``/v1/acl`` where tokens and policies are made over HTTP: in place of those of ``quorate.consul.acl_api.static_endpoints``, which show the nodes' files alone.
+"""The ``/v1/acl`` endpoints that create, change and delete tokens and policies.
 
-Source: the behaviour of Consul 1.8.7. A secret is told once, to the client that makes the token.
+They override the read-only endpoints of ``static_endpoints``. A secret is returned only once, to the client that
+creates the token.
+
+Source: the behavior of Consul 1.8.7.
 """
 
 import re
@@ -25,15 +28,33 @@ from quorate.registry.registry import Done, EditRejectedError
 
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
 _NO_ID: Final = "index error: UUID must be 36 characters"
-_STATIC: Final = ": this one is in the table [acl] of the nodes' files"
+_STATIC: Final = ": it is defined in the [acl] table of the nodes' files"
 _ECHOED_FIELDS: Final = ("hash", "createindex", "modifyindex")
-"""What clients send back as they got it."""
+"""The read-only fields that clients send back unchanged."""
 _POLICY: Final = ("id", "name", "description", "rules", "datacenters", *_ECHOED_FIELDS)
-_UNSUPPORTED_FIELDS: Final = ("Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "AuthMethod", "ExpirationTTL", "ExpirationTime")  # fmt: skip
-_TOKEN: Final = ("accessorid", "secretid", "description", "policies", "local", "createtime", *map(str.lower, _UNSUPPORTED_FIELDS), *_ECHOED_FIELDS)  # fmt: skip
+_UNSUPPORTED_FIELDS: Final = (
+    "Roles",
+    "ServiceIdentities",
+    "NodeIdentities",
+    "TemplatedPolicies",
+    "AuthMethod",
+    "ExpirationTTL",
+    "ExpirationTime",
+)
+_TOKEN: Final = (
+    "accessorid",
+    "secretid",
+    "description",
+    "policies",
+    "local",
+    "createtime",
+    *map(str.lower, _UNSUPPORTED_FIELDS),
+    *_ECHOED_FIELDS,
+)
 
 
 def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoint]:
+    """Return the endpoints by path."""
     tokens = TokenStore(backend, access)
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
     return {
@@ -59,7 +80,7 @@ class _Endpoints:
         self._tokens = tokens
 
     def _read(self, find: Callable[[], object]) -> Pending:
-        """``find`` may raise Refusal."""
+        """Respond with the result of ``find`` once the catalog is up to date. ``find`` may raise HttpError."""
 
         def start(callback: Callable[[bool | HttpError], None]) -> None:
             self._backend.registry.sync_read(lambda fresh: callback(fresh or HttpError(500, NO_LEADER)))
@@ -77,17 +98,20 @@ class _Endpoints:
 
 
 class _PolicyEndpoints(_Endpoints):
-    """Its methods are endpoints. All may raise Refusal."""
+    """The policy endpoints. Each may raise HttpError."""
 
     def list_all(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/policies``."""
         request.authorizer.require("acl")
         return self._read(lambda: [_policy_summary(one) for _, one in sorted(self._tokens.policies.items())])
 
     def by_name(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/policy/name/<name>``."""
         request.authorizer.require("acl")
         return self._read(lambda: _policy_json(_with_name(self._tokens.policies, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/policy``."""
         request.authorizer.require("acl", write=True)
         id_, policy = _parse_policy(request.body)
         if id_:
@@ -102,6 +126,7 @@ class _PolicyEndpoints(_Endpoints):
         return self._write(edit, lambda: _policy_json(self._tokens.policies.get(id_)))
 
     def by_id(self, request: Request, rest: str) -> Pending:
+        """Handle GET, PUT and DELETE of ``/v1/acl/policy/<id>``."""
         request.authorizer.require("acl", write=request.method != "GET")
         if not rest:
             raise HttpError(400, "Bad request: Missing policy ID")
@@ -116,7 +141,11 @@ class _PolicyEndpoints(_Endpoints):
         if given not in ("", id_):
             raise HttpError(400, "Bad request: Policy ID in URL and payload do not match")
         if id_ in self._tokens.static_policies:
-            raise denied(_STATIC) if id_ != GLOBAL_MANAGEMENT_ID else HttpError(500, "Changing the Rules for the builtin global-management policy is not permitted")  # fmt: skip
+            raise (
+                denied(_STATIC)
+                if id_ != GLOBAL_MANAGEMENT_ID
+                else HttpError(500, "Changing the Rules for the builtin global-management policy is not permitted")
+            )
 
         def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if id_ not in policies:
@@ -130,7 +159,11 @@ class _PolicyEndpoints(_Endpoints):
 
     def _delete(self, id_: str) -> Pending:
         if id_ in self._tokens.static_policies:
-            raise denied(_STATIC) if id_ != GLOBAL_MANAGEMENT_ID else HttpError(500, "Delete operation not permitted on the builtin global-management policy")  # fmt: skip
+            raise (
+                denied(_STATIC)
+                if id_ != GLOBAL_MANAGEMENT_ID
+                else HttpError(500, "Delete operation not permitted on the builtin global-management policy")
+            )
 
         def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
             policies.pop(id_, None)
@@ -141,22 +174,29 @@ class _PolicyEndpoints(_Endpoints):
 
 
 class _TokenEndpoints(_Endpoints):
-    """Its methods are endpoints. All may raise Refusal."""
+    """The token endpoints. Each may raise HttpError."""
 
     def list_all(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/tokens``."""
         request.authorizer.require("acl")
         policy = request.argument("policy")
 
         def find() -> list[JsonObject]:
-            found = [self._token_json(id_) for id_, one in sorted(self._tokens.tokens.items()) if not policy or policy in one["Policies"]]  # fmt: skip
+            found = [
+                self._token_json(id_)
+                for id_, one in sorted(self._tokens.tokens.items())
+                if not policy or policy in one["Policies"]
+            ]
             return [{name: value for name, value in one.items() if name != "SecretID"} for one in found]
 
         return self._read(find)
 
     def read_self(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/token/self``."""
         return self._read(lambda: self._token_json(self._own_accessor_id(request), token_of(request)))
 
     def create(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/token``."""
         request.authorizer.require("acl", write=True)
         given = _parse_token(request.body)
         return self._create(given, _policy_links(given), given.flag("Local"), given.text("Description"))
@@ -190,6 +230,7 @@ class _TokenEndpoints(_Endpoints):
         return self._write(edit, lambda: self._token_json(id_, secret))
 
     def by_id(self, request: Request, rest: str) -> Pending:
+        """Handle GET, PUT and DELETE of ``/v1/acl/token/<id>``, and ``PUT /v1/acl/token/<id>/clone``."""
         id_, _, clone = rest.partition("/")
         request.authorizer.require("acl", write=request.method != "GET")
         if not id_:
@@ -247,7 +288,7 @@ class _TokenEndpoints(_Endpoints):
         return self._write(edit, lambda: True)
 
     def _own_accessor_id(self, request: Request) -> str:
-        """The id of the client's token. Empty for a client without one."""
+        """Return the accessor ID of the client's token, or an empty string if it sent none."""
         authorizer = request.authorizer
         return (
             ""
@@ -258,7 +299,7 @@ class _TokenEndpoints(_Endpoints):
         )
 
     def _token_json(self, id_: str, secret: str = HIDDEN) -> JsonObject:
-        """Raises Refusal."""
+        """Return a token's JSON. Raises HttpError if it does not exist."""
         token, policies = self._tokens.tokens.get(id_), self._tokens.policies
         if token is None:
             raise acl_not_found()
@@ -292,7 +333,7 @@ def _hash(content: object) -> str:
 
 
 def _policy_json(policy: JsonObject | None) -> JsonObject:
-    """Raises Refusal."""
+    """Return a policy's JSON. Raises HttpError for None."""
     if policy is None:
         raise acl_not_found()
     shown = {**_policy_summary(policy), "Rules": policy["Rules"]}
@@ -304,7 +345,7 @@ def _policy_summary(policy: JsonObject) -> JsonObject:
 
 
 def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
-    """Its id, empty if none is given, and the rest. Raises Refusal."""
+    """Return the policy's ID (empty if not given) and its other fields. Raises HttpError."""
     error_text = "Bad request: Policy decoding failed"
     given = Fields(decode(body, error_text, dict), error_text)
     given.only(_POLICY)
@@ -318,27 +359,32 @@ def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
     except ValueError as error:
         raise HttpError(500, f"Failed to parse ACL rules: {error}") from None
     datacenters = given.texts("Datacenters") or None
-    return given.text("ID"), {"Name": name, "Description": given.text("Description"), "Rules": rules, "Datacenters": datacenters}  # fmt: skip
+    return given.text("ID"), {
+        "Name": name,
+        "Description": given.text("Description"),
+        "Rules": rules,
+        "Datacenters": datacenters,
+    }
 
 
 def _parse_token(body: bytes) -> Fields:
-    """Raises Refusal."""
+    """Decode and validate a token. Raises HttpError."""
     error_text = "Bad request: Token decoding failed"
     given = Fields(decode(body, error_text, dict), error_text)
     given.only(_TOKEN)
     other = next((name for name in _UNSUPPORTED_FIELDS if given.value(name) not in (None, "", "0s", 0, [])), None)
     if other is not None:
-        raise HttpError(500, f"Invalid Token: {other} is not supported, expected Policies alone")
+        raise HttpError(500, f"Invalid Token: {other} is not supported, expected only Policies")
     return given
 
 
 def _policy_links(given: Fields) -> list[tuple[str, str]]:
-    """The id of each, or its name. Raises Refusal."""
+    """Return the ID and name of each linked policy; either may be empty. Raises HttpError."""
     return [(link.text("ID"), link.text("Name")) for link in given.objects("Policies")]
 
 
 def _resolve_links(links: list[tuple[str, str]], policies: ObjectsById) -> list[str]:
-    """The ids, each once. Raises Refused."""
+    """Return the distinct IDs of the linked policies. Raises EditRejectedError for an unknown policy."""
     found = []
     for id_, name in links:
         policy = policies.get(id_) if id_ else _with_name(policies, name)

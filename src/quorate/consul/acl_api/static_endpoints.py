@@ -1,6 +1,6 @@
-"""``/v1/acl``: what clients ask about their tokens, where all tokens and rules are in the nodes' files, so that no call changes them.
+"""The read-only ``/v1/acl`` endpoints, for the tokens and rules in node.toml.
 
-Source: the behaviour of Consul 1.8.7, with access control lists and without.
+Source: the behavior of Consul 1.8.7, with ACLs enabled and disabled.
 """
 
 from base64 import b64encode
@@ -32,10 +32,14 @@ _REPLICATION: Final = {
     "LastSuccess": ZERO_TIME,
     "LastError": ZERO_TIME,
 }
-_READ_ONLY: Final = "tokens and their rules are in the table [acl] of the nodes' files; others can be made where registry.credentials is set"
+_READ_ONLY: Final = (
+    "tokens and their rules are in the table [acl] of the nodes' files;"
+    " others can be made where registry.credentials is set"
+)
 
 
 def endpoints(access: AclResolver) -> dict[str, Endpoint]:
+    """Return the endpoints by path. If ACLs are disabled, they all respond with 401."""
     if not access.enabled:
         return {
             path: Endpoint("GET,PUT,POST,DELETE", _disabled, public=True) for path in ("/v1/acl/", "/v1/agent/token/")
@@ -63,20 +67,20 @@ def _disabled(request: Request, rest: str) -> Response:
 
 
 class _AclEndpoints:
-    """Its methods are endpoints."""
+    """The endpoints when ACLs are enabled. Each may raise HttpError."""
 
     def __init__(self, access: AclResolver) -> None:
         self._tokens = access.tokens
 
     def read_self(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/acl/token/self``."""
         authorizer: Authorizer = request.authorizer
         if authorizer not in self._tokens:
             raise acl_not_found()
         return json_response({**_token_json(authorizer), "SecretID": authorizer.secret})
 
     def token(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``/v1/acl/token/<id>``. Only GET can succeed."""
         if request.method != "GET":
             return self.reject(request, rest)
         request.authorizer.require("acl")
@@ -86,30 +90,30 @@ class _AclEndpoints:
         return json_response(_token_json(found))
 
     def tokens(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/acl/tokens``."""
         request.authorizer.require("acl")
         return json_response([_token_json(authorizer) for authorizer in self._tokens], 1)
 
     def policies(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/acl/policies``."""
         request.authorizer.require("acl")
         return json_response(
             [policy for authorizer in self._tokens for policy in _token_json(authorizer)["Policies"]], 1
         )
 
     def empty_list(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """List the roles, auth methods or binding rules. None exist."""
         request.authorizer.require("acl")
         return json_response([], 1)
 
     def reject(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Reject a request that static tokens cannot serve."""
         request.authorizer.require("acl", write=request.method != "GET")
         raise denied(f": {_READ_ONLY}")
 
 
 def _token_json(authorizer: Authorizer) -> dict[str, Any]:
-    """Without the secret."""
+    """Return a token's JSON, without its secret."""
     policy = MANAGEMENT_POLICY if authorizer.name == MANAGEMENT else authorizer.name
     return {
         "AccessorID": authorizer.id,

@@ -1,7 +1,8 @@
-"""Tokens and policies that were made over HTTP. All are in one record of the ensemble, with digests in the place of secrets.
+"""Stores the tokens and policies that are created over HTTP.
 
-A client that can write that record can give itself every right. So there are no such tokens where the ensemble is open to everybody (``credentials`` in the node's file). Tokens in the
-nodes' files stand beside them, each with a policy of its name, and are not changed here.
+They are all in one record on the ZooKeeper ensemble, which holds digests instead of secrets. A client that can write
+this record can grant itself any permission, so the store is used only if ``registry.credentials`` protects the record.
+The static tokens of node.toml are listed too, each with a policy of the same name, but cannot be changed.
 """
 
 import logging
@@ -22,7 +23,7 @@ log = logging.getLogger(__name__)
 
 ACL_RECORD: Final = f"{INTERNAL_PREFIX}acl"
 GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
-"""The policy of that id allows everything."""
+"""The ID of the built-in policy that allows everything."""
 _ALL_RULES: Final = "\n".join(
     [
         *[f'{kind} = "write"' for kind in GLOBAL_RESOURCES],
@@ -31,13 +32,13 @@ _ALL_RULES: Final = "\n".join(
 )
 _IN_FILES: Final = "In the nodes' files"
 ObjectsById = dict[str, JsonObject]
-"""By their ids."""
+"""Tokens or policies, by ID."""
 Edit = Callable[[ObjectsById, ObjectsById, int], None]
-"""Changes the policies and the tokens that were made over HTTP; what is new gets the index. Raises Refused."""
+"""Changes the stored policies and tokens in place, and gives new entries the index. May raise EditRejectedError."""
 
 
 class TokenStore:
-    """Answers ``access`` for the secrets that are in no file."""
+    """The tokens and policies. It resolves the secrets that are not in node.toml for ``access``."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
@@ -48,7 +49,7 @@ class TokenStore:
                 GLOBAL_MANAGEMENT_ID, MANAGEMENT_POLICY, "Builtin Policy that grants unlimited access", _ALL_RULES
             )
         }
-        """Policies that nobody changes over HTTP."""
+        """The policies that cannot be changed over HTTP."""
         self.static_tokens: ObjectsById = {}
         for found in access.tokens:
             policy = GLOBAL_MANAGEMENT_ID if found.name == MANAGEMENT else found.id
@@ -57,15 +58,17 @@ class TokenStore:
             self.static_tokens[found.id] = _token(found.id, found.name, policy)
         self.policies: ObjectsById = {}
         self.tokens: ObjectsById = {}
-        """All, also those of the files."""
+        """All tokens, including the static ones."""
         self._authorizers: dict[tuple[str, str], Authorizer] = {}
-        """By id and digest. A token keeps one object for life, because requests that wait hold it."""
+        """By accessor ID and digest. A token keeps the same object, because blocking queries hold it."""
         self._by_digest: dict[str, Authorizer] = {}
         access.find_managed = self._find
         backend.catalog.node_listeners.append(self._changed)
         self._reload()
 
     def change(self, edit: Edit, done: Done) -> None:
+        """Apply ``edit`` to the stored record with a compare-and-set."""
+
         def change(before: Node | None) -> Node:
             place = before or Node(ACL_RECORD)
             policies, tokens = dict(_part(place, "policies")), dict(_part(place, "tokens"))
@@ -76,7 +79,7 @@ class TokenStore:
         self._backend.registry.change_node(ACL_RECORD, change, done)
 
     def _find(self, secret: str) -> Authorizer | None:
-        """Raises Refusal while this member does not know the tokens yet."""
+        """Return a secret's authorizer, or None. Raises HttpError until this member has loaded the tokens."""
         if not self._backend.registry.loaded:
             raise HttpError(500, NO_LEADER)
         return self._by_digest.get(digest(secret))
@@ -100,7 +103,7 @@ class TokenStore:
         self._by_digest = {hashed: authorizer for (_, hashed), authorizer in self._authorizers.items()}
 
     def _rules(self, token: JsonObject, policies: Mapping[str, JsonObject]) -> Rules | None:
-        """None for everything."""
+        """Return the combined rules of the token's policies, or None if they allow everything."""
         if token["Policies"] == [GLOBAL_MANAGEMENT_ID]:
             return None
         rules = []
@@ -109,14 +112,14 @@ class TokenStore:
                 try:
                     rules += parse(policy["Rules"])
                 except ValueError as error:
-                    # it may deny something
-                    log.error("token %s has no rights: policy %s: %s", token["AccessorID"], policy["Name"], error)
+                    # The invalid policy might deny something, so it cannot just be skipped.
+                    log.error("token %s has no permissions: policy %s: %s", token["AccessorID"], policy["Name"], error)
                     return Rules([], False)
         return Rules(rules, self._default_allow)
 
 
 def digest(secret: str) -> str:
-    """Secrets are random, so that a fast one is good enough."""
+    """Return the hash of a secret. A fast hash is enough, because secrets are random."""
     return blake2b(secret.encode(), digest_size=32).hexdigest()
 
 

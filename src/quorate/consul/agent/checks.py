@@ -1,4 +1,4 @@
-"""``/v1/agent/check``: the heartbeats of services, and checks that are added to them later."""
+"""``/v1/agent/check``: TTL heartbeats, and checks that are registered separately from their service."""
 
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.backend import CatalogBackend, CheckLocation
@@ -17,13 +17,13 @@ from quorate.registry.registry import UNKNOWN, Done
 
 
 class CheckEndpoints:
-    """Its methods are endpoints."""
+    """The agent's check endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def list(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/agent/checks``."""
         predicate = filter_of(request, selectors.CHECK)
         found: dict[str, JsonObject] = {}
         for instance in self._backend.agent_instances():
@@ -38,7 +38,7 @@ class CheckEndpoints:
         )
 
     def register(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/agent/check/register``."""
         check, service = parse_agent_check(decode_definition(request.body))
         registry = self._backend.registry
         check_scripts_allowed([check], registry.runs_scripts)
@@ -67,7 +67,7 @@ class CheckEndpoints:
         return self._backend.write_replacing(replaced, lambda done: registry.change(key, edit, done))
 
     def deregister(self, request: Request, rest: str) -> Pending:
-        """One that is not there is gone already. Raises Refusal."""
+        """Handle ``PUT /v1/agent/check/deregister/<id>``. Deregistration is idempotent."""
         if not rest:
             raise HttpError(500, "CheckID missing")
         place = self._backend.locate_check(rest, self._backend.host_of(request), request.authorizer)
@@ -91,16 +91,19 @@ class CheckEndpoints:
     # ---- heartbeats
 
     def passing(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/agent/check/pass/<id>``."""
         return self._heartbeat(request, rest, PASSING, request.argument("note") or "")
 
     def warning(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/agent/check/warn/<id>``."""
         return self._heartbeat(request, rest, WARNING, request.argument("note") or "")
 
     def failing(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/agent/check/fail/<id>``."""
         return self._heartbeat(request, rest, CRITICAL, request.argument("note") or "")
 
     def update(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/agent/check/update/<id>``."""
         given = Fields(decode(request.body, DECODE_FAILED, dict), DECODE_FAILED)
         given.only(("status", "output"))
         status = given.text("Status")
@@ -134,7 +137,7 @@ class CheckEndpoints:
 
 
 def _keep_status(check: Check, before: Check | None) -> Check:
-    """Defined again, a check keeps its status."""
+    """Return ``check`` with the status and output of its previous registration, if there was one."""
     return check if before is None else check._replace(status=before.status, output=before.output)
 
 

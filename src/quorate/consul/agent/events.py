@@ -1,4 +1,4 @@
-"""``/v1/event``: messages to all who listen. The last of them are kept in the ensemble, so that each member tells the same ones."""
+"""``/v1/event``: user events. The latest are stored on the ensemble, so that all members list the same ones."""
 
 from base64 import b64encode
 from collections.abc import Callable
@@ -20,13 +20,13 @@ PAYLOAD_MAX: Final = 8 << 10
 
 
 class EventEndpoints:
-    """Its methods are endpoints."""
+    """The event endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def fire(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/event/fire/<name>``."""
         if not rest:
             raise HttpError(400, "Missing name")
         request.authorizer.require("event", rest, write=True)
@@ -57,7 +57,7 @@ class EventEndpoints:
         )
 
     def list(self, request: Request, rest: str) -> Pending:
-        """An event that comes wakes all who wait."""
+        """Handle ``GET /v1/event/list``. A new event wakes all blocking queries, whatever name they filter by."""
         name = request.argument("name")
 
         def reader() -> tuple[int, Callable[[], bytes]]:

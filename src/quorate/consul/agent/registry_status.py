@@ -1,4 +1,4 @@
-"""What clients ask of an agent about itself and its cluster. There is no gossip and no mesh here: what is empty is empty in Consul's shape."""
+"""The registry's agent and cluster status. There is no gossip or service mesh, so their endpoints are empty."""
 
 from typing import Any
 
@@ -12,22 +12,25 @@ from quorate.registry.catalog.records import OWN_NODE
 
 
 class RegistryStatus:
-    """Its methods are endpoints."""
+    """The registry's ``ClusterStatus``, and the handlers of the membership and coordinate endpoints."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def leader(self) -> str:
-        """Every member takes writes. All name the same one, for some clients do on the leader's host what is to be done once."""
+        """Return the first live member's address, or an empty string.
+
+        Every member accepts writes. All name the same leader, because some clients run one-time tasks on its host.
+        """
         members = self.peers()
         return members[0] if members and self._backend.registry.loaded else ""
 
     def peers(self) -> list[str]:
-        """The addresses of those that live."""
+        """Return the addresses of the live members."""
         return [address for _, address in sorted(self._backend.registry.members.alive.items())]
 
     def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
-        """Raises Refusal."""
+        """Return the body of ``/v1/agent/self``. Raises HttpError."""
         authorizer.require("agent", OWN_NODE)
         return {
             "Config": {
@@ -51,27 +54,31 @@ class RegistryStatus:
         }
 
     def members(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/agent/members``."""
         shown = not request.argument("wan") and request.authorizer.allows("node", OWN_NODE)
         return json_response([_member(address) for address in self.peers()] if shown else [])
 
     def empty(self, request: Request, rest: str) -> Response:
+        """Respond with an empty list."""
         return json_response([], 1)
 
     def no_op(self, request: Request, rest: str) -> Response:
-        """The members find one another by themselves: joining is done. Raises Refusal."""
+        """Handle a join or a reload by doing nothing: members discover each other. Raises HttpError."""
         request.authorizer.require("agent", OWN_NODE, write=True)
         return Response(200)
 
     def not_found(self, request: Request, rest: str) -> Response:
+        """Respond with 404."""
         return Response(404)
 
     def force_leave(self, request: Request, rest: str) -> Response:
+        """Handle ``PUT /v1/agent/force-leave/<node>``, which never finds the node."""
         request.authorizer.require("operator", write=True)
         raise HttpError(500, f"agent: No node found with name '{rest}'")
 
 
 def _member(address: str) -> dict[str, object]:
-    """All have one name, as they are one agent."""
+    """Return a member's JSON. All members have the same name, because they act as one agent."""
     host, _, port = address.rpartition(":")
     return {
         "Name": OWN_NODE,

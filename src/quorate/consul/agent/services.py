@@ -1,4 +1,4 @@
-"""``/v1/agent`` for services: what a service asks of the agent on its host. All members together are that agent."""
+"""The service endpoints of ``/v1/agent``. All members together act as the agent of every host."""
 
 import json
 from hashlib import blake2b
@@ -45,14 +45,14 @@ _OLD_DEFINITION = {
     "TLSSkipVerify": False,
     "TCP": "",
 }
-"""``agent/health`` shows the definitions of checks in an older form, always empty."""
+"""The old form of a check definition, which ``/v1/agent/health`` returns. It is always empty."""
 
 
-_TAKEN = "another host has a service of that id"
+_TAKEN = "another host has a service with that ID"
 
 
 def _with_catalog_id(new: Instance, id_: str) -> Instance:
-    """Under another id in the catalogue."""
+    """Return the instance with ``id_`` as its catalog ID. The ID that the client gave is kept in ``extra``."""
     if id_ == new.id:
         return new
     return new._replace(id=id_, extra={**new.extra, SOURCE: {**new.extra[SOURCE], "ID": new.id}})
@@ -63,15 +63,15 @@ def _is_registered_from(found: Instance, host: str) -> bool:
 
 
 class ServiceEndpoints:
-    """Its methods are endpoints."""
+    """The agent's service endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
-    # ---- changes
+    # ---- writes
 
     def register(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/agent/service/register``."""
         backend, host = self._backend, self._backend.host_of(request)
         new = parse_service(decode_definition(request.body), host)
         check_scripts_allowed(new.checks, backend.registry.runs_scripts)
@@ -86,7 +86,7 @@ class ServiceEndpoints:
         ):
             raise denied(f": Missing service:write on {new.service}")
         if known is not None and known.service == new.service and host_of(known) == host:
-            # a check that is there keeps its status, whatever is given now
+            # An existing check keeps its status, whatever the request says.
             checks = [check._replace(status="") if known.check(check.id) else check for check in new.checks]
             new = _with_catalog_id(new, known.id)._replace(checks=tuple(checks))
 
@@ -97,7 +97,7 @@ class ServiceEndpoints:
                     other = _with_catalog_id(new, id_on_host(id_, host))
                     backend.registry.register(other, itself, keep_checks=not replace)
                     return
-                # an id belongs to one service of a host: the old one of another name ends
+                # A service ID is unique on its host, so an older service with this ID and another name is removed.
                 old = [
                     one.key
                     for one in backend.with_given_id(id_)
@@ -120,7 +120,7 @@ class ServiceEndpoints:
         return backend.write_replacing(backend.claim_checks(request.authorizer, new.checks, host), start)
 
     def deregister(self, request: Request, rest: str) -> Pending:
-        """One that is not there is gone already. Raises Refusal."""
+        """Handle ``PUT /v1/agent/service/deregister/<id>``. Deregistration is idempotent."""
         if not rest:
             raise HttpError(500, "ServiceID missing")
         found = self._backend.agent_instance(rest, self._backend.host_of(request))
@@ -135,7 +135,7 @@ class ServiceEndpoints:
         )
 
     def maintenance(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/agent/service/maintenance/<id>``."""
         if not rest:
             raise HttpError(400, "Missing service ID")
         enable = _enable(request)
@@ -147,7 +147,7 @@ class ServiceEndpoints:
         return self._backend.write(lambda done: self._backend.registry.maintenance(key, enable, reason, done))
 
     def host_maintenance(self, request: Request, rest: str) -> Pending:
-        """Of the services on the client's host, and not of everybody's. Raises Refusal."""
+        """Handle ``PUT /v1/agent/maintenance``. It affects only the services on the client's host."""
         enable, host = _enable(request), self._backend.host_of(request)
         request.authorizer.require("node", OWN_NODE, write=True)
         id_ = id_on_host(NODE_MAINTENANCE, host)
@@ -163,22 +163,22 @@ class ServiceEndpoints:
     # ---- reads
 
     def services(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/agent/services``."""
         predicate = filter_of(request, selectors.SERVICE)
         found: dict[str, JsonObject] = {}
         for one in self._backend.agent_instances():
             entry = agent_service_json(one)
             if request.authorizer.allows("service", one.service) and (predicate is None or predicate(entry)):
-                # ids of Eureka's instances are unique only within their service
+                # The ID of a Eureka instance is unique only within its service.
                 found[entry["ID"] if entry["ID"] not in found else f"{one.service}:{one.id}"] = entry
         return json_response(found)
 
     def service(self, request: Request, rest: str) -> Pending:
-        """It can be waited for by the hash of its content. Raises Refusal."""
+        """Handle ``GET /v1/agent/service/<id>``, a blocking query on the content hash."""
         return _ServiceQuery(self._backend, request, rest).start()
 
     def health_by_id(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/agent/health/service/id/<id>``."""
         if not rest:
             raise HttpError(500, "Bad request: Missing serviceID")
         found = self._backend.agent_instance(rest, self._backend.host_of(request))
@@ -191,7 +191,7 @@ class ServiceEndpoints:
         return _health_response(request, _STATUSES[status], entry, status)
 
     def health_by_name(self, request: Request, rest: str) -> Response:
-        """Raises Refusal."""
+        """Handle ``GET /v1/agent/health/service/name/<name>``."""
         if not rest:
             raise HttpError(500, "Bad request: Missing service Name")
         name = self._backend.service_name(rest)
@@ -220,7 +220,7 @@ class ServiceEndpoints:
 
 
 _STATUSES = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
-"""The answer's status, from the best to the worst."""
+"""The HTTP status for each aggregated status, from best to worst."""
 
 
 def _aggregated(checks: list[Check]) -> str:
@@ -236,7 +236,7 @@ def _old_check_json(check: Check, found: Instance | None = None) -> JsonObject:
 
 
 def _health_response(request: Request, code: int, entry: Any, reason: str) -> Response:
-    """Load balancers look at the code alone."""
+    """Return a health response. Load balancers check only its status code."""
     header = (("X-Consul-Reason", reason.encode("ascii", "replace").decode()),)
     if request.argument("format") == "text":
         return Response(code, reason.encode(), "text/plain", header)
@@ -256,11 +256,10 @@ def _enable(request: Request) -> bool:
 
 class _ServiceQuery(CatalogQuery):
     def __init__(self, backend: CatalogBackend, request: Request, id_: str) -> None:
-        """Raises Refusal."""
         known = request.argument("hash") or ""
         query = [pair for pair in request.query if pair[0] != "index"]
         if known:
-            # to wait at all, it takes an index
+            # Only a query with an index blocks.
             query.append(("index", "1"))
         super().__init__(backend, request.with_query(query), self._find)
         self._authorizer: Authorizer = request.authorizer
@@ -269,7 +268,7 @@ class _ServiceQuery(CatalogQuery):
         self._known = known
 
     def _find(self) -> QueryResult:
-        """With an index that lets the read wait while the content is the same."""
+        """Return the service, with an index that keeps the query blocked while the hash is unchanged."""
         found = self._backend.agent_instance(self._id, self._host)
         if found is None:
             return 2, lambda: HttpError(404, f"unknown service ID: {self._id}").response()
@@ -277,7 +276,7 @@ class _ServiceQuery(CatalogQuery):
             return 2, lambda: denied().response()
         entry = agent_service_json(found)
         digest = blake2b(json.dumps(entry, sort_keys=True).encode(), digest_size=8).hexdigest()
-        # Consul has the hash before what belongs to its proxies
+        # Consul puts the hash before the proxy fields.
         tail = {name: entry.pop(name) for name in ("Proxy", "Connect") if name in entry}
         body = json.dumps({**entry, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
         return (1 if digest == self._known else 2), lambda: Response(

@@ -19,7 +19,7 @@ class ClusterStatus(Protocol):
         """Return the addresses of the members."""
 
     def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
-        """Return the body of ``/v1/agent/self``. Raises Refusal if the client may not read the agent."""
+        """Return the body of ``/v1/agent/self``. Raises HttpError if the client may not read the agent."""
 
 
 def status_endpoints(status: ClusterStatus) -> dict[str, Endpoint]:

@@ -1,4 +1,4 @@
-"""``/v1/status`` and ``/v1/agent/self``: the members, and what clients ask before they use a server."""
+"""The key-value store's agent and cluster status, which clients check before they use a server."""
 
 from typing import Any
 
@@ -10,20 +10,26 @@ from quorate.consul.kv.settings import ConsulSettings
 
 
 class StoreStatus:
+    """The store's ``ClusterStatus``."""
+
     def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._settings = settings
 
     def peers(self) -> list[str]:
+        """Return the members' peer addresses."""
         return sorted(member.get("peer", "") for member in self._backend.members().values())
 
     def leader(self) -> str:
-        """The address of the first shard's leader, "" if there is none."""
+        """Return the address of the first shard's leader, or an empty string."""
         leader = self._backend.front.shards.services[0].leader
         return self._backend.members().get(f"node-{leader}", {}).get("peer", "")
 
     def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
-        """The address is the one that clients reach this member at: Vault takes it for its own machine's. Raises Refusal."""
+        """Return the body of ``/v1/agent/self``. Raises HttpError.
+
+        ``Member.Addr`` is the address at which clients reach this member. Vault uses it as its own host's address.
+        """
         authorizer.require("agent", self._backend.agent)
         node, settings = self._backend.node, self._settings
         http = self._backend.members().get(node, {}).get("http", "")
@@ -35,7 +41,7 @@ class StoreStatus:
                 "Server": True,
                 "Revision": "",
                 "Version": VERSION,
-                # Patroni asks for it when its TTL is refused
+                # Patroni reads this when its TTL is rejected.
                 "SessionTTLMin": settings.session_ttl_min,
             },
             "DebugConfig": {

@@ -1,18 +1,16 @@
-"""Consul's HTTP API for services: ``/v1/agent``, ``/v1/catalog``, ``/v1/health``, ``/v1/event`` and what else clients ask of a registry.
+"""Consul's view of the registry: ``/v1/catalog``, ``/v1/health``, and the code that they share with ``/v1/agent``.
 
-``consul.registry_endpoints``
-    all of it, for ``quorate.consul.http.router``;
-``agent``, ``consul.agent.checks``, ``catalog_endpoints``, ``health_endpoints``, ``consul.agent.events``, ``consul.agent.registry_status``
-    the families of endpoints;
-``definitions``, ``json``
-    JSON to records, and records to JSON;
-``filters``, ``selectors``, ``regex``
-    the language of ``?filter=``;
-``backend``
-    reads that wait, and what an id means.
+``catalog_endpoints``, ``health_endpoints``
+    the endpoints;
+``definitions``, ``register_request``, ``json``
+    conversion between Consul's JSON and the registry's records;
+``filters``, ``selectors``, ``query_params``, ``acl_filter``
+    filtering of responses by ``?filter=``, other parameters and ACLs;
+``backend``, ``blocking_queries``, ``read_barrier``, ``response_cache``
+    ID lookup, reads and writes, and caching.
 
-Consul has an agent on every host, and each registers its own services. Here all members together are one agent: any of them takes any call below
-``/v1/agent``. What an agent knows by itself, the host that its services run on, is taken from the client's address.
+Consul runs an agent on every host, and each agent registers its own services. Here all members together act as one
+agent, so any member accepts any ``/v1/agent`` request. The host of a service is taken from the client's address.
 
-Source: the behaviour of Consul 1.8.7, and what newer clients send.
+Source: the behavior of Consul 1.8.7, and the requests of newer clients.
 """

@@ -1,6 +1,6 @@
-"""What a client may see of an answer: lists are shorter for a token with fewer rights, as Consul's are.
+"""Removes the entries of a response that a token may not read, like Consul's ``aclFilter``.
 
-An instance is seen by those who may read its service and its node; so is its check. A check of the whole node needs the node alone.
+An instance or its check requires read access to both the service and the node. A node check requires only the node.
 """
 
 import json
@@ -12,29 +12,32 @@ from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.acl.rules import Rules
 
 AclFilter = Callable[[Authorizer, Any], Any]
-"""Gives the part of an answer, as JSON has it, that a client may see."""
+"""Returns the part of a decoded JSON response that the authorizer may read."""
 _KEPT_BYTES_MAX: Final = 16 << 20
 
 
 def nodes(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    """Filter a list of nodes."""
     return [node for node in found if authorizer.allows("node", node["Node"])]
 
 
 def services(authorizer: Authorizer, found: dict[str, Any]) -> dict[str, Any]:
-    """Their tags by their names."""
+    """Filter a map from service names to tags."""
     return {name: tags for name, tags in found.items() if authorizer.allows("service", name)}
 
 
 def catalog_services(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    """Filter the entries of ``/v1/catalog/service``."""
     return [one for one in found if _instance(authorizer, one["Node"], one["ServiceName"])]
 
 
 def instances(authorizer: Authorizer, found: list[Any]) -> list[Any]:
-    """With their nodes and checks."""
+    """Filter the entries of ``/v1/health/service``, which include nodes and checks."""
     return [one for one in found if _instance(authorizer, one["Node"]["Node"], one["Service"]["Service"])]
 
 
 def checks(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    """Filter a list of checks."""
     return [
         one
         for one in found
@@ -44,7 +47,7 @@ def checks(authorizer: Authorizer, found: list[Any]) -> list[Any]:
 
 
 def services_of_node(authorizer: Authorizer, found: Any) -> Any:
-    """None for a node that must not be seen."""
+    """Filter the services of one node. A hidden node looks like one that does not exist."""
     if found is None or found["Node"] is None or not authorizer.allows("node", found["Node"]["Node"]):
         return None if found is None or isinstance(found["Services"], dict) else {"Node": None, "Services": None}
     shown = found["Services"]
@@ -56,6 +59,7 @@ def services_of_node(authorizer: Authorizer, found: Any) -> Any:
 
 
 def events(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    """Filter a list of events."""
     return [event for event in found if authorizer.allows("event", event["Name"])]
 
 
@@ -64,14 +68,18 @@ def _instance(authorizer: Authorizer, node: str, service: str) -> bool:
 
 
 class AclFilterCache:
-    """Makes the answer for a client with fewer rights from the whole one. A thousand clients with one token get the same bytes."""
+    """Caches filtered response bodies, so that all clients with the same token share one."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[tuple[Rules | None, AclFilter, int], tuple[bytes, bytes]] = OrderedDict()
-        """By the rules, for a token may get new ones. And by the identity of the whole answer, which is kept too: no other one can have it meanwhile."""
+        """Keyed by the rules, because a token's rules can change, and by the ``id`` of the unfiltered body.
+
+        The entry holds that body, so no other object can get its ``id``.
+        """
         self._bytes = 0
 
     def part(self, authorizer: Authorizer, acl_filter: AclFilter, body: bytes) -> bytes:
+        """Return the part of the JSON ``body`` that the authorizer may read."""
         key = authorizer.rules, acl_filter, id(body)
         known = self._kept.get(key)
         if known is None:

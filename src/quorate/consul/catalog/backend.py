@@ -1,4 +1,4 @@
-"""The registry as Consul's endpoints use it: what the ids mean that an agent's clients give, and answers that many clients share."""
+"""Adapts the registry for Consul's endpoints: resolves the IDs that clients give, and caches responses."""
 
 import json
 from collections import OrderedDict
@@ -20,13 +20,13 @@ from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 
 CACHE_BYTES_MAX = 32 << 20
-"""Of answers that are kept: a thousand clients that wait for one service get the same bytes."""
+"""The size limit of the response cache. Clients that wait for the same service share one body."""
 
 
 INTERNAL_PREFIX = "_consul_"
-"""So begin the names of nodes that are none."""
+"""The name prefix of node records that hold internal data, such as events, and are not real nodes."""
 CONSUL_SERVICE = "consul"
-"""The service that the members are."""
+"""The name of the service whose instances are the members themselves."""
 
 
 def _port(address: str) -> int:
@@ -35,19 +35,22 @@ def _port(address: str) -> int:
 
 
 class CheckLocation(NamedTuple):
-    """Where a check is: in the record of an instance, or of OWN_NODE if there is no key."""
+    """The record that holds a check: an instance, or ``OWN_NODE`` if ``key`` is None."""
 
     key: Key | None
     id: str
 
     @property
     def owner(self) -> tuple[str, str]:
-        """The kind and the name that rules know it by."""
+        """The type and name of the ACL resource that protects the check."""
         return ("node", OWN_NODE) if self.key is None else ("service", self.key.service)
 
 
 class CatalogBackend:
-    """``address``: host and port at which clients reach this member's HTTP."""
+    """The registry with the indexes and caches that Consul's endpoints need.
+
+    ``address`` is the "host:port" at which clients reach this member over HTTP.
+    """
 
     def __init__(self, env: Environment, registry: Registry, address: str, backlog: Backlog) -> None:
         self.env = env
@@ -57,18 +60,18 @@ class CatalogBackend:
         self.host = address.rpartition(":")[0].strip("[]")
         self.backlog = backlog
         self._checks: dict[str, dict[CheckLocation, None]] = {}
-        """By the check's id."""
+        """The locations of service checks, by check ID."""
         self._node_checks: dict[str, list[CheckLocation]] = {}
-        """The same for the checks of ``_indexed``, the record of OWN_NODE that was looked at last."""
+        """The locations of the checks in ``_indexed``, the latest record of ``OWN_NODE`` that was indexed."""
         self._indexed: Node | None = None
         self._ids: dict[str, dict[Key, None]] = {}
-        """Records that have another id than their instances."""
+        """The records whose catalog ID differs from the ID that the client gave, by the latter."""
         self._names: dict[str, dict[str, None]] = {}
-        """Of services, by their lower-case form: Consul does not look at the case."""
+        """Service names by their lower-case form, because Consul ignores case."""
         self._cache: OrderedDict[tuple[str, ...], tuple[int, bytes]] = OrderedDict()
         self._cached_bytes = 0
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
-        """What it was made of, and the response."""
+        """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
         for service in self.catalog.services().values():
             for instance in service.instances:
@@ -104,24 +107,26 @@ class CatalogBackend:
             if not self._names[folded]:
                 del self._names[folded]
 
-    # ---- what names mean
+    # ---- name resolution
 
     def service_name(self, name: str) -> str:
-        """That of the service which a client means."""
+        """Return the catalog's spelling of a service name."""
         if name in self.catalog.services():
             return name
         return next(iter(self._names.get(name.lower(), ())), name)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
+        """Return a service's instances. For the service "consul", these include the members."""
         found = self.catalog.instances(service)
         return (*found, *self._consul_instances()) if service == CONSUL_SERVICE else found
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
+        """Return a node's instances. For ``OWN_NODE``, these include the members."""
         found = self.catalog.on_node(node)
         return (*found, *self._consul_instances()) if node == OWN_NODE else found
 
     def _consul_instances(self) -> list[Instance]:
-        """Consul's servers are a service, too, by which some clients find them."""
+        """Return the live members as instances of the service "consul", through which some clients find servers."""
         found = []
         for name, address in sorted(self.registry.members.alive.items()):
             host, port = address.rpartition(":")[0].strip("[]"), _port(address)
@@ -142,10 +147,11 @@ class CatalogBackend:
         return found
 
     def nodes(self) -> dict[str, Node]:
-        """By their names. Without places for what is no node, but is kept like one."""
+        """Return the nodes by name, without internal records."""
         return {name: node for name, node in self.catalog.nodes().items() if not name.startswith(INTERNAL_PREFIX)}
 
     def node(self, name: str) -> Node | None:
+        """Return the node with this name, ignoring case, or None."""
         found = self.catalog.nodes().get(name)
         if found is None:
             folded = name.lower()
@@ -153,35 +159,37 @@ class CatalogBackend:
         return None if found is None or found.name.startswith(INTERNAL_PREFIX) else found
 
     def node_of(self, instance: Instance) -> Node:
+        """Return the instance's node, or an empty node if the catalog has no record of it."""
         return self.catalog.nodes().get(instance.node) or Node(instance.node)
 
     def host_of(self, request: Request) -> str:
-        """Where the client is: the host whose agent it believes to speak to. One that is on this member's host is reached where the member is."""
+        """Return the client's host, whose agent this member stands in for. Loopback means this member's host."""
         address = ip_address(request.peer[0].partition("%")[0])
         mapped = getattr(address, "ipv4_mapped", None) or address
         return self.host if mapped.is_loopback and self.host else str(mapped)
 
     def agent_instances(self) -> list[Instance]:
-        """By id. Of two with one id, that of Consul's clients comes first."""
+        """Return the instances on ``OWN_NODE``, sorted by ID. For equal IDs, Consul registrations come first."""
         found = self.catalog.on_node(OWN_NODE)
         return sorted(found, key=lambda instance: (instance.id, instance.source != SOURCE, instance.service))
 
     def with_given_id(self, id_: str) -> list[Instance]:
-        """Of all hosts."""
+        """Return the instances that were registered with this ID, on any host."""
         records = {*self._ids.get(id_, ()), *[found.key for found in self.catalog.with_id(id_)]}
         return [
             one for key in sorted(records) if key.node == OWN_NODE and (one := self.catalog.instance(key)) is not None
         ]
 
     def agent_instance(self, id_: str, host: str) -> Instance | None:
-        """``host``: the client's, whose own service it means if it has one of that id."""
+        """Return the instance with this ID. An instance on the client's ``host`` is preferred."""
         found = self.with_given_id(id_)
         return min(found, key=lambda one: (host_of(one) != host, one.source != SOURCE), default=None)
 
     def locate_check(self, id_: str, host: str, authorizer: Authorizer = ALLOW_ALL) -> CheckLocation | None:
-        """Of several checks with one id, a client means one that it may change, if possible on its own ``host``.
+        """Return the location of the check with this ID, or None.
 
-        A node's check comes before a service's, so that a service cannot take its heartbeats by registering first.
+        If several checks have the ID, one that the client may write is preferred, on its own ``host`` if possible. A
+        node check comes before a service check, so that a service cannot take over its heartbeats by registering first.
         """
         places = self._places(id_)
         if len(places) < 2:
@@ -190,9 +198,13 @@ class CatalogBackend:
         return next((place for place in chain(own, places) if authorizer.allows(*place.owner, write=True)), places[0])
 
     def claim_checks(self, authorizer: Authorizer, checks: Iterable[Check], host: str) -> set[str]:
-        """Before a service gets these checks: the client must be allowed to change the host's checks with the same ids.
+        """Verify that the client may replace the host's existing checks that have the same IDs as ``checks``.
 
-        Returns the ids, as they are stored, of the node's checks among those. Raises Refusal.
+        Returns:
+            The stored IDs of the node checks among them.
+
+        Raises:
+            HttpError: The client lacks write access to one of them.
         """
         replaced = set()
         for id_ in dict.fromkeys(check.id for check in checks):
@@ -204,7 +216,7 @@ class CatalogBackend:
         return replaced
 
     def _places(self, id_: str) -> list[CheckLocation]:
-        """The node's come first."""
+        """Return the locations of all checks with this ID, node checks first."""
         node = self.catalog.nodes()[OWN_NODE]
         if node is not self._indexed:
             self._indexed, self._node_checks = node, {}
@@ -219,7 +231,7 @@ class CatalogBackend:
         return found is not None and host_of(found) == host
 
     def check_status(self, id_: str) -> str:
-        """Empty if there is no such check."""
+        """Return a check's status, or an empty string if it does not exist."""
         place = self.locate_check(id_, "")
         if place is None:
             return ""
@@ -231,18 +243,19 @@ class CatalogBackend:
     # ---- reads
 
     def response(self, index: int, body: bytes, extra: tuple[tuple[str, str], ...]) -> Response:
-        """The same object for all who get the same one after another."""
+        """Return a JSON response. Consecutive calls with equal arguments share one object."""
         key = index, body, self.registry.silent_ms, extra
         if key != self._last[0]:
             self._last = key, Response(200, body, JSON, (*headers(index, self.registry.silent_ms), *extra))
         return self._last[1]
 
     def is_cached(self, key: tuple[str, ...], index: int) -> bool:
+        """Return whether the cache has a body for ``key`` at ``index``."""
         found = self._cache.get(key)
         return found is not None and found[0] == index
 
     def cached(self, key: tuple[str, ...], index: int, make: Callable[[], bytes]) -> bytes:
-        """What was made for the same index, or what ``make`` gives now."""
+        """Return the cached body for ``key`` at ``index``, or build it with ``make`` and cache it."""
         found = self._cache.pop(key, None)
         if found is not None:
             if found[0] == index:
@@ -259,7 +272,7 @@ class CatalogBackend:
     # ---- writes
 
     def write(self, start: Callable[[Done], None], response: Callable[[], Response] = lambda: Response(200)) -> Pending:
-        """Carry out a change, and answer once this member's readers see it."""
+        """Start a write, and respond once it is visible to reads at this member."""
 
         def callback(one: Callable[[str | HttpError], None]) -> None:
             start(lambda error: one(write_error(error) if error else error))
@@ -267,7 +280,7 @@ class CatalogBackend:
         return respond_later(callback, lambda _: response())
 
     def write_replacing(self, replaced: set[str], start: Callable[[Done], None]) -> Pending:
-        """As ``write``. Afterwards the node loses the checks that ``claim_checks`` has named."""
+        """Like ``write``, but afterwards remove the node checks that ``claim_checks`` returned."""
 
         def edit(before: Node | None) -> Node:
             node = before or Node(OWN_NODE)
@@ -280,8 +293,10 @@ class CatalogBackend:
 
 
 def write_error(error: str) -> HttpError:
+    """Return the HTTP error for a failed registry write."""
     return HttpError(500, NO_LEADER if error == UNAVAILABLE else error)
 
 
 def encode_json(value: object) -> bytes:
+    """Return ``value`` as compact UTF-8 JSON."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")

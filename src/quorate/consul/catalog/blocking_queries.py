@@ -1,4 +1,4 @@
-"""Reads of the catalogue that wait for a change. One look at the catalogue and one answer serve all who wait for the same list."""
+"""Blocking queries on the catalog. Clients that wait for the same list share one read and one response body."""
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
@@ -15,18 +15,19 @@ from quorate.registry.catalog.catalog import Watch
 log = logging.getLogger(__name__)
 
 _BATCH_SIZE: Final = 32
-"""Clients that are answered before others' work has its turn."""
+"""The number of clients that get a response before other work runs."""
 ListReader = Callable[[], tuple[int, Callable[[], bytes]]]
-"""Gives an index, and what makes the JSON of the answer."""
+"""Returns the current index, and a function that builds the JSON body."""
 Preparation = Callable[[], Iterator[None] | None]
-"""Gives work that is to be done in parts before an answer is made, if there is much."""
+"""Returns the work to run in time slices before the body is built, or None if there is little."""
 
 
 class CatalogQuery(BlockingQuery):
+    """A blocking query that waits for any change of the catalog."""
+
     __slots__ = ("_backend", "_consistent", "_watch")
 
     def __init__(self, backend: CatalogBackend, request: Request, reader: Callable[[], QueryResult]) -> None:
-        """Raises Refusal."""
         super().__init__(backend.env, request, reader, backend.backlog)
         self._backend = backend
         self._consistent = has(request, "consistent")
@@ -34,7 +35,7 @@ class CatalogQuery(BlockingQuery):
 
     def start(self) -> Pending:
         if self._staleness == STALE and not self._backend.registry.loaded:
-            # there is nothing yet that could be old
+            # There is no data yet, not even stale data.
             self._staleness = 0
         return super().start()
 
@@ -42,7 +43,7 @@ class CatalogQuery(BlockingQuery):
         self._backend.registry.sync_read(callback, staleness, self._consistent)
 
     def hold(self, until: int) -> None:
-        """Thousands may wait, and are not to ask in vain again and again: the ensemble needs the time to come back."""
+        """Wait for the ensemble without polling: retries of thousands of queries would delay its recovery."""
         registry, env = self._backend.registry, self._backend.env
         if registry.loaded and not registry.silent_ms:
             super().hold(until)
@@ -60,7 +61,7 @@ class CatalogQuery(BlockingQuery):
         registry.hold(again)
 
     def watch(self) -> None:
-        """Called just after a look: what is there now was seen."""
+        """Watch for changes after the current index. The caller has just read the catalog."""
         catalog = self._backend.catalog
         self._watch = catalog.watch(None, catalog.index, self.changed)
 
@@ -71,7 +72,14 @@ class CatalogQuery(BlockingQuery):
 
 
 class SharedQuery:
-    """``service``: whose changes matter, None for the whole catalogue."""
+    """A list for which many clients can wait with one watch.
+
+    Args:
+        backend: The catalog to read.
+        service: The service whose changes wake the clients, or None for any change.
+        reader: Reads the list.
+        parts: Prepares a large body in time slices.
+    """
 
     __slots__ = ("_waiting", "_watch", "backend", "parts", "reader", "service")
 
@@ -86,11 +94,11 @@ class SharedQuery:
         self._watch: Watch | None = None
 
     def read(self, request: Request, acl_filter: AclFilter | None) -> Pending:
-        """Answer with the JSON that ``reader`` makes, and its index. ``acl_filter`` chooses what the client may see of it, None if that is everything. Raises Refusal."""
+        """Serve one client. ``acl_filter`` is None if every client may see the whole list. Raises HttpError."""
         return _ListQuery(self, request, acl_filter).start()
 
     def join(self, read: "_ListQuery") -> None:
-        """Called just after a look, as ``CatalogQuery.watch``."""
+        """Add a waiting client. The caller has just read the catalog."""
         self._waiting[read] = None
         if self._watch is None:
             catalog = self.backend.catalog
@@ -98,6 +106,7 @@ class SharedQuery:
             self._watch = catalog.watch(self.service, index, self._changed)
 
     def leave(self, read: "_ListQuery") -> None:
+        """Remove a waiting client."""
         self._waiting.pop(read, None)
         if self._watch is not None and not self._waiting:
             self._watch.cancel()
@@ -115,7 +124,7 @@ class SharedQuery:
             yield
 
     def _respond(self, reads: Sequence["_ListQuery"]) -> None:
-        """A bug of ours ends these requests, and nothing else."""
+        """Respond to these clients, or let them wait again. A bug fails only their requests."""
         try:
             index, make = self.reader()
             body = None
@@ -143,7 +152,6 @@ class _ListQuery(CatalogQuery):
     __slots__ = ("_acl_filter", "_authorizer", "_extra", "_shared")
 
     def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
-        """Raises Refusal."""
         backend = shared.backend
         super().__init__(backend, request, _nothing)
         mode = "stale" if self._staleness else "consistent" if self._consistent else "leader"
@@ -162,6 +170,7 @@ class _ListQuery(CatalogQuery):
             self._backend.backlog.run_parts(parts, lambda: self._guarded(self.read))
 
     def response(self, index: int, body: bytes) -> Response:
+        """Return the response with the part of ``body`` that this client may read."""
         if self._acl_filter is not None and self._authorizer.restricted:
             body = self._backend.acl_filter_cache.part(self._authorizer, self._acl_filter, body)
         return self._backend.response(index, body, self._extra)
@@ -174,7 +183,7 @@ class _ListQuery(CatalogQuery):
 
 
 def _nothing() -> QueryResult:
-    raise NotImplementedError("``read`` looks itself")
+    raise NotImplementedError("_ListQuery.read does not use the reader")
 
 
 _MODE, _CACHED = "X-Consul-Effective-Consistency", ("X-Cache", "MISS")

@@ -1,4 +1,4 @@
-"""``/v1/catalog``: nodes and services without their checks, and the entries of hosts that run no agent."""
+"""``/v1/catalog``: nodes and services without their checks, and registration for hosts that run no agent."""
 
 from collections.abc import Callable, Iterator
 
@@ -21,7 +21,7 @@ from quorate.registry.registry import UNKNOWN, Done
 
 
 class CatalogEndpoints:
-    """Its methods are endpoints."""
+    """The catalog endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
@@ -30,10 +30,11 @@ class CatalogEndpoints:
     # ---- reads
 
     def datacenters(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/catalog/datacenters``."""
         return json_response([DATACENTER])
 
     def nodes(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/catalog/nodes``."""
         backend, meta = self._backend, node_meta(request)
         predicate = filter_of(request, selectors.NODE)
 
@@ -45,6 +46,7 @@ class CatalogEndpoints:
         return read_list(backend, request, None, lambda: (backend.catalog.index, body), acl_filter.nodes)
 
     def services(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/services``."""
         backend, meta = self._backend, node_meta(request)
 
         def entry() -> dict[str, list[str]]:
@@ -64,7 +66,7 @@ class CatalogEndpoints:
         return read_list(backend, request, None, reader, acl_filter.services)
 
     def service(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/catalog/service/<name>``."""
         backend = self._backend
         service = backend.service_name(require_name(rest, "service name"))
         wanted_tags, meta = tags(request), node_meta(request)
@@ -94,11 +96,11 @@ class CatalogEndpoints:
         return SharedQuery(backend, service, reader, parts).read(request, acl_filter.catalog_services)
 
     def node(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/catalog/node/<name>``."""
         return self._node(request, rest, lambda node, found: {"Node": node, "Services": found}, None)
 
     def node_services(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/catalog/node-services/<name>``."""
         none = {"Node": None, "Services": None}
         return self._node(request, rest, lambda node, found: {"Node": node, "Services": [*found.values()]}, none)
 
@@ -120,7 +122,7 @@ class CatalogEndpoints:
             for instance in sorted(backend.on_node(node.name), key=lambda instance: instance.id):
                 service = service_json(instance)
                 if predicate is None or predicate(service):
-                    # ids of Eureka's instances are unique only within their service
+                    # The ID of a Eureka instance is unique only within its service.
                     id_ = service["ID"]
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
             return encode_json(entry(node_json(node, backend.host), found))
@@ -130,7 +132,7 @@ class CatalogEndpoints:
     # ---- writes
 
     def register(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``PUT /v1/catalog/register``."""
         given = parse_register(request.body)
         _check_name(given.node.name)
         self._check_rights(request.authorizer, given)
@@ -148,13 +150,13 @@ class CatalogEndpoints:
         return self._backend.write(start, lambda: json_response(True))
 
     def _check_rights(self, authorizer: Authorizer, given: RegisterRequest) -> None:
-        """Who may change a service may register it on a node that is there, but not change the node. Raises Refusal."""
+        """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
         if not authorizer.restricted:
             return
         name, instance = given.node.name, given.instance
         node = self._backend.node(name)
         if (node is None or given.node_edit(node) is not node) and not authorizer.allows("node", name, write=True):
-            # another member may have registered the node a moment ago
+            # Another member may have just registered the node, so the request is retried after a sync.
             raise NotFoundError(*DENIED)
         if instance is not None:
             authorizer.require("service", instance.service, write=True)
@@ -167,7 +169,7 @@ class CatalogEndpoints:
                 self._backend.claim_checks(authorizer, given.service_checks.get(id_, ()), host_of(holder))
 
     def _check_services(self, given: RegisterRequest) -> None:
-        """A check must be of the service in the same request, or of one that is there."""
+        """Verify that each service check belongs to the service in this request or to an existing one."""
         for id_ in given.service_checks:
             if (given.instance is None or given.instance.id != id_) and self._on(given.node.name, id_) is None:
                 raise NotFoundError(
@@ -178,7 +180,7 @@ class CatalogEndpoints:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
     def _write_instances(self, given: RegisterRequest, done: Done) -> None:
-        """The service, and then the checks of others, one after another."""
+        """Write the service, and then the checks of other services, one after another."""
         keys: list[Key] = [] if given.instance is None else [given.instance.key]
         for id_ in given.service_checks:
             found = self._on(given.node.name, id_)
@@ -196,7 +198,7 @@ class CatalogEndpoints:
         following("")
 
     def deregister(self, request: Request, rest: str) -> Pending:
-        """What is not there is removed already. Raises Refusal."""
+        """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
         node, service, check = parse_deregister(request.body)
         _check_name(node)
         registry = self._backend.registry
@@ -221,7 +223,7 @@ class CatalogEndpoints:
             elif check:
                 self._remove_check(node, check, gone)
             elif node == OWN_NODE:
-                # the agents of Consul come back as well
+                # This node is never removed. In Consul, a live agent would register itself again.
                 gone("")
             else:
                 registry.deregister_node(node, gone)
@@ -229,7 +231,7 @@ class CatalogEndpoints:
         return self._backend.write(start, lambda: json_response(True))
 
     def _holder(self, node: str, check: str) -> Instance | None:
-        """The instance that has the check; None for one of the node."""
+        """Return the instance that has the check, or None if no instance on the node has it."""
         return next((found for found in self._backend.catalog.on_node(node) if found.check(check) is not None), None)
 
     def _remove_check(self, node: str, check: str, done: Done) -> None:
@@ -241,15 +243,13 @@ class CatalogEndpoints:
 
 
 def _check_name(node: str) -> None:
-    """Raises Refusal."""
+    """Raise HttpError if the node name is reserved."""
     if node.startswith(INTERNAL_PREFIX):
-        raise HttpError(
-            500, f"Invalid node name '{node}': those that begin with {INTERNAL_PREFIX} are the registry's own"
-        )
+        raise HttpError(500, f"Invalid node name '{node}': names that begin with {INTERNAL_PREFIX} are reserved")
 
 
 def without_check(before: Record | None, check: str) -> Record | None:
-    """The same object if it has no such check."""
+    """Return the record without the check, or the same object if it has no such check."""
     if before is None or before.check(check) is None:
         return before
     return before._replace(checks=tuple(found for found in before.checks if found.id != check))

@@ -1,6 +1,6 @@
-"""Services and checks as clients define them to an agent, made into records. What is wrong is refused in Consul's words.
+"""Parses the service and check definitions of ``/v1/agent`` into records, with Consul's error texts.
 
-Fields that only newer versions of Consul know are kept and given back; unknown ones are refused.
+Fields that only newer Consul versions know are stored and returned. Unknown fields are rejected.
 """
 
 import re
@@ -30,7 +30,7 @@ STATUSES: Final = (PASSING, WARNING, CRITICAL)
 INTERVAL_MIN_MS: Final = 1_000
 REMOVE_AFTER_MIN_MS: Final = 60_000
 TIMEOUT_MS: Final = 10_000
-"""Of a check that gives none."""
+"""The timeout of a check that specifies none."""
 _TIMEOUTS_MS: Final = {SCRIPT: 30_000}
 META_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
 _META_KEY = re.compile(r"[A-Za-z0-9_-]*")
@@ -43,7 +43,7 @@ _ALIASES = {
     "service_id": "ServiceID",
     "script_args": "ScriptArgs",
 }
-"""Second spellings that Consul takes."""
+"""The alternative spellings that Consul accepts."""
 PASSTHROUGH_FIELDS: Final[dict[str, type]] = {
     "Kind": str,
     "Proxy": dict,
@@ -53,7 +53,7 @@ PASSTHROUGH_FIELDS: Final[dict[str, type]] = {
     "Locality": dict,
     "AI": dict,
 }
-"""Fields of a service that are stored as they came, and given back."""
+"""The service fields that are stored and returned unchanged."""
 _SERVICE = frozenset(
     [
         "id",
@@ -118,13 +118,13 @@ _SCRIPTS = "Scripts are disabled on this agent from remote calls; to enable, con
 
 
 def check_scripts_allowed(checks: Iterable[Check], allowed: bool) -> None:
-    """Refuse checks that run programs, unless that is allowed. Raises Refusal."""
+    """Raise HttpError if there is a script check and script checks are not ``allowed``."""
     if not allowed and any(check.kind == SCRIPT for check in checks):
         raise HttpError(500, _SCRIPTS)
 
 
 def decode_definition(body: bytes) -> Fields:
-    """Of a definition. Raises Refusal."""
+    """Decode the JSON of a service or check definition. Raises HttpError."""
     return _resolve_aliases(decode(body, DECODE_FAILED, dict))
 
 
@@ -149,7 +149,7 @@ def _resolve_aliases(values: dict[str, Any]) -> Fields:
 
 
 def parse_service(given: Fields, host: str) -> Instance:
-    """``host``: where the client is, for a service without an address. Raises Refusal."""
+    """Return the instance for a service definition. ``host`` is the default address. Raises HttpError."""
     given.only(_SERVICE)
     name = given.text("Name")
     if not name:
@@ -186,7 +186,7 @@ def parse_service(given: Fields, host: str) -> Instance:
 
 
 def passthrough_fields(given: Fields) -> dict[str, Any]:
-    """Raises Refusal."""
+    """Return the ``PASSTHROUGH_FIELDS`` that are set. Raises HttpError for a wrong type."""
     found = {name: value for name in PASSTHROUGH_FIELDS if (value := given.value(name))}
     for name, value in found.items():
         if not isinstance(value, PASSTHROUGH_FIELDS[name]):
@@ -195,7 +195,7 @@ def passthrough_fields(given: Fields) -> dict[str, Any]:
 
 
 def weights(given: Fields) -> tuple[int, int]:
-    """Raises Refusal."""
+    """Return the passing and warning weights. Raises HttpError."""
     found = given.object("Weights")
     if found is None:
         return 1, 1
@@ -208,7 +208,7 @@ def weights(given: Fields) -> tuple[int, int]:
 
 
 def _is_unspecified(address: str) -> bool:
-    """0.0.0.0 and ::, where nobody can connect to."""
+    """Return whether the address is 0.0.0.0 or ::, to which no client can connect."""
     try:
         return ip_address(address).is_unspecified
     except ValueError:
@@ -216,7 +216,7 @@ def _is_unspecified(address: str) -> bool:
 
 
 def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
-    """Raises Refusal."""
+    """Return the service's tagged addresses. Raises HttpError."""
     found = {}
     for tag, place in given.mapping("TaggedAddresses", dict).items():
         inner = Fields(place, DECODE_FAILED)
@@ -276,7 +276,7 @@ def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
 
 
 def parse_agent_check(given: Fields) -> tuple[Check, str]:
-    """The check, and the id of its service, "" for one of the whole host. Raises Refusal."""
+    """Return a check and its service's ID, which is empty for a node check. Raises HttpError."""
     given.only(_CHECK | {"id", "token"})
     name = given.text("Name")
     if not name:
@@ -285,10 +285,7 @@ def parse_agent_check(given: Fields) -> tuple[Check, str]:
 
 
 def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
-    """``definition`` of the record has, where given: ``method``, ``header`` (lists of values by name), ``body``, ``tls``, ``skip_verify``, ``server_name``.
-
-    Raises Refusal.
-    """
+    """Return the check for a check definition. Raises HttpError, with the text ``bad_status`` for a wrong status."""
     ttl, interval, timeout = given.duration("TTL"), given.duration("Interval"), given.duration("Timeout")
     status = given.text("Status") or CRITICAL
     if status not in STATUSES:
@@ -326,7 +323,7 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
 
 
 def _run_settings(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
-    """Raises Refusal."""
+    """Return the settings for ``Check.definition`` that the request gives. Raises HttpError."""
     if kind == SCRIPT:
         limit = given.integer("OutputMaxSize")
         return {"args": args, **({"output_max": min(limit, OUTPUT_MAX)} if limit > 0 else {})}

@@ -1,10 +1,10 @@
-"""``?filter=``: expressions such as ``Service.Meta.env == prod and "v2" in Service.Tags``, which choose entries of an answer.
+"""``?filter=`` expressions, such as ``Service.Meta.env == prod and "v2" in Service.Tags``.
 
-An expression is checked against the fields that the entries may have before any entry is looked at, so that a misspelt name is refused also
-when there is nothing to choose from. Where Consul is odd it is followed: a list of objects fits if one of them does, also for ``!=``, and
-``matches`` is true for a missing key of a map.
+An expression is validated against the schema of the entries before it is evaluated, so a misspelled selector is
+rejected even if the result is empty. Consul's quirks are kept: a list of objects matches if any element matches, even
+for ``!=``, and ``matches`` is true for a missing map key.
 
-Source: the behaviour of Consul 1.8.7 (go-bexpr's language).
+Source: the behavior of Consul 1.8.7, which uses go-bexpr.
 """
 
 import re
@@ -19,26 +19,35 @@ TEXT, NUMBER, FLAG = "text", "number", "flag"
 
 
 class ListOf(NamedTuple):
-    """``item``: a kind of field."""
+    """A list whose elements have the type ``item``."""
 
     item: Any
 
 
 class MapOf(NamedTuple):
-    """Any key, each with a value of the kind ``item``."""
+    """A map with arbitrary keys, whose values have the type ``item``."""
 
     item: Any
 
 
 Kind = str | ListOf | MapOf | Mapping[str, Any]
-"""Of a field. An object is a mapping from its fields' names to their kinds."""
+"""The type of a field. An object type maps field names to their types."""
 Predicate = Callable[[Any], bool]
 
 DEPTH_MAX = 50
-"""Expressions inside one another."""
+"""The maximum nesting depth of an expression."""
 LENGTH_MAX = 8 << 10
 _ERROR_PREFIX = "Failed to create boolean expression evaluator"
-_NAMES = {"==": "Equal", "!=": "Not Equal", "in": "In", "not in": "Not In", "empty": "Is Empty", "not empty": "Is Not Empty", "matches": "Matches", "not matches": "Not Matches"}  # fmt: skip
+_NAMES = {
+    "==": "Equal",
+    "!=": "Not Equal",
+    "in": "In",
+    "not in": "Not In",
+    "empty": "Is Empty",
+    "not empty": "Is Not Empty",
+    "matches": "Matches",
+    "not matches": "Not Matches",
+}
 _SPACE = re.compile(r"[ \t\r\n]*")
 _SELECTOR = re.compile(r"""[a-zA-Z][a-zA-Z0-9_]*(?:\.[a-zA-Z][a-zA-Z0-9_]*|\["[^"]*"\]|\[`[^`]*`\])*""")
 _PART = re.compile(r"""\.?([a-zA-Z][a-zA-Z0-9_]*)|\["([^"]*)"\]|\[`([^`]*)`\]""")
@@ -54,9 +63,9 @@ _END = re.compile(r"[ \t\r\n)]|$")
 
 
 def compile_filter(expression: str, kind: Kind) -> Predicate:
-    """What tells whether an entry of that kind is wanted. Raises Refusal."""
+    """Return the predicate for entries of type ``kind``. Raises HttpError for an invalid expression."""
     if len(expression) > LENGTH_MAX:
-        raise _filter_error(f"{len(expression)} characters are too many, expected at most {LENGTH_MAX}")
+        raise _filter_error(f"the expression has {len(expression)} characters, expected at most {LENGTH_MAX}")
     return _Parser(expression, kind).whole()
 
 
@@ -71,6 +80,7 @@ class _Parser:
         self._at = 0
 
     def whole(self) -> Predicate:
+        """Parse the whole expression."""
         self._skip()
         predicate = self._any(0)
         self._skip()
@@ -92,11 +102,11 @@ class _Parser:
         column = self._at - self._text.rfind("\n", 0, self._at)
         return _filter_error(f"{line}:{column} ({self._at}): no match found, expected: {what}")
 
-    # ---- "or" binds less than "and", and that less than "not"
+    # ---- operators by rising precedence: "or", "and", "not"
 
     def _any(self, depth: int) -> Predicate:
         if depth > DEPTH_MAX:
-            raise _filter_error(f"expected at most {DEPTH_MAX} expressions inside one another")
+            raise _filter_error(f"the expression is nested too deeply, expected at most {DEPTH_MAX} levels")
         choices = [self._all(depth)]
         while self._joint("or"):
             choices.append(self._all(depth))
@@ -143,7 +153,7 @@ class _Parser:
         if first is not None and _IN.match(self._text, first.end()):
             value = self._value()
             found = self._take(_IN)
-            assert found is not None, "it was there"
+            assert found is not None, "the operator matched above"
             return self._test(self._selector(), " ".join(found[1].split()), value)
         selector = self._selector()
         found = self._take(_OPERATOR)
@@ -161,7 +171,7 @@ class _Parser:
         return [part[1] or part[2] or part[3] or "" for part in _PART.finditer(found[0])]
 
     def _value(self) -> str:
-        """A value may do without quotation marks if it looks like a selector."""
+        """Parse a value. Quotes are optional if it has the form of a selector."""
         found = self._take(_SELECTOR)
         if found is None:
             found = self._take(_VALUE)
@@ -192,7 +202,10 @@ class _Parser:
 
 
 def _along(steps: list[tuple[str, Kind]], predicate: Predicate, missing: bool) -> Predicate:
-    """Apply ``predicate`` to the field that the steps lead to. ``missing``: the result for a key that a map does not have."""
+    """Return a predicate that applies ``predicate`` to the field that ``steps`` select.
+
+    ``missing`` is the result for a missing map key.
+    """
     for part, holder in reversed(steps):
         predicate = _step(part, holder, predicate, missing)
     return predicate
@@ -208,7 +221,7 @@ def _step(part: str, holder: Kind, predicate: Predicate, missing: bool) -> Predi
 
 
 def _comparison(kind: Kind, name: str, operator: str, value: str) -> Predicate:
-    """The comparison itself. An absent value is the empty one of its kind."""
+    """Return the predicate for one comparison. An absent value counts as the zero value of its type."""
     predicate = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value)
     if predicate is None:
         raise _filter_error(f'Invalid match operator "{_NAMES[operator]}" for selector "{name}"')
@@ -216,7 +229,7 @@ def _comparison(kind: Kind, name: str, operator: str, value: str) -> Predicate:
 
 
 def _positive(kind: Kind, name: str, operator: str, value: str) -> Predicate | None:
-    """None if there is no such comparison for that kind."""
+    """Return the predicate for an operator without negation, or None if the type does not support it."""
     if operator == "empty":
         return (lambda found: not found) if isinstance(kind, (ListOf, MapOf)) else None
     if isinstance(kind, MapOf) or (isinstance(kind, ListOf) and kind.item == TEXT):
@@ -238,7 +251,7 @@ def _positive(kind: Kind, name: str, operator: str, value: str) -> Predicate | N
 
 
 def _number(value: str, name: str) -> int:
-    """As Go reads a number whose base is told by its beginning."""
+    """Parse an integer whose prefix gives the base, like Go's ``strconv.ParseInt``."""
     digits = value.removeprefix("-").removeprefix("+")
     old = re.fullmatch(r"0[0-7]+", digits)
     why = "invalid syntax"

@@ -1,4 +1,4 @@
-"""``/v1/health``: instances with their checks, and checks alone."""
+"""``/v1/health``: instances with their checks, and lists of checks."""
 
 from collections.abc import Callable, Iterator
 
@@ -23,7 +23,7 @@ _QUERIES_MAX = 10_000
 
 
 class HealthEndpoints:
-    """Its methods are endpoints."""
+    """The health endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
@@ -31,7 +31,7 @@ class HealthEndpoints:
         self._shared_queries: dict[tuple[str, bool], SharedQuery] = {}
 
     def service(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/health/service/<name>``."""
         name = require_name(rest, "service name")
         backend = self._backend
         service, passing = backend.service_name(name), _passing(request)
@@ -47,7 +47,7 @@ class HealthEndpoints:
         return shared.read(request, acl_filter.instances)
 
     def _shared_query(self, service: str, passing: bool) -> SharedQuery:
-        """For all who ask for the same: thousands may wait for it."""
+        """Return the unfiltered query for a service, which thousands of waiting clients may share."""
         catalog, key = self._backend.catalog, ("health", service, str(passing))
 
         def reader() -> tuple[int, Callable[[], bytes]]:
@@ -87,12 +87,12 @@ class HealthEndpoints:
         return read_list(backend, request, service, reader, acl_filter.instances)
 
     def proxies(self, request: Request, rest: str) -> Pending:
-        """Of Consul's own proxies, which this registry does not run."""
+        """List a service's Connect proxies or ingress gateways. The registry runs none."""
         require_name(rest, "service name")
         return read_list(self._backend, request, None, lambda: (self._backend.catalog.index, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/health/checks/<service>``."""
         service = self._backend.service_name(require_name(rest, "service name"))
 
         def entries() -> list[JsonObject]:
@@ -104,7 +104,7 @@ class HealthEndpoints:
         return self._list(request, service, entries)
 
     def node(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/health/node/<name>``."""
         name = require_name(rest, "node name")
         backend = self._backend
 
@@ -120,7 +120,7 @@ class HealthEndpoints:
         return self._list(request, None, entries)
 
     def state(self, request: Request, rest: str) -> Pending:
-        """Raises Refusal."""
+        """Handle ``GET /v1/health/state/<state>``."""
         state = require_name(rest, "check state")
         backend = self._backend
 
@@ -136,7 +136,7 @@ class HealthEndpoints:
         return self._list(request, None, entries)
 
     def _list(self, request: Request, service: str | None, entries: Callable[[], list[JsonObject]]) -> Pending:
-        """Checks that the filter and the nodes' metadata let through."""
+        """Respond with the checks that match ``?filter=`` and ``?node-meta=``."""
         backend, meta = self._backend, node_meta(request)
         predicate = filter_of(request, selectors.CHECK)
 

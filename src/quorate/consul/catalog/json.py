@@ -1,7 +1,7 @@
-"""Records as Consul's JSON.
+"""Converts the registry's records to Consul's JSON.
 
-All instances that an agent registered are on one node, ``OWN_NODE``. Its address is a different one in each entry: that of the host which the
-instance runs on. A client takes it where a service has no address of its own, and reaches the right host.
+All instances that were registered through ``/v1/agent`` are on one node, ``OWN_NODE``. In each entry, that node has the
+address of the instance's host. A client that falls back to the node address therefore reaches the right host.
 """
 
 from collections.abc import Iterable
@@ -14,13 +14,13 @@ from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, UP, Ch
 
 JsonObject = dict[str, Any]
 NODE_ID: Final = "71756f72-6174-4500-8000-000000000000"
-"""Of OWN_NODE; the same on all members."""
+"""The ID of ``OWN_NODE``, which is the same on all members."""
 NODE_MAINTENANCE: Final = "_node_maintenance"
 SERVICE_MAINTENANCE: Final = "_service_maintenance:"
 _NO_REASON: Final = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
 NODE_NO_REASON, SERVICE_NO_REASON = _NO_REASON.format("node"), _NO_REASON.format("service")
 SERF: Final = Check("serfHealth", "Serf Health Status", PASSING, "Agent alive and reachable")
-"""Every agent has that check. Ours passes while anybody can ask."""
+"""The check that every Consul agent has. Here it always passes."""
 _PROXY: Final[JsonObject] = {"MeshGateway": {}, "Expose": {}}
 _EXTRA: Final[dict[str, type]] = {
     **PASSTHROUGH_FIELDS,
@@ -37,7 +37,7 @@ _TRAILING_FIELDS: Final = tuple(name for name in PASSTHROUGH_FIELDS if name not 
 
 
 def node_json(node: Node, host: str) -> JsonObject:
-    """``host``: the address of OWN_NODE here."""
+    """Return a node's JSON. ``host`` is the address to show for ``OWN_NODE``."""
     own = node.name == OWN_NODE
     address = (host or node.address) if own else node.address
     tagged = _own_addresses(address) if own else dict(node.tagged_addresses) or None
@@ -60,7 +60,7 @@ def _own_addresses(address: str) -> dict[str, str]:
 
 
 def _family(address: str) -> str:
-    """ "" for a host name."""
+    """Return "ipv4" or "ipv6", or an empty string for a host name."""
     try:
         return f"ipv{ip_address(address).version}"
     except ValueError:
@@ -71,23 +71,26 @@ def _family(address: str) -> str:
 
 
 def given_address(instance: Instance) -> str:
-    """ "" if the instance was registered without one, and has that of its host."""
+    """Return the address that the client registered; empty if the instance uses its host's address."""
     found: str = _extra(instance).get("Address", instance.address)
     return found
 
 
 def given_id(instance: Instance) -> str:
-    """The one that the agent's client knows. Agents of two hosts may have services of one id; the record of the second has its host behind it."""
+    """Return the service ID that the client registered.
+
+    Two hosts may use the same ID. The catalog ID of the second instance then has its host as a suffix.
+    """
     return _extra(instance).get("ID") or instance.id
 
 
 def host_of(instance: Instance) -> str:
-    """Where the instance runs."""
+    """Return the host on which the instance runs."""
     return _extra(instance).get("host") or instance.address
 
 
 def _extra(instance: Instance) -> JsonObject:
-    """Without what is of another type than it should be: others may have written to the ensemble."""
+    """Return the Consul-specific fields. Values of a wrong type are dropped: other programs can write znodes."""
     found = instance.extra.get(SOURCE)
     if not isinstance(found, dict):
         return {}
@@ -95,7 +98,7 @@ def _extra(instance: Instance) -> JsonObject:
 
 
 def _tagged(instance: Instance) -> JsonObject:
-    """With those that an agent adds."""
+    """Return the tagged addresses, including those that a Consul agent adds."""
     found: JsonObject = dict(_extra(instance).get("TaggedAddresses") or {})
     address = given_address(instance)
     family = _family(address) if instance.node == OWN_NODE else ""
@@ -115,7 +118,7 @@ def _proxy(extra: JsonObject) -> JsonObject:
 
 
 def agent_service_json(instance: Instance) -> JsonObject:
-    """As ``agent/services`` has it."""
+    """Return a service in the form of ``/v1/agent/services``."""
     extra, tagged = _extra(instance), _tagged(instance)
     entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
     entry |= {
@@ -137,7 +140,7 @@ def agent_service_json(instance: Instance) -> JsonObject:
 
 
 def service_json(instance: Instance) -> JsonObject:
-    """As ``health/service`` has it."""
+    """Return a service in the form of ``/v1/health/service``."""
     extra, tagged = _extra(instance), _tagged(instance)
     entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
     entry |= {
@@ -162,7 +165,7 @@ def service_json(instance: Instance) -> JsonObject:
 
 
 def catalog_service_json(instance: Instance, node: Node) -> JsonObject:
-    """As ``catalog/service`` has it: the node's fields and the service's in one."""
+    """Return an entry of ``/v1/catalog/service``, which combines the node's and the service's fields."""
     of_node, of_service = node_json(node, host_of(instance)), service_json(instance)
     entry = {
         "ID": of_node["ID"],
@@ -196,7 +199,7 @@ def catalog_service_json(instance: Instance, node: Node) -> JsonObject:
 
 
 def checks_of(instance: Instance) -> list[Check]:
-    """Those that Consul's clients see, by id: an override is a check that fails, as maintenance is there."""
+    """Return the instance's checks, sorted by ID. A status override appears as a critical maintenance check."""
     found = list(instance.checks)
     if instance.override not in ("", UP):
         name, reason = "Service Maintenance Mode", instance.reason or SERVICE_NO_REASON
@@ -206,7 +209,10 @@ def checks_of(instance: Instance) -> list[Check]:
 
 
 def node_checks(node: Node, instance: Instance | None = None) -> list[Check]:
-    """By id. ``instance``: only those that say something of it. The checks of OWN_NODE are each of one host."""
+    """Return the node's checks, sorted by ID.
+
+    Each check of ``OWN_NODE`` belongs to one host. With ``instance``, only the checks of its host are returned.
+    """
     found = list(node.checks)
     if node.name == OWN_NODE:
         if instance is not None:
@@ -217,17 +223,18 @@ def node_checks(node: Node, instance: Instance | None = None) -> list[Check]:
 
 
 def id_on_host(id_: str, host: str) -> str:
-    """For records of what has the same id on several hosts."""
+    """Return a catalog ID for a service or check whose ID may be used on several hosts."""
     return f"{id_}@{host}"
 
 
 def node_check_id(check: Check) -> str:
+    """Return a node check's ID as the client gave it, without the host suffix."""
     found = check.definition.get("id")
     return found if isinstance(found, str) else check.id
 
 
 def check_json(check: Check, node: str, instance: Instance | None, created: int, modified: int) -> JsonObject:
-    """As all but ``agent/checks`` have it."""
+    """Return a check's JSON. ``instance`` is None for a node check."""
     shown = check.definition.get("shown")
     return {
         "Node": node,
@@ -247,17 +254,19 @@ def check_json(check: Check, node: str, instance: Instance | None, created: int,
 
 
 def instance_checks_json(instance: Instance) -> list[JsonObject]:
+    """Return the JSON of each check of the instance."""
     created, modified = max(instance.created, 1), max(instance.modified, 1)
     return [check_json(check, instance.node, instance, created, modified) for check in checks_of(instance)]
 
 
 def node_checks_json(node: Node, instance: Instance | None = None) -> list[JsonObject]:
+    """Return the JSON of each check that ``node_checks`` returns."""
     created, modified = max(node.created, 1), max(node.modified, 1)
     return [check_json(check, node.name, None, created, modified) for check in node_checks(node, instance)]
 
 
 def health_json(instance: Instance, node: Node) -> JsonObject:
-    """An entry of ``health/service``."""
+    """Return an entry of ``/v1/health/service``."""
     return {
         "Node": node_json(node, host_of(instance)),
         "Service": service_json(instance),
@@ -266,4 +275,5 @@ def health_json(instance: Instance, node: Node) -> JsonObject:
 
 
 def is_passing(checks: Iterable[JsonObject]) -> bool:
+    """Return whether all checks pass."""
     return all(check["Status"] == PASSING for check in checks)

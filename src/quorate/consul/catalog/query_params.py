@@ -1,4 +1,4 @@
-"""Parameters that choose entries of an answer: ``tag``, ``node-meta``, ``filter``. Each can be given several times, and then all must fit."""
+"""The parameters that select entries: ``tag``, ``node-meta`` and ``filter``. Repeated values must all match."""
 
 from collections.abc import Iterable, Sequence
 
@@ -9,11 +9,12 @@ from quorate.registry.catalog.records import Instance, Node
 
 
 def tags(request: Request) -> list[str]:
+    """Return the requested tags in lower case."""
     return [value.lower() for name, value in request.query if name == "tag"]
 
 
 def has_tags(instance: Instance, wanted: Sequence[str]) -> bool:
-    """In any case of letters, as Consul compares them."""
+    """Return whether the instance has all ``wanted`` tags, ignoring case as Consul does."""
     if not wanted:
         return True
     found = {tag.lower() for tag in instance.tags}
@@ -21,22 +22,24 @@ def has_tags(instance: Instance, wanted: Sequence[str]) -> bool:
 
 
 def node_meta(request: Request) -> list[tuple[str, str]]:
+    """Return the requested node metadata as (key, value) pairs."""
     pairs = [value.partition(":") for name, value in request.query if name == "node-meta"]
     return [(key, value) for key, _, value in pairs]
 
 
 def has_meta(node: Node | None, wanted: Iterable[tuple[str, str]]) -> bool:
+    """Return whether the node has all ``wanted`` metadata."""
     return all(node is not None and node.meta.get(key) == value for key, value in wanted)
 
 
 def filter_of(request: Request, kind: Kind) -> Predicate | None:
-    """None if there is none. Raises Refusal."""
+    """Return the predicate of ``?filter=``, or None without one. Raises HttpError."""
     expression = request.argument("filter")
     return compile_filter(expression, kind) if expression else None
 
 
 def require_name(rest: str, what: str) -> str:
-    """The end of a path, which must not be missing. Raises Refusal."""
+    """Return ``rest``, the end of the path. Raises HttpError if it is empty."""
     if not rest:
         raise HttpError(400, f"Missing {what}")
     return rest

@@ -1,6 +1,7 @@
-"""Calls to the agent, which any member takes: what another member has just written must not be missing here.
+"""Read barriers for agent requests. Any member serves them, so it must see what another member has just written.
 
-A call that names something is carried out at once, and again after a look at the ensemble if there is no such thing. A call that lists things looks first.
+A request for one object runs at once, and runs again after a sync with the ensemble if the object is not found. A
+request for a list syncs first.
 """
 
 import logging
@@ -19,15 +20,15 @@ Handler = Callable[[Request, str], Response | Pending]
 
 
 class NotFoundError(HttpError):
-    """There is no such thing. Answered like a refusal, once that is certain."""
+    """The object is not in this member's catalog. The client gets this error only if a sync confirms it."""
 
 
 NOTHING_TO_DO: Final = (200, "")
-"""For ``NotFoundError``: who removes something that is gone is content."""
+"""The arguments of ``NotFoundError`` for a deregistration, which is idempotent."""
 
 
 def sync_if_not_found(backend: CatalogBackend, call: Handler) -> Handler:
-    """For a call that may raise Missing."""
+    """Wrap a handler so that it runs again after a sync if it raises NotFoundError."""
 
     def start(request: Request, rest: str) -> Response | Pending:
         if backend.registry.loaded:
@@ -41,11 +42,12 @@ def sync_if_not_found(backend: CatalogBackend, call: Handler) -> Handler:
 
 
 def sync_first(backend: CatalogBackend, call: Handler) -> Handler:
+    """Wrap a handler so that it runs after a sync."""
     return lambda request, rest: _ReadBarrier(backend, partial(call, request, rest)).pending
 
 
 class _ReadBarrier:
-    """Calls after a look at the ensemble; with what is known if that is silent, but not before anything is known."""
+    """Runs a handler after a sync. If the sync fails, the handler uses the local catalog, provided it is loaded."""
 
     def __init__(self, backend: CatalogBackend, call: Callable[[], Response | Pending]) -> None:
         self.pending = Pending()
@@ -73,7 +75,7 @@ class _ReadBarrier:
         except HttpError as error:
             found = error.response()
         except Exception:
-            # a bug of ours ends this request, and nothing else
+            # A bug fails only this request.
             log.exception("a request failed")
             found = error_response(500)
         if isinstance(found, Pending):

@@ -1,4 +1,7 @@
-"""Bodies of ``catalog/register`` and ``catalog/deregister``: a node, a service on it, and checks whose status others report."""
+"""Parses the bodies of ``/v1/catalog/register`` and ``/v1/catalog/deregister``.
+
+A request names a node, a service on it, and checks whose status is reported from outside.
+"""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -72,15 +75,18 @@ _TYPES = {"http": "http", "tcp": "tcp", "grpc": "grpc"}
 
 
 class RegisterRequest(NamedTuple):
+    """A catalog registration, like Consul's ``RegisterRequest``."""
+
     node: Node
     skip_node: bool
-    """The node stays as it is, if there is one."""
+    """True if an existing node keeps its fields (``SkipNodeUpdate``)."""
     instance: Instance | None
     node_checks: tuple[Check, ...]
     service_checks: Mapping[str, tuple[Check, ...]]
-    """By the id of their service."""
+    """The service checks, by service ID."""
 
     def node_edit(self, before: Node | None) -> Node:
+        """Return the node after this request, or the same object if nothing changes."""
         after = self.node if before is None else before
         if before is not None and not self.skip_node and before.name != OWN_NODE:
             new = self.node
@@ -92,6 +98,7 @@ class RegisterRequest(NamedTuple):
         return after if before is None or after != before else before
 
     def instance_edit(self, key: Key, before: Instance | None) -> Instance | None:
+        """Return the instance at ``key`` after this request, or the same object if nothing changes."""
         after = before
         if self.instance is not None and self.instance.key == key:
             after = self.instance
@@ -109,7 +116,7 @@ class RegisterRequest(NamedTuple):
 
 
 def parse_register(body: bytes) -> RegisterRequest:
-    """Raises Refusal."""
+    """Parse a registration. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_BODY)
     _check_datacenter(given)
@@ -183,7 +190,7 @@ def _instance(given: Fields, node: Node) -> Instance:
 
 
 def _check(given: Fields) -> tuple[Check, str]:
-    """The check and the id of its service, "" for one of the node."""
+    """Return a check and its service's ID, which is empty for a node check."""
     given.only(_CHECK)
     name = given.text("Name")
     id_ = given.text("CheckID") or name
@@ -206,7 +213,7 @@ def _check(given: Fields) -> tuple[Check, str]:
 
 
 def parse_deregister(body: bytes) -> tuple[str, str, str]:
-    """(node, service, check). Raises Refusal."""
+    """Return the node, service ID and check ID of a deregistration. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
     _check_datacenter(given)

@@ -1,5 +1,8 @@
-"""Entries of answers that list a service's instances. Each is written once while its instance and its node stay the same: so a change of one instance among
-thousands costs no more than that one, however many clients wait for it."""
+"""Caches the encoded JSON of each instance for the responses that list a service.
+
+An entry is encoded once while its instance and node are unchanged. A change of one instance among thousands therefore
+encodes only that one, however many clients wait.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -9,7 +12,7 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import Instance, Key, Node
 
 _BATCH_SIZE: Final = 50
-"""A part of the work that keeps nobody waiting."""
+"""The number of entries that are encoded in one time slice."""
 
 
 class _Entry(NamedTuple):
@@ -20,7 +23,7 @@ class _Entry(NamedTuple):
 
 
 class EntryCache:
-    """``entry`` gives an entry, and ``packed`` its JSON."""
+    """The encoded entries of one endpoint. ``entry`` builds an instance's JSON object, and ``packed`` encodes it."""
 
     def __init__(
         self, catalog: Catalog, entry: Callable[[Instance, Node], JsonObject], packed: Callable[[object], bytes]
@@ -35,12 +38,12 @@ class EntryCache:
         self._entries.pop(key, None)
 
     def body(self, instances: Sequence[Instance], passing: bool = False) -> bytes:
-        """The whole list; ``passing``: of those without a failed check."""
+        """Return the JSON list of the instances. With ``passing``, include only those whose checks all pass."""
         entries = [self._entry(instance) for instance in instances]
         return b"[%s]" % b",".join([entry.text for entry in entries if entry.passing or not passing])
 
     def parts(self, instances: Sequence[Instance]) -> Iterator[None] | None:
-        """Work to be done before ``body``, if it is much."""
+        """Return the encoding work to run in time slices before ``body``, or None if there is little."""
         if len(instances) <= _BATCH_SIZE:
             return None
         missing = [instance for instance in instances if not self._known(instance)]
@@ -58,7 +61,7 @@ class EntryCache:
 
     def _known(self, instance: Instance) -> _Entry | None:
         found = self._entries.get(instance.key)
-        # nodes that are not in the catalogue have no state
+        # Nodes are compared by value, because a node without a record is a new, empty object each time.
         good = found is not None and found.instance is instance and found.node == self._node(instance)
         return found if good else None
 

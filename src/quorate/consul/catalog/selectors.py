@@ -1,4 +1,4 @@
-"""Fields by which each kind of answer can be filtered, under the names that Consul 1.8 accepts."""
+"""The fields by which each type of response can be filtered, with the names that Consul 1.8 accepts."""
 
 from collections.abc import Mapping
 
@@ -67,7 +67,7 @@ CHECK: Mapping[str, Kind] = {
     "Type": TEXT,
 }
 INSTANCE: Mapping[str, Kind] = {"Node": NODE, "Service": SERVICE, "Checks": ListOf(CHECK)}
-"""An entry of ``health/service``."""
+"""An entry of ``/v1/health/service``."""
 CATALOG_SERVICE: Mapping[str, Kind] = {
     "ID": TEXT,
     "Node": TEXT,

@@ -1,6 +1,10 @@
-"""What a DNS name below ``consul.`` asks for, read from its right end as Consul reads it.
+"""Parses DNS names in the domain ``consul.``, from right to left as Consul does::
 
-[tag.]web.service[.dc1].consul    _web._tag.service[.dc1].consul    n1.node[.dc1].consul    db.query[.dc1].consul    0a000005.addr[.dc1].consul
+[tag.]web.service[.dc1].consul
+_web._tag.service[.dc1].consul
+n1.node[.dc1].consul
+db.query[.dc1].consul
+0a000005.addr[.dc1].consul
 """
 
 from collections.abc import Sequence
@@ -18,13 +22,15 @@ _KINDS: Final = (SERVICE, NODE, QUERY, ADDRESS)
 
 
 class Question(NamedTuple):
+    """A lookup of a service, node, prepared query or address."""
+
     kind: str
     name: str
     tag: str = ""
 
 
 def question(labels: Sequence[str]) -> Question | None:
-    """``labels`` are those before the domain, in lower case. None for a name that cannot exist."""
+    """Parse the lower-case labels before the domain. Return None for a name that cannot exist."""
     at = next((at for at in range(len(labels) - 1, -1, -1) if labels[at] in _KINDS), -1)
     parts, datacenter = labels[: max(at, 0)], labels[at + 1 :]
     if at < 0 or not parts or list(datacenter) not in ([], [DATACENTER]):
@@ -32,7 +38,7 @@ def question(labels: Sequence[str]) -> Question | None:
     kind = labels[at]
     if kind == SERVICE:
         if len(parts) == 2 and all(part.startswith("_") for part in parts):
-            # RFC 2782: what it has as protocol may be a tag here
+            # The RFC 2782 form. Its protocol label may be a tag here.
             tag = parts[1][1:]
             return Question(kind, parts[0][1:], "" if tag == "tcp" else tag)
         return Question(kind, parts[-1], ".".join(parts[:-1]))
@@ -40,11 +46,12 @@ def question(labels: Sequence[str]) -> Question | None:
 
 
 def address_name(address: IPv4Address | IPv6Address) -> str:
-    """A name for an address that belongs to no node."""
+    """Return a DNS name for an address that belongs to no node."""
     return f"{address.packed.hex()}.{ADDRESS}.{DATACENTER}.{DOMAIN}."
 
 
 def named_address(name: str) -> IPv4Address | IPv6Address | None:
+    """Return the address that the hexadecimal label of an ``addr`` name encodes, or None."""
     try:
         packed = bytes.fromhex(name)
     except ValueError:

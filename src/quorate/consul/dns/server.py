@@ -1,9 +1,9 @@
-"""Answers to DNS questions from the catalogue, as Consul gives them.
+"""Serves DNS queries from the catalog, like Consul's ``DNSServer``.
 
-Instances whose checks fail are left out. An answer that must be short shows each client a choice of its own that stays the same: a load balancer that asks
-every second does not get other servers every time.
+Critical instances are omitted. If a response cannot list all instances, each client gets its own stable subset, so a
+load balancer that polls every second does not see different servers each time.
 
-It differs from Consul where that is wrong: an address of one kind is no answer to a question for the other kind.
+Unlike Consul, the server never returns an IPv4 address for an AAAA query, or an IPv6 address for an A query.
 """
 
 from collections.abc import Iterable, Sequence
@@ -42,9 +42,9 @@ from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 
 SHORT: Final = 512
-"""Bytes of an answer for clients that announce no more."""
+"""The size limit of a response, in bytes, unless the client announces a larger one."""
 SHORT_COUNT: Final = 3
-"""Instances in such an answer."""
+"""The maximum number of instances in a response of that size."""
 LONG: Final = 65_535
 _SOA: Final = "ns.{0}. hostmaster.{0}. {1} 3600 600 86400 0"
 _TTL: Final = 0
@@ -54,7 +54,7 @@ Record = tuple[dns.name.Name, dns.rdatatype.RdataType, str]
 
 
 class DnsServer:
-    """``authorizer``: those of a client without a token, as a question has none."""
+    """Builds DNS responses. A query carries no token, so ``authorizer`` is the one for anonymous clients."""
 
     def __init__(self, backend: CatalogBackend, queries: QueryEndpoints, authorizer: Authorizer = ALLOW_ALL) -> None:
         self._backend = backend
@@ -62,11 +62,14 @@ class DnsServer:
         self._authorizer = authorizer
 
     def datagram(self, query: bytes, client: str) -> bytes | None:
-        """None for what is no question."""
+        """Return the response to a UDP packet, or None if it is not a query."""
         return self.handle(query, client, 0)
 
     def handle(self, query: bytes, client: str, size: int = LONG) -> bytes | None:
-        """``size``: the most bytes; 0 for as many as the question allows."""
+        """Return the response, or None if ``query`` is not a DNS query.
+
+        ``size`` limits the response, in bytes. With 0, the limit is the one that the query announces.
+        """
         try:
             message = dns.message.from_wire(query)
         except dns.exception.DNSException:
@@ -104,12 +107,12 @@ class DnsServer:
             return response.to_wire()
         return _truncate_to_fit(response, found, limit)
 
-    # ---- what there is
+    # ---- lookups
 
     def _records(
         self, message: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
     ) -> "list[_Entry] | None":
-        """Nothing for a name that has no such records; None for one that does not exist."""
+        """Return the matching records: an empty list if the name has none of this type, None if it does not exist."""
         if message.kind == SERVICE:
             return self._service(message, name, kind, client)
         if message.kind == QUERY:
@@ -150,7 +153,7 @@ class DnsServer:
         client: str,
         ttl: int = _TTL,
     ) -> "list[_Entry] | None":
-        """``ttl``: seconds."""
+        """Return the instances' records in the client's order, or None without instances. ``ttl`` is in seconds."""
         if not instances:
             return None
         instances.sort(key=partial(_rank, client))
@@ -163,7 +166,7 @@ class DnsServer:
         return list(found.values())
 
     def _status(self, instance: Instance) -> str:
-        """Empty if it is not to be used."""
+        """Return the instance's health including its node's checks, or an empty string if it is critical."""
         if instance.health == CRITICAL:
             return ""
         checks = node_checks(self._backend.node_of(instance), instance)
@@ -179,7 +182,11 @@ class DnsServer:
         return _addresses(name, kind, self._address(instance))
 
     def _server(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
-        """Nodes of others have names. OWN_NODE has a host for each instance, which only its address tells."""
+        """Return the SRV record of an instance.
+
+        The target is the node's name, unless the instance has its own address or is on ``OWN_NODE``, which stands for
+        many hosts. The target is then an ``addr`` name, or the address itself if that is a host name.
+        """
         text = self._address(instance)
         address = _parsed(text)
         if address is None:
@@ -205,7 +212,7 @@ class DnsServer:
                 found.append(_Entry(((name, dns.rdatatype.TXT, parts),)))
         return found
 
-    # ---- the domain itself
+    # ---- SOA and NS records
 
     def _soa(self) -> Record:
         now = self._backend.env.wall_ms() // 1000
@@ -225,7 +232,7 @@ class DnsServer:
 
 
 class _Entry:
-    """Records that are shown together or not at all. ``glue``: what a client would ask next."""
+    """Records that a response includes together or not at all. ``glue`` goes in the additional section."""
 
     __slots__ = ("glue", "records", "ttl")
 
@@ -236,7 +243,7 @@ class _Entry:
 
 
 def _addresses(name: dns.name.Name, kind: dns.rdatatype.RdataType, text: str) -> list[_Entry]:
-    """A host's name is told as another name of this one."""
+    """Return the A or AAAA record for an IP address, or a CNAME record for a host name."""
     address = _parsed(text)
     if address is None:
         target = _name(f"{text.rstrip('.')}.") if text else None
@@ -257,7 +264,7 @@ def _kind(address: Address) -> dns.rdatatype.RdataType:
 
 
 def _name(text: str) -> dns.name.Name | None:
-    """None for what no DNS name can be."""
+    """Return the DNS name, or None if ``text`` is not a valid one."""
     try:
         return dns.name.from_text(text)
     except (dns.exception.DNSException, UnicodeError):
@@ -273,7 +280,7 @@ def _quoted(text: bytes) -> str:
 
 
 def _rank(client: str, instance: Instance) -> bytes:
-    """An order of instances that each client has for itself."""
+    """Return the sort key that gives each client its own stable order of instances."""
     return blake2b(f"{client}\0{instance.id}\0{instance.node}".encode(), digest_size=8).digest()
 
 
@@ -288,14 +295,14 @@ def _add(section: list[dns.rrset.RRset], records: Iterable[Record], ttl: int = _
 
 
 def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
-    """As many as there is room for; of the first, so that a client's choice is steady."""
+    """Encode the response with as many leading entries as fit, so that a client's subset is stable."""
     count = min(len(found), SHORT_COUNT) if limit <= SHORT else len(found)
     while True:
         response.answer.clear()
         response.additional.clear()
         shown = found[:count]
         if any(kind == dns.rdatatype.CNAME for entry in shown for _, kind, _ in entry.records):
-            # a name that is another's has nothing else
+            # A name with a CNAME record may have no other records.
             shown = found[:1]
         ttl = shown[0].ttl
         _add(response.answer, (record for entry in shown for record in entry.records), ttl)

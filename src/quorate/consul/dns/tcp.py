@@ -1,4 +1,4 @@
-"""DNS over TCP (RFC 7766): questions and answers, each with its length before it."""
+"""DNS over TCP (RFC 7766): each query and response has a two-byte length prefix."""
 
 import logging
 from collections.abc import Callable
@@ -10,14 +10,14 @@ from quorate.net.limits import AddressLimiter
 log = logging.getLogger(__name__)
 
 IDLE: Final = 30_000 * MILLISECOND
-"""A connection on which no whole question comes for so long is closed."""
+"""A connection is closed after this time without a complete query."""
 CONNECTIONS_MAX: Final = 1_000
 TURN: Final = 100
-"""So many questions of a client are answered before it is the others' turn."""
+"""The number of one client's queries that are served before other work runs."""
 
 
 class DnsTcpServer:
-    """``response`` gets a question and the client's address; None for what is no question."""
+    """Accepts DNS connections. ``handler`` maps a query and a client address to a response, or None if invalid."""
 
     def __init__(self, env: Environment, handler: Callable[[bytes, str], bytes | None]) -> None:
         self.env = env
@@ -26,11 +26,12 @@ class DnsTcpServer:
         self.shares = AddressLimiter()
 
     def accept(self) -> "_DnsConnection":
+        """Return the handler for a new connection."""
         return _DnsConnection(self)
 
 
 class _DnsConnection:
-    """An ``environment.Handler``."""
+    """The ``environment.Handler`` of one connection."""
 
     __slots__ = ("_connection", "_data", "_host", "_last_query", "_paused", "_scheduled", "_server", "_timer")
 
@@ -41,9 +42,9 @@ class _DnsConnection:
         self._last_query = 0
         self._host = ""
         self._paused = False
-        """The client does not take its answers."""
+        """True while the client does not read its responses."""
         self._scheduled = False
-        """More is answered in the next turn."""
+        """True if ``_process`` will run in the next iteration of the event loop."""
         self._timer: Timer | None = None
 
     def connected(self, connection: Connection) -> None:
@@ -72,7 +73,7 @@ class _DnsConnection:
             self._process()
 
     def _process(self) -> None:
-        """Answer what was asked, as far as the client takes it."""
+        """Serve the buffered queries, as long as the client reads the responses."""
         self._scheduled = False
         connection, data, at = self._connection, self._data, 0
         for _ in range(TURN):
@@ -82,7 +83,7 @@ class _DnsConnection:
             try:
                 response = self._server.handler(data[at + 2 : end], connection.peer[0])
             except Exception:
-                log.exception("a question could not be answered")
+                log.exception("a DNS query failed")
                 response = None
             if response is None:
                 connection.abort()

@@ -1,4 +1,4 @@
-"""Consul's blocking queries: a read that gives an index is answered once the index of its answer is greater, or when its time is up."""
+"""Consul's blocking queries: a read with ``?index=`` waits until its result has a greater index, or times out."""
 
 import logging
 from collections.abc import Callable
@@ -12,17 +12,17 @@ from quorate.net.http.message import Pending, Request, Response, error_response
 log = logging.getLogger(__name__)
 
 HOLD = 7_000 * MILLISECOND
-"""For so long a request waits for a leader, as in Consul (``rpc_hold_timeout``): a change of leaders is a delay for clients, no error."""
+"""The time that a request waits for a leader (Consul's ``rpc_hold_timeout``), so that an election is only a delay."""
 PAUSE = 50 * MILLISECOND
-"""Between two tries of a request that is held."""
+"""The delay between two attempts while there is no leader."""
 QueryResult = tuple[int, Callable[[], Response]]
-"""(index, what makes the response): a blocking query often needs the index alone."""
+"""The index, and a function that builds the response. A blocking query often needs only the index."""
 
 
 class BlockingQuery:
-    """One request, answered with what ``reader`` finds in this member's data.
+    """One request that ``reader`` serves from this member's data.
 
-    A service derives a class that knows its data: ``sync_read``, ``watch`` and ``unwatch``.
+    A subclass implements ``sync_read``, ``watch`` and ``unwatch`` for its data.
     """
 
     __slots__ = (
@@ -41,16 +41,16 @@ class BlockingQuery:
     def __init__(
         self, env: Environment, request: Request, reader: Callable[[], QueryResult], backlog: Backlog | None = None
     ) -> None:
-        """``backlog``: for an answer that may be large. Raises Refusal."""
+        """Parse the request's parameters. A large response is built in a time slice. Raises HttpError."""
         self._index, wait = blocking(request)
-        """0 once any answer will do."""
+        """The index that the result must exceed; 0 once any result will do."""
         self._staleness = staleness(request)
         self.reader = reader
         self.over = False
         self._env = env
         self._backlog = backlog
         self._held_until = 0
-        """Once there was no leader; a busy member may find that out long after the request came."""
+        """The deadline for a leader. It starts when none is found, which a busy member may notice late."""
         self._watching = False
         self._pending = Pending(self._end)
         self._timer: Timer | None = None
@@ -58,21 +58,22 @@ class BlockingQuery:
             self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._on_timeout)
 
     def start(self) -> Pending:
+        """Start the query and return its pending response."""
         if self._staleness == STALE:
-            # any member may answer that, also without a leader
+            # Any member may serve a stale read, even without a leader.
             self._ready(True)
         else:
             self.sync_read(self._ready, self._staleness)
         return self._pending
 
-    # ---- what a service knows
+    # ---- methods for subclasses
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        """Call ``callback`` once the data is at most ``staleness`` nanoseconds old; with False if there is no leader."""
+        """Call ``callback`` once the data is at most ``staleness`` nanoseconds old, or with False without a leader."""
         raise NotImplementedError
 
     def watch(self) -> None:
-        """Have ``changed`` called when the data changes, or has changed since the last look."""
+        """Arrange for ``changed`` to be called when the data changes, or if it has changed since the last read."""
         raise NotImplementedError
 
     def unwatch(self) -> None:
@@ -80,16 +81,17 @@ class BlockingQuery:
         raise NotImplementedError
 
     def hold(self, until: int) -> None:
-        """There is no leader: call ``refresh`` once there may be one, or when that time has come."""
+        """Wait for a leader: call ``refresh`` when there may be one, or at the time ``until``."""
         self._env.call_at(self._env.now() + PAUSE, self.refresh)
 
-    # ---- the way to an answer
+    # ---- the query loop
 
     def read(self) -> None:
+        """Read the data, then respond or wait."""
         self.found(*self.reader())
 
     def found(self, index: int, response: Callable[[], Response]) -> None:
-        """Answer, or wait for a change."""
+        """Respond if ``index`` is new enough, or else wait for a change."""
         if self.is_satisfied_by(index):
             self.respond(response())
         else:
@@ -97,11 +99,11 @@ class BlockingQuery:
             self.watch()
 
     def is_satisfied_by(self, index: int) -> bool:
-        """Whether data of that index are what the client waits for."""
+        """Return whether a result with this index ends the wait."""
         return not self._index or index > self._index
 
     def changed(self) -> None:
-        """Look again soon: once for all changes of a batch."""
+        """Schedule another read. All changes of one batch share it."""
         if self._watching:
             self._watching = False
             self._soon(self._requery)
@@ -112,10 +114,11 @@ class BlockingQuery:
         self.read_again()
 
     def read_again(self) -> None:
-        """After a change."""
+        """Read the data after a change."""
         self.read()
 
     def refresh(self) -> None:
+        """Sync with the leader, then read again."""
         if not self.over:
             self.sync_read(self._ready)
 
@@ -134,12 +137,12 @@ class BlockingQuery:
             self.respond(HttpError(500, NO_LEADER).response())
 
     def _soon(self, work: Callable[[], None]) -> None:
-        """A large answer is made in turn with those for other clients."""
+        """Schedule ``work``. Large responses take turns with those for other clients."""
         run = self._env.call_soon if self._backlog is None else self._backlog.run
         run(lambda: self._guarded(work))
 
     def _guarded(self, work: Callable[[], None]) -> None:
-        """A bug of ours ends this request, and nothing else."""
+        """Run ``work`` unless the request is over. A bug fails only this request."""
         try:
             if not self.over:
                 work()
@@ -148,11 +151,12 @@ class BlockingQuery:
             self.respond(error_response(500))
 
     def _on_timeout(self) -> None:
-        """Without a watch, a read is under way. It answers: what this member has may be too old before."""
+        """End the wait. Without a watch, a sync is in progress and will respond; until then the data may be stale."""
         self._index = 0
         self.changed()
 
     def respond(self, response: Response) -> None:
+        """Send the response and stop waiting."""
         self._end()
         self._pending.respond(response)
 

@@ -1,4 +1,4 @@
-"""JSON bodies as Go's servers read them: names in any case, null for a missing value, and Go's words for a wrong type."""
+"""Decodes JSON bodies like Go's ``encoding/json``: names ignore case, null means missing, errors have Go's texts."""
 
 from collections.abc import Collection
 from typing import Any, TypeVar
@@ -12,7 +12,10 @@ _KINDS = {str: "string", bool: "bool", int: "number", float: "number", list: "ar
 
 
 class Fields:
-    """An object of a body. ``error_text`` begins each refusal; ``type_name`` is what Go calls the object in it."""
+    """A JSON object with typed getters, which raise HttpError 400 for a value of the wrong type.
+
+    ``error_prefix`` starts each error text, and ``type_name`` is the name of the Go struct in it.
+    """
 
     __slots__ = ("_error_prefix", "_given", "_type_name", "_values")
 
@@ -23,30 +26,31 @@ class Fields:
         self._type_name = type_name
 
     def only(self, names: Collection[str]) -> None:
-        """Refuse fields of other names. ``names``: in lower case. Raises Refusal."""
+        """Raise HttpError if the object has a field that is not in ``names``, which are in lower case."""
         unknown = next((name for name in self._given if name.lower() not in names), None)
         if unknown is not None:
             raise HttpError(400, f'{self._error_prefix}: json: unknown field "{unknown}"')
 
     def has(self, name: str) -> bool:
+        """Return whether the field is present, even if it is null."""
         return name.lower() in self._values
 
     def value(self, name: str) -> Any:
-        """None if it is missing."""
+        """Return the field's value, or None if it is missing."""
         return self._values.get(name.lower())
 
     def text(self, name: str, default: str = "") -> str:
-        """Raises Refusal."""
+        """Return a string field, or ``default``."""
         value = self.value(name)
         if value is None:
             return default
         if not isinstance(value, str):
             raise self.mistyped(name, "string")
-        # half of a surrogate pair is no character: Go replaces it
+        # Go replaces a lone surrogate with U+FFFD.
         return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
     def unsigned(self, name: str) -> int:
-        """Raises Refusal."""
+        """Return a uint64 field, or 0."""
         value = self.value(name)
         if value is None:
             return 0
@@ -55,7 +59,7 @@ class Fields:
         return value
 
     def integer(self, name: str) -> int:
-        """Raises Refusal."""
+        """Return an int64 field, or 0."""
         value = self.value(name)
         if value is None:
             return 0
@@ -64,14 +68,14 @@ class Fields:
         return value
 
     def flag(self, name: str) -> bool:
-        """Raises Refusal."""
+        """Return a boolean field, or False."""
         value = self.value(name)
         if value is not None and not isinstance(value, bool):
             raise self.mistyped(name, "bool")
         return bool(value)
 
     def duration(self, name: str) -> int:
-        """Nanoseconds of a text such as "1m30s", or of a number. Raises Refusal."""
+        """Return a duration in nanoseconds, or 0. The field is a number or a string such as "1m30s"."""
         value = self.value(name)
         if not isinstance(value, str):
             return self.integer(name)
@@ -81,19 +85,19 @@ class Fields:
             raise HttpError(400, f"{self._error_prefix}: {error}") from None
 
     def objects(self, name: str) -> "list[Fields]":
-        """Raises Refusal."""
+        """Return a list of objects, which is empty if the field is missing."""
         value = self.value(name)
         if value is not None and not isinstance(value, list):
             raise self.mistyped(name, "[]object")
         return [Fields(of_kind(item, self._error_prefix, dict), self._error_prefix) for item in value or []]
 
     def object(self, name: str) -> "Fields | None":
-        """None if it is missing. Raises Refusal."""
+        """Return a nested object, or None."""
         value = self.value(name)
         return None if value is None else Fields(of_kind(value, self._error_prefix, dict), self._error_prefix)
 
     def mapping(self, name: str, kind: type[Value]) -> dict[str, Value]:
-        """An object whose keys are free. Raises Refusal."""
+        """Return a map with arbitrary keys and values of type ``kind``, which is empty if the field is missing."""
         value = self.value(name)
         if value is None:
             return {}
@@ -102,7 +106,7 @@ class Fields:
         return {key: of_kind(item, f"{self._error_prefix}: {name}", kind) for key, item in value.items()}
 
     def texts(self, name: str) -> list[str]:
-        """Raises Refusal."""
+        """Return a list of strings, which is empty if the field is missing."""
         value = self.value(name)
         if value is None:
             return []
@@ -111,6 +115,7 @@ class Fields:
         return value
 
     def mistyped(self, name: str, wanted: str) -> HttpError:
+        """Return Go's error for a field that does not have the Go type ``wanted``."""
         found = self.value(name)
         kind = _KINDS.get(type(found), "value")
         shown = f"{kind} {found}" if kind == "number" and wanted == "uint64" else kind
@@ -121,7 +126,7 @@ class Fields:
 
 
 def decode(body: bytes, error_text: str, kind: type[Value]) -> Value:
-    """The value of a JSON text; an empty one for null. Raises Refusal."""
+    """Decode a body of type ``kind``. JSON null gives an empty value. Raises HttpError."""
     if not body.strip():
         raise HttpError(400, f"{error_text}: EOF")
     try:
@@ -132,7 +137,7 @@ def decode(body: bytes, error_text: str, kind: type[Value]) -> Value:
 
 
 def of_kind(value: object, error_text: str, kind: type[Value]) -> Value:
-    """Raises Refusal for a value of another kind."""
+    """Return ``value``, or raise HttpError if it is not of type ``kind``."""
     if not isinstance(value, kind):
         found = _KINDS.get(type(value), "null")
         raise HttpError(400, f"{error_text}: json: cannot unmarshal {found}, expected {_KINDS[kind]}")

@@ -1,4 +1,4 @@
-"""Parameters of a request: durations, indices, consistency, waits."""
+"""The query parameters that many endpoints share: indexes, wait times, consistency modes and the datacenter."""
 
 from quorate.common.go_duration import parse_duration
 from quorate.consul.errors import HttpError
@@ -17,12 +17,12 @@ BOOLEANS = {
 
 
 def has(request: Request, name: str) -> bool:
-    """A flag counts by its presence."""
+    """Return whether the parameter is present. A flag needs no value."""
     return request.argument(name) is not None
 
 
 def number(request: Request, name: str) -> int | None:
-    """An unsigned number. Raises Refusal in Go's own words, as Consul does."""
+    """Return an unsigned parameter, or None if it is missing. Raises HttpError with Go's text, as Consul does."""
     text = request.argument(name)
     if text is None:
         return None
@@ -35,7 +35,7 @@ def number(request: Request, name: str) -> int | None:
 
 
 def _nanoseconds(request: Request, name: str, error_text: str) -> int:
-    """A duration; 0 if it is missing. Raises Refusal."""
+    """Return a duration parameter, or 0 if it is missing. Raises HttpError."""
     try:
         return parse_duration(request.argument(name) or "0")
     except ValueError:
@@ -43,7 +43,7 @@ def _nanoseconds(request: Request, name: str, error_text: str) -> int:
 
 
 def staleness(request: Request) -> int:
-    """Nanoseconds by which an answer may be old. Raises Refusal."""
+    """Return the maximum age of the data that the client accepts, in nanoseconds. Raises HttpError."""
     if has(request, "stale") and has(request, "consistent"):
         raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
     limit = _nanoseconds(request, "max_stale", f'Invalid max_stale value "{request.argument("max_stale")}"')
@@ -51,7 +51,7 @@ def staleness(request: Request) -> int:
 
 
 def check_scope(request: Request) -> None:
-    """Refuse another datacenter, and any namespace or partition: the data of all would be one. Raises Refusal."""
+    """Raise HttpError for another datacenter, or for any namespace or partition: their data would not be separate."""
     if request.argument("dc") not in (None, "", DATACENTER):
         raise HttpError(500, "No path to datacenter")
     for parameter, header, what in _ENTERPRISE:
@@ -62,7 +62,7 @@ def check_scope(request: Request) -> None:
 
 
 def blocking(request: Request) -> tuple[int, int]:
-    """(index to be passed, 0 for no waiting; nanoseconds to wait at most). Raises Refusal."""
+    """Return the index to exceed (0 means do not block) and the maximum wait in nanoseconds. Raises HttpError."""
     try:
         index = (number(request, "index") or 0) if request.argument("index") else 0
     except HttpError:

@@ -1,4 +1,4 @@
-"""Answers as Consul gives them: JSON with the headers of an index, and refusals in plain text."""
+"""Builds responses in Consul's form: JSON with the headers of a blocking query."""
 
 import json
 import logging
@@ -19,13 +19,16 @@ Value = TypeVar("Value")
 
 
 def json_response(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:
-    """``index``, ``leaderless_ms``: as ``headers`` takes them."""
+    """Return ``value`` as a JSON response. ``headers`` explains ``index`` and ``leaderless_ms``."""
     body = json.dumps(value, separators=(",", ":")).encode()
     return Response(status, body, JSON, headers(index, leaderless_ms))
 
 
 def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
-    """``index``: 0 for none. ``leaderless_ms``: for how long this member has known of no leader; clients that read ``?stale`` judge an answer's age by it."""
+    """Return Consul's index headers, or none if ``index`` is 0.
+
+    ``leaderless_ms`` is how long this member has had no leader. It shows a ``?stale`` reader the age of the data.
+    """
     if not index:
         return ()
     return (
@@ -38,7 +41,7 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
 def respond_later(
     start: Callable[[Callable[[Value | HttpError], None]], None], respond: Callable[[Value], Response]
 ) -> Pending:
-    """Answer with ``respond`` of what ``start`` tells, or with the refusal that either of them gives."""
+    """Call ``start``, and build the response from its result with ``respond``. Either may give an HttpError."""
     pending = Pending()
 
     def callback(value: Value | HttpError) -> None:
@@ -47,7 +50,7 @@ def respond_later(
         except HttpError as error:
             response = error.response()
         except Exception:
-            # a bug of ours ends this request, and nothing else
+            # A bug fails only this request.
             log.exception("a request failed")
             response = error_response(500)
         pending.respond(response)

@@ -1,4 +1,4 @@
-"""One router for the endpoints of several services, with Consul's own answers for what does not exist."""
+"""Routes requests to endpoints, with Consul's responses for unknown paths and methods."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -17,20 +17,20 @@ _FOUND_MAX = 4096
 
 
 class Endpoint(NamedTuple):
-    """``response`` gets the request and the rest of its path. It may raise Refusal."""
+    """One route. ``handler`` receives the request and the rest of its path, and may raise HttpError."""
 
     methods: str
-    """With commas, as the header Allow has them."""
+    """The allowed methods, separated by commas as in the Allow header."""
     handler: Callable[[Request, str], Response | Pending]
     body_max: int = _BODY_MAX
     setting: str = ""
-    """Where Consul's documentation explains ``body_max``."""
+    """The URL at which Consul's documentation explains ``body_max``."""
     public: bool = False
-    """Answered whatever token a client has. All others find its ``authorizer`` in the request, and look at them."""
+    """True if the token is ignored. Other handlers must check ``request.authorizer``."""
 
 
 def _cleaned(path: str) -> str:
-    """Without empty and relative parts, as Go's servers want their paths."""
+    """Return the path without empty, "." and ".." segments, like Go's ``ServeMux``."""
     parts: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -48,7 +48,7 @@ def _moved(request: Request, path: str) -> Response:
 
 
 def _indented(response: Response) -> Response:
-    """As ``?pretty`` asks for it."""
+    """Return the response with indented JSON, for ``?pretty``."""
     if response.content_type != JSON or not response.body:
         return response
     body = json.dumps(json.loads(response.body), indent=4).encode() + b"\n"
@@ -56,24 +56,24 @@ def _indented(response: Response) -> Response:
 
 
 class Router:
-    """``endpoints``: by path. A path that ends in a slash stands for all that begin with it; the longest that fits is taken."""
+    """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins."""
 
     def __init__(self, endpoints: Mapping[str, Endpoint], access: AclResolver = ACLS_DISABLED) -> None:
         self._access = access
         self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
         self._found: dict[str, tuple[Endpoint, str]] = {}
-        """By path: clients ask for the same ones again and again."""
+        """A cache of matches by request path, because clients repeat their requests."""
         self.max_body = min(endpoint.body_max for endpoint in endpoints.values())
-        """A longer one is for ``larger`` to judge."""
+        """The body size that every endpoint accepts. ``larger`` decides about longer bodies."""
 
     def _find(self, path: str) -> str:
-        """The endpoint's path, "" if there is none."""
+        """Return the path of the matching endpoint, or an empty string."""
         return next(
             (name for name in self._endpoints if name == path or (name[-1] == "/" and path.startswith(name))), ""
         )
 
     def larger(self, request: Request, size: int) -> Response | None:
-        """Refuse a body in the words that Consul's clients look for ("too large")."""
+        """Return the 413 response if the body is too large, or None. Consul's clients check for "too large"."""
         endpoint = self._endpoints.get(self._find(request.path))
         limit, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
         if size <= limit:

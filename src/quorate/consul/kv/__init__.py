@@ -1,13 +1,13 @@
-"""The store's part of Consul's API, for the router of ``quorate.consul``.
+"""Consul's KV API on top of the key-value store.
 
-``consul.store_endpoints``
-    all of them by their paths;
-``keys``, ``txn``, ``consul.session.sessions``, ``consul.agent.store_status``
-    the four families;
-``backend``
-    what they share;
+``keys``, ``txn``
+    the endpoints ``/v1/kv`` and ``/v1/txn``;
+``backend``, ``intent_resolver``
+    reads and writes across shards, which the session endpoints use too;
 ``json``
-    keys and sessions as Consul's JSON has them.
+    keys and sessions in Consul's JSON;
+``settings``
+    the ``[kv.consul]`` table.
 
-An index is a revision of the store. A Consul session is a lease whose number is part of its id.
+A Consul index is a revision of the store. A Consul session is a lease whose number is part of the session ID.
 """

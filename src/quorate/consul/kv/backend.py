@@ -1,4 +1,4 @@
-"""The store behind the endpoints: shards, writes through their leaders, blocking reads of keys."""
+"""Adapts the key-value store for Consul's endpoints: finds shards, forwards writes, and runs blocking queries."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -23,11 +23,15 @@ log = logging.getLogger(__name__)
 
 Value = TypeVar("Value")
 _ROUNDS = 50
-"""A read looks at most so many times again because a transaction was decided meanwhile."""
+"""The maximum number of times that a read restarts because a transaction was decided meanwhile."""
 
 
 class KvBackend:
-    """``node``: this member's name. ``agent``: that of the node whose agent the members are together, where a registry runs beside the store."""
+    """The store as Consul's endpoints use it.
+
+    ``node`` is this member's name. If a registry runs beside the store, ``agent`` is the name of the node whose agent
+    all members act as.
+    """
 
     def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, node: str, agent: str = "") -> None:
         self.env = env
@@ -35,17 +39,17 @@ class KvBackend:
         self.node = node
         self.agent = agent or node
         self.check_status: Callable[[str], str] = lambda check: ""
-        """Of a service's check, by its id; empty if there is none. The registry knows them, where one runs beside the store."""
+        """Returns a check's status by ID, or an empty string. It is replaced if a registry runs beside the store."""
         self._forwarder = forwarder
         self.resolver = IntentResolver(env, front, forwarder, node)
         front.settle = self.resolver.settle
 
     def members(self) -> dict[str, dict[str, str]]:
-        """Their addresses by their names, as a catalogue of nodes has them."""
+        """Return the members' addresses by Consul node name."""
         return {f"node-{member['id']}": member for member in self.front.describe()["members"]}
 
     def shards(self, start: bytes, end: bytes) -> list[KvService]:
-        """Those that have keys of the range."""
+        """Return the shards that overlap the key range."""
         return [
             service
             for service in self.front.shards.services
@@ -57,7 +61,7 @@ class KvBackend:
     def command(
         self, service: KvService, kind: int, body: bytes, callback: Callable[[Result | HttpError], None]
     ) -> None:
-        """Send a command to the shard's leader. An invalid one is refused here."""
+        """Validate a command and send it to the shard's leader."""
 
         def attempt(one: Callback[Result]) -> None:
             command = commands.pack_command(kind, body)
@@ -66,7 +70,7 @@ class KvBackend:
         self._execute(service, kind, body, attempt, callback)
 
     def read_sequence(self, service: KvService, body: bytes, callback: Callback[Result]) -> None:
-        """Answer a SEQUENCE without writes from this member's data, as a linearizable read."""
+        """Run a SEQUENCE without writes on this member's data, as a linearizable read."""
         self._execute(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), callback)
 
     def _read(self, service: KvService, body: bytes, callback: Callback[Result], held_until: int = 0) -> None:
@@ -75,7 +79,7 @@ class KvBackend:
             try:
                 result = unpack_result(service.machine.read_sequence(body))
             except Exception:
-                # a bug of ours ends this request, and nothing else
+                # A bug fails only this request.
                 log.exception("a request failed")
                 result = HttpError(500, "Internal Server Error")
             callback(result)
@@ -101,12 +105,8 @@ class KvBackend:
             callback(HttpError(400, str(error)))
             return
         if any(key.startswith(commands.RESERVED) for key in keys):
-            callback(
-                HttpError(
-                    403,
-                    f"Permission denied: keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions",
-                )
-            )
+            reason = f"keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions"
+            callback(HttpError(403, f"Permission denied: {reason}"))
             return
 
         def on_result(result: Result | HttpError) -> None:
@@ -118,7 +118,7 @@ class KvBackend:
         attempt(on_result)
 
     def command_all_shards(self, kind: int, body: bytes, callback: Callable[[bool | HttpError], None]) -> None:
-        """In every shard: True, or the first refusal."""
+        """Send a command to every shard. ``callback`` receives True, or the first error."""
 
         def ended(results: list[Result | HttpError]) -> None:
             callback(next((result for result in results if isinstance(result, HttpError)), True))
@@ -126,7 +126,7 @@ class KvBackend:
         gather(self.front.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
 
     def keep_alive(self, lease: int, callback: Callable[[bool | HttpError], None]) -> None:
-        """In every shard: whether there is such a lease in all of them."""
+        """Renew a lease in every shard. ``callback`` receives whether it exists in all of them."""
 
         def start(service: KvService, one: Callable[[tuple[int, bytes]], None]) -> None:
             self._forwarder.keep_alive(service, lease, lambda status, gone: one((status, gone)))
@@ -143,7 +143,7 @@ def gather(
     start: Callable[[KvService, Callable[[Value], None]], None],
     callback: Callable[[list[Value]], None],
 ) -> None:
-    """Ask each of them, and tell all answers together."""
+    """Call ``start`` for each shard, and pass all results to ``callback`` in order of arrival."""
     responses: list[Value] = []
 
     def one(response: Value) -> None:
@@ -156,18 +156,17 @@ def gather(
 
 
 class KeyQuery(BlockingQuery):
-    """Of the keys in a range. A decided transaction that changes them is carried out first."""
+    """A blocking query on a key range. A decided transaction that changes the range is applied first."""
 
     def __init__(
         self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
     ) -> None:
-        """Raises Refusal."""
         super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.front.backlog)
         self._resolver = backend.resolver
         self._range = start, end
         self._services = backend.shards(start, end)
         self._revisions: list[int] = []
-        """Of the shards, when they were looked at last."""
+        """The revision of each shard at the latest read."""
         self._watches: list[tuple[KvService, Watch]] = []
         self._rounds = 0
 
@@ -194,7 +193,7 @@ class KeyQuery(BlockingQuery):
         return True
 
     def _intents(self) -> list[tuple[KvService, Intent]]:
-        """Those that may be about to change keys of the range."""
+        """Return the intents that may be about to change keys in the range."""
         return [
             (service, intent)
             for service in self._services
@@ -222,7 +221,7 @@ class KeyQuery(BlockingQuery):
             if isinstance(finished, HttpError):
                 self.respond(finished.response())
             elif not finished:
-                # decided after the look, if at all: what was there before is right
+                # Any decision came after the read, so its result is still correct.
                 self.found(index, response)
             elif self._rounds < _ROUNDS:
                 self._rounds += 1

@@ -1,4 +1,7 @@
-"""Carries out the steps of ``resolving`` in a member, for all clients. The member has all shards, so it reads decisions itself."""
+"""Runs the steps of the store's intent resolution inside a member, on behalf of Consul's clients.
+
+A member holds all shards, so it reads transaction decisions locally.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -15,14 +18,16 @@ from quorate.kv.server.service import KvService
 from quorate.kv.store.intents import Intent
 
 WAIT_SECONDS = 2.0
-"""For transactions that hold the keys of a write."""
+"""The time that a write waits for transactions that lock its keys."""
 Value = TypeVar("Value")
 Callback = Callable[[Value | HttpError], None]
 Attempt = Callable[[Callback[Result]], None]
-"""Tries a client's command once."""
+"""Runs a client's command once."""
 
 
 class IntentResolver:
+    """Finishes the transactions whose intents block a request. ``by`` is this member's name."""
+
     def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, by: str) -> None:
         self._env = env
         self._front = front
@@ -32,7 +37,7 @@ class IntentResolver:
     def carry_out(
         self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, callback: Callback[Result]
     ) -> None:
-        """Try a command again that transactions blocked. ``first``: its first result, which names them."""
+        """Retry a command that transactions blocked. ``first`` is its first result, which names them."""
 
         def ended(result: Result | HttpError) -> None:
             if isinstance(result, Result) and result.status == commands.LOCKED:
@@ -43,7 +48,7 @@ class IntentResolver:
         self.run(work, ended, again=again)
 
     def settle(self, found: Sequence[tuple[KvService, Intent]], callback: Callback[bool]) -> None:
-        """Finish the transactions that are decided; tell whether there was one."""
+        """Finish the transactions that are decided. ``callback`` receives whether there was one."""
 
         def all_of_them() -> Work[bool]:
             finished = False
@@ -56,7 +61,7 @@ class IntentResolver:
     def run(
         self, work: Work[Value], callback: Callback[Value], response: object = None, again: Attempt | None = None
     ) -> None:
-        """Tell the work's result, or the refusal that ended it. ``again``: tries the work's own command."""
+        """Run ``work``, and pass its result or error to ``callback``. ``again`` retries the client's command."""
         while True:
             try:
                 step = work.send(response)
@@ -86,7 +91,7 @@ class IntentResolver:
         elif isinstance(step, Submit):
             shards = self._front.shards
             service = shards.of_group(step.group) if step.group else shards.of_key(step.key)
-            assert service is not None, f"group {step.group}, which told of an intent"
+            assert service is not None, f"group {step.group}, which reported an intent"
             command = commands.pack_command(step.kind, step.body)
             self._forwarder.submit(service, command, lambda status, body: done(result_of(status, body)))
         else:
@@ -103,11 +108,13 @@ class IntentResolver:
 
 
 def locked(lockers: Sequence[Locker]) -> HttpError:
+    """Return the error for keys that undecided transactions lock."""
     names = ", ".join(dict.fromkeys(locker.transaction for locker in lockers[:5]))
     return HttpError(500, f"keys are locked by transaction {names}, which is not decided yet")
 
 
 def result_of(status: int, body: bytes) -> Result | HttpError:
+    """Convert the response to a forwarded command into a result or an error."""
     if status == wire.DONE:
         return unpack_result(body)
     if status == wire.REFUSED:

@@ -16,27 +16,28 @@ from quorate.net.http.message import Response
 
 BEHAVIORS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
 PUT_OPTIONS = commands.KEEP_LEASE | commands.KEEP_EQUAL
-"""For each put: a key that is written again with the same value keeps its index, and blocking reads go on waiting."""
+"""The options of every put. Writing the same value again keeps the index, so blocking queries do not wake."""
 ID_SIZE = 36
 NO_LEASE = (1 << 64) - 1
 """No lease has this number."""
 NO_ID = "failed session lookup: index error: UUID must be 36 characters"
 SESSION_FIELDS = ("ID", "Name", "Node", "LockDelay", "Behavior", "TTL", "NodeChecks", "ServiceChecks")
-"""Its lease's meta keeps them."""
+"""The session fields that are stored in the lease's metadata."""
 _NULL = '"Value":null'
 
 
 def key_name(key: bytes) -> str:
-    """The key as Consul's clients have it, and as rules name it."""
+    """Return the key as the string that clients and ACL rules use."""
     return key.decode("utf-8", "replace")
 
 
 def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
+    """Return a key's JSON. With ``value`` false, its Value is null."""
     entry: dict[str, Any] = {
         "LockIndex": item.lock_index,
         "Key": key_name(item.key),
         "Flags": item.flags,
-        # an empty value is null, as Go encodes bytes that are not there
+        # Go encodes a nil byte slice as null.
         "Value": b64encode(item.value).decode() if value and item.value else None,
     }
     holder = leases.get(item.holder)
@@ -50,7 +51,10 @@ def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool =
 def items_response(
     items: Iterable[tuple[StoredItem, dict[int, StoredLease]]], index: int, leaderless_ms: int
 ) -> Response:
-    """The items, each with its shard's leases. Base64 needs no escapes, so large values skip the JSON encoder."""
+    """Return the response that lists the items, each paired with its shard's leases.
+
+    Base64 needs no escaping, so values bypass the JSON encoder.
+    """
     pieces: list[bytes] = []
     for item, leases in items:
         before, gap, after = json.dumps(item_json(item, leases, value=False), separators=(",", ":")).partition(_NULL)
@@ -67,13 +71,13 @@ def items_response(
 
 
 def new_session_id(random: Random) -> tuple[str, int]:
-    """A random id, and the number of its lease: the id's last 64 bits. The first of them is always set in a UUID."""
+    """Return a random session ID and its lease number: the last 64 bits, of which a UUID always sets the first."""
     fresh = UUID(int=random.getrandbits(128), version=4)
     return str(fresh), lease_of(str(fresh))
 
 
 def lease_of(session: str) -> int:
-    """The lease behind a session's id; NO_LEASE if the text is not an id."""
+    """Return the lease number of a session ID, or ``NO_LEASE`` if the ID is invalid."""
     try:
         return known_lease_of(session)
     except HttpError:
@@ -81,7 +85,7 @@ def lease_of(session: str) -> int:
 
 
 def known_lease_of(session: str) -> int:
-    """The same, but raises Refusal if the text is not a UUID, as Consul does where it looks a session up."""
+    """Like ``lease_of``, but raise HttpError if the ID is not a UUID, as Consul's session lookup does."""
     try:
         number = UUID(session).int & ((1 << 64) - 1) if len(session) == ID_SIZE else None
     except ValueError:
@@ -92,7 +96,7 @@ def known_lease_of(session: str) -> int:
 
 
 def session_meta(lease: StoredLease) -> dict[str, Any] | None:
-    """None for a lease that is not a session: clients of the store choose its meta freely."""
+    """Return the session's fields, or None if the lease is not a session. Store clients can set any metadata."""
     try:
         found = json.loads(lease.meta) if lease.meta.startswith(b"{") else None
     except (ValueError, RecursionError):
@@ -101,12 +105,13 @@ def session_meta(lease: StoredLease) -> dict[str, Any] | None:
 
 
 def session_id(lease: StoredLease) -> str:
-    """A lease that is not a session may hold a lock, too: its id is made of its number."""
+    """Return the session ID. A plain lease can hold a lock too; its ID is derived from its number."""
     meta = session_meta(lease)
     return str(UUID(int=lease.id) if meta is None else meta["ID"])
 
 
 def session_json(lease: StoredLease) -> dict[str, Any]:
+    """Return the JSON of a lease that is a session."""
     meta = session_meta(lease)
     assert meta is not None
     return {
@@ -117,6 +122,6 @@ def session_json(lease: StoredLease) -> dict[str, Any]:
 
 
 def sessions_of(leases: Iterable[StoredLease]) -> list[StoredLease]:
-    """The sessions among them, ordered by id."""
+    """Return the leases that are sessions, sorted by session ID."""
     found = [(str(meta["ID"]), lease) for lease in leases if (meta := session_meta(lease)) is not None]
     return [lease for _, lease in sorted(found, key=lambda pair: pair[0])]

@@ -1,4 +1,4 @@
-"""``/v1/kv``: a key, or the keys with a prefix."""
+"""``/v1/kv``: reads and writes of one key, or of all keys with a prefix."""
 
 from functools import partial
 from urllib.parse import urlencode
@@ -20,15 +20,17 @@ from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))
-"""A browser must not run a value as a page."""
+"""The headers that keep a browser from running a raw value as a page."""
 
 
 class KvEndpoint:
+    """The handler of ``/v1/kv/<key>``."""
+
     def __init__(self, backend: KvBackend) -> None:
         self._backend = backend
 
     def __call__(self, request: Request, rest: str) -> Response | Pending:
-        """Raises Refusal."""
+        """Handle GET, PUT or DELETE. Raises HttpError."""
         key = rest.encode()
         if len(key) > commands.KEY_MAX:
             raise HttpError(400, f"Key is too long: {len(key)} bytes, expected at most {commands.KEY_MAX}")
@@ -45,7 +47,7 @@ class KvEndpoint:
         if has(request, "recurse") or has(request, "keys"):
             end = prefix_end(key) if key else b""
             keys_only = has(request, "keys")
-            # Consul's first spelling was the second one
+            # Consul also accepts its original misspelling.
             separator = (request.argument("separator") or request.argument("seperator") or "").encode()
             return KeyQuery(
                 self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, authorizer)
@@ -57,7 +59,7 @@ class KvEndpoint:
 
         def reader() -> QueryResult:
             index, make = self._key(key, raw)
-            # a token may lose its rights while its client waits
+            # The token may lose its permissions while the query blocks.
             return index, lambda: make() if authorizer.allows("key", key_name(key)) else denied().response()
 
         return KeyQuery(self._backend, request, key, key + b"\0", reader).start()
@@ -78,10 +80,10 @@ class KvEndpoint:
     def _prefix(
         self, start: bytes, end: bytes, keys_only: bool, separator: bytes, authorizer: Authorizer
     ) -> QueryResult:
-        """Over all shards that the prefix lies in. The index is the sum of theirs, so that it grows with each of them."""
+        """Read a prefix from all shards that it spans. The index is the sum of theirs, so it grows with each."""
         index = leaderless_ms = 0
         found: list[tuple[StoredItem, KvService]] = []
-        # so that nobody looks at the rules for each of many keys
+        # One check of the prefix avoids a check for each key.
         all_seen = authorizer.allows_prefix("key", key_name(start))
         for service in self._backend.shards(start, end):
             store = service.machine.store
@@ -94,7 +96,7 @@ class KvEndpoint:
             index += changed.modified if changed is not None else newest or store.revision
             leaderless_ms = max(leaderless_ms, service.leaderless_ms)
         index = max(index, 1)
-        # as Consul: an empty list if all keys are asked for, 404 for a prefix without keys
+        # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
         if not found and not (keys_only and not start):
             return index, lambda: Response(404, b"", headers=headers(index, leaderless_ms))
         if keys_only:
@@ -160,13 +162,13 @@ class KvEndpoint:
 
 
 def _no_conflict(request: Request, *names: str) -> None:
-    """At most one of these can be given. Raises Refusal."""
+    """Raise HttpError if more than one of these parameters is present."""
     if sum(has(request, name) for name in names) > 1:
         raise HttpError(400, f"Conflicting flags: {urlencode(sorted(request.query))}")
 
 
 def _keys(keys: list[bytes], prefix: bytes, separator: bytes) -> list[str]:
-    """The keys, each up to and with the first ``separator`` behind the prefix; those that become equal once."""
+    """Return the distinct keys, each cut after the first ``separator`` that follows the prefix."""
     if separator:
         cut: list[bytes] = []
         for key in keys:

@@ -1,10 +1,10 @@
-"""The settings of a Consul server that its clients notice, under Consul's names and with its defaults.
+"""The ``[kv.consul]`` table of node.toml: the server settings that clients notice, with Consul's names and defaults.
 
-They are the table ``[kv.consul]`` of a node's file:
+::
 
-    session_ttl_min = "10s"       # the shortest TTL that a session may ask for
-    kv_max_value_size = 524288    # bytes of a value
-    txn_max_req_len = 524288      # bytes of the body of a transaction; never less than kv_max_value_size
+    session_ttl_min = "10s"       # the shortest TTL that a session may have
+    kv_max_value_size = 524288    # the size limit of a value, in bytes
+    txn_max_req_len = 524288      # the size limit of a transaction's body; at least kv_max_value_size
 """
 
 from quorate.common.go_duration import parse_duration
@@ -18,7 +18,7 @@ SIZE_DEFAULT = 512 << 10
 
 
 class ConsulSettings:
-    """``session_ttl_min`` is nanoseconds, 0 for the default."""
+    """The parsed table. ``session_ttl_min`` is in nanoseconds, and 0 selects the default."""
 
     __slots__ = ("kv_max_value_size", "session_ttl_min", "txn_max_req_len")
 
@@ -34,7 +34,7 @@ class ConsulSettings:
 
 
 def load(table: Table) -> ConsulSettings:
-    """Raises ConfigError, which names the file and the key."""
+    """Parse the table. Raises ConfigError, which names the file and the key."""
     text = table.text("session_ttl_min", "10s")
     try:
         ttl_min = parse_duration(text)

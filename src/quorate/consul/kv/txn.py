@@ -1,7 +1,9 @@
-"""``/v1/txn``: several operations on keys, one after another, all or none.
+"""``/v1/txn``: several key operations that run in order and atomically.
 
-The store gets a SEQUENCE with one commit for each operation. The answer lists every operation that failed, with its number.
-A transaction without writes is a linearizable read. It stays out of the log: clients without any rights may send one.
+The store receives a SEQUENCE with one commit per operation. The response lists each failed operation with its index.
+
+A transaction without writes is a linearizable read. It is not logged, because clients without any permissions may send
+one.
 """
 
 import json
@@ -26,17 +28,17 @@ from quorate.kv.store.state_machine import KvStateMachine
 from quorate.net.http.message import Pending, Request, Response
 
 OPERATIONS_MAX = 128
-"""As in newer versions of Consul; 1.8 takes 64. Vault sends so many, with get-or-empty, to learn what the server can do."""
+"""The limit of newer Consul versions; 1.8 allows 64. Vault probes it with this many get-or-empty operations."""
 READS = frozenset(("get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"))
 VERBS = READS | {"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"}
 _PARSE_FAILED = "Failed to parse body"
 _FIELDS = frozenset(("verb", "key", "value", "flags", "index", "session", "namespace", "partition"))
 _READ_ONLY = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
-"""Further fields of Consul's answer to a transaction that only reads."""
+"""The additional fields of Consul's response to a read-only transaction."""
 
 
 class _Operation(NamedTuple):
-    """``body``: of its commit; ``reads``: whether that commit reads."""
+    """A parsed operation. ``body`` is its encoded commit, and ``reads`` says whether that commit reads."""
 
     verb: str
     key: bytes
@@ -47,12 +49,14 @@ class _Operation(NamedTuple):
 
 
 class TxnEndpoint:
+    """The handler of ``PUT /v1/txn``."""
+
     def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._value_max = settings.kv_max_value_size
 
     def __call__(self, request: Request, rest: str) -> Response | Pending:
-        """Raises Refusal."""
+        """Run a transaction. Raises HttpError."""
         operations = _parse(request.body, self._value_max)
         only_reads = all(operation.verb not in VERBS - READS for operation in operations)
 
@@ -88,7 +92,7 @@ class TxnEndpoint:
             raise HttpError(400, str(error)) from None
         service = self._backend.front.shards.of_keys(keys, ranges)
         if service is None:
-            raise HttpError(400, "the keys are in several shards, and a transaction of this interface is of one")
+            raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
 
         def respond(result: Result) -> Response:
             machine = service.machine
@@ -104,11 +108,11 @@ class TxnEndpoint:
 
 
 def _allowed(operation: _Operation, authorizer: Authorizer) -> bool:
-    """What must not be read is left out of the results: reads fail no transaction."""
+    """Return whether the ACLs allow the operation. A get always passes; unreadable keys are dropped from its result."""
     verb, key = operation.verb, key_name(operation.key)
     if verb == "delete-tree":
         return authorizer.allows_prefix("key", key, write=True)
-    # as in Consul, whoever asks that a key does not exist has to be allowed to make it
+    # As in Consul, check-not-exists requires write access to the key.
     changes = verb not in READS or verb == "check-not-exists"
     return (verb in READS and not verb.startswith("check-")) or authorizer.allows("key", key, write=changes)
 
@@ -143,7 +147,7 @@ def _operation(given: Fields, value_max: int) -> _Operation:
     writes: list[Write] = []
     reads: list[Read] = [(key, None)]
     if verb not in VERBS or (verb in ("lock", "unlock") and not session):
-        # an impossible condition: the operation fails, and is listed with the others that fail
+        # An impossible condition makes the operation fail, so that it is listed with the other failures.
         conditions = [Condition(commands.EXISTS, key), Condition(commands.ABSENT, key)]
     elif verb in ("set", "cas"):
         conditions = [Condition(commands.MODIFIED, key, index)] if verb == "cas" else []
@@ -200,7 +204,7 @@ def _errors(operations: list[_Operation], result: Result, machine: KvStateMachin
             delayed.append({"OpIndex": found.part, "What": what})
         else:
             others.append({"OpIndex": found.part, "What": _error_text(operation, found, machine)})
-    # Consul checks delays first, and tells nothing else if there is one
+    # Consul checks lock delays first, and reports nothing else if one applies.
     return delayed or others
 
 

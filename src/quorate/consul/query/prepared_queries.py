@@ -1,4 +1,4 @@
-"""``/v1/query``: queries for services that are kept under a name. All are in one record of the ensemble, so that no two get one name."""
+"""``/v1/query``: prepared queries. They are all in one record on the ensemble, which keeps their names unique."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -32,25 +32,25 @@ _NO_SESSIONS: Final = "this node has no store for sessions, expected a query wit
 _ID_SIZE: Final = 36
 _NAME_MAX: Final = 1 << 10
 _TEMPLATE_MAX: Final = 16 << 10
-"""Bytes: a template can repeat a name for each few of them."""
+"""The size limit of a template, in bytes. Every few bytes of a template can expand to a whole name."""
 _UNNAMED_MAX: Final = RECORD_MAX // 2
-"""Bytes of all queries without a name. They need no right, so they must leave room for the others."""
+"""The total size of unnamed queries, in bytes. They need no permission, so they must leave room for the others."""
 SessionCallback = Callable[[str], None]
-"""Called with what is wrong, "" for nothing."""
+"""Receives an error text, or an empty string if the session exists."""
 _FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
 
 
 class QueryEndpoints:
-    """``all`` and ``one`` are endpoints. ``access``: knows the tokens that queries are kept with."""
+    """The prepared query endpoints. ``access`` resolves the tokens that are stored with queries."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver = ACLS_DISABLED) -> None:
         self._backend = backend
         self._access = access
         self.check_session: Callable[[str, SessionCallback], None] = lambda session, callback: callback(_NO_SESSIONS)
-        """Tells whether there is a session. The store knows them, where one runs beside the registry."""
+        """Verifies that a session exists. It is replaced if a store runs beside the registry."""
 
     def collection(self, request: Request, rest: str) -> Response | Pending:
-        """Raises Refusal."""
+        """Handle GET and POST of ``/v1/query``. Raises HttpError."""
         if request.method == "POST":
             return self._create(request)
 
@@ -63,7 +63,7 @@ class QueryEndpoints:
         return read_list(self._backend, request, None, reader, _readable)
 
     def by_id(self, request: Request, rest: str) -> Response | Pending:
-        """By its id, or, to be executed or explained, by its name. Raises Refusal."""
+        """Handle ``/v1/query/<id>``, and ``/execute`` and ``/explain`` with an ID or a name. Raises HttpError."""
         for end, call in ((_EXECUTE, self._execute), (_EXPLAIN, self._explain)):
             if rest.endswith(end):
                 if request.method != "GET":
@@ -87,10 +87,10 @@ class QueryEndpoints:
         _check(query)
         return self._change(rest, query, lambda: Response(200))
 
-    # ---- what is kept
+    # ---- storage
 
     def _known(self) -> dict[str, JsonObject]:
-        """By their ids."""
+        """Return the stored queries by ID."""
         place = self._backend.catalog.nodes().get(QUERIES)
         return {} if place is None else _queries_in(place)
 
@@ -106,10 +106,10 @@ class QueryEndpoints:
     def _change(
         self, id_: str, query: JsonObject | None, response: Callable[[], Response], *, changed: bool = True
     ) -> Pending:
-        """``query``: None to delete it. ``changed``: there has to be one already."""
+        """Store ``query``, or delete it if None. With ``changed``, the query must already exist."""
 
         def edit(error_text: str, before: Node | None) -> Node:
-            """``error_text``: with the session."""
+            """Apply the change. ``session_error`` is the result of the session lookup."""
             place = before or Node(QUERIES)
             if changed and id_ not in _queries_in(place):
                 raise EditRejectedError(_GONE.format(id_))
@@ -151,11 +151,11 @@ class QueryEndpoints:
     # ---- sessions
 
     def bound(self) -> dict[str, str]:
-        """Sessions by the ids of the queries that end with them."""
+        """Return the session ID of each query that is bound to a session, by query ID."""
         return {id_: query["Session"] for id_, query in self._known().items() if query["Session"]}
 
     def end(self, over: Mapping[str, str]) -> None:
-        """Remove queries, if they still end with these sessions."""
+        """Delete the queries in ``over`` that are still bound to the given sessions."""
 
         def edit(before: Node | None) -> Node:
             place = before or Node(QUERIES)
@@ -167,11 +167,13 @@ class QueryEndpoints:
     # ---- execution
 
     def _resolved(self, name: str) -> tuple[JsonObject, JsonObject]:
-        """The query that a name or an id means, as it is kept and as it is for that name. Raises Refusal."""
+        """Return the query for a name or ID, both as stored and as rendered for that name. Raises HttpError."""
         if len(name) > _NAME_MAX:
             raise HttpError(*_NOT_FOUND)
         known = self._known()
-        found = known.get(name) or next((one for one in known.values() if one["Name"] == name and not _is_template(one)), None)  # fmt: skip
+        found = known.get(name) or next(
+            (one for one in known.values() if one["Name"] == name and not _is_template(one)), None
+        )
         if found is None:
             fitting = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
             if not fitting:
@@ -205,7 +207,7 @@ class QueryEndpoints:
         return self._respond(request, {**result, "Datacenter": DATACENTER, "Failovers": 0, **_meta(request)})
 
     def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int]:
-        """What a question for the query's name finds, and for how many seconds the answer is good. ``authorizer``: of who asks. Raises Refusal."""
+        """Execute a query for DNS. Return its instances and the TTL in seconds. Raises HttpError."""
         _, query = self._resolved(name)
         if query["Token"]:
             authorizer = self._access.resolve(query["Token"])
@@ -253,18 +255,18 @@ def _is_template(query: JsonObject) -> bool:
 
 
 def _has_name(query: JsonObject) -> bool:
-    """Rules can name it. The id of any other is a secret that its session's client knows."""
+    """Return whether ACL rules apply to the query. Any other query is protected only by its secret ID."""
     return bool(query["Name"]) or _is_template(query)
 
 
 def _require(authorizer: Authorizer, query: JsonObject, *, write: bool = False) -> None:
-    """Raises Refusal."""
+    """Raise HttpError if the ACLs deny access to the query."""
     if _has_name(query):
         authorizer.require("query", query["Name"], write=write)
 
 
 def _redacted(authorizer: Authorizer, query: JsonObject) -> JsonObject:
-    """Without the token that others have left in it."""
+    """Return the query with its token hidden, unless the client is unrestricted."""
     return {**query, "Token": HIDDEN} if authorizer.restricted and query["Token"] else query
 
 
@@ -278,7 +280,7 @@ def _meta(request: Request) -> JsonObject:
 
 
 def _limit(request: Request) -> int:
-    """0 for none. Raises Refusal."""
+    """Return ``?limit=``, or 0 for no limit. Raises HttpError."""
     text = request.argument("limit") or "0"
     if not re.fullmatch("[+-]?[0-9]{1,18}", text):
         raise HttpError(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
@@ -286,7 +288,7 @@ def _limit(request: Request) -> int:
 
 
 def _without_empty_tags(entry: JsonObject) -> JsonObject:
-    """Here Consul has null for them."""
+    """Replace empty tag lists by null, as Consul does in query results."""
     service = {**entry["Service"], "Tags": entry["Service"]["Tags"] or None}
     checks = [{**check, "ServiceTags": check["ServiceTags"] or None} for check in entry["Checks"]]
     return {**entry, "Service": service, "Checks": checks}
@@ -296,7 +298,7 @@ def _without_empty_tags(entry: JsonObject) -> JsonObject:
 
 
 def _parse(body: bytes) -> JsonObject:
-    """Raises Refusal."""
+    """Decode a query definition. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_FIELDS)
     nothing = Fields({}, DECODE_FAILED)
@@ -332,7 +334,7 @@ def _texts(given: Fields, name: str) -> list[str] | None:
 
 
 def _check(query: JsonObject) -> None:
-    """Raises Refusal."""
+    """Validate a query definition. Raises HttpError."""
     error_text = "Invalid prepared query: "
     if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
         raise HttpError(500, f"{error_text}Must be bound to a session")

@@ -1,9 +1,10 @@
-"""Templates of prepared queries: the parts of a service's name that a client asks for, put into a query.
+"""Prepared query templates, which interpolate parts of the requested name into a query.
 
-``${name.full}``, ``${name.prefix}``, ``${name.suffix}``, ``${match(1)}`` (a group of the template's regular expression) and ``${agent.segment}``, which is always empty.
-Of the language that Consul uses for it (HIL), there are no operators and no other functions.
+The variables are ``${name.full}``, ``${name.prefix}``, ``${name.suffix}``, ``${match(1)}`` (a group of the template's
+regular expression) and ``${agent.segment}``, which is always empty. The operators and other functions of Consul's
+template language (HIL) are not supported.
 
-Source: Consul's documentation of prepared query templates, and the behaviour of Consul 1.8.7.
+Source: Consul's documentation of prepared query templates, and the behavior of Consul 1.8.7.
 """
 
 import re
@@ -16,18 +17,18 @@ KIND: Final = "name_prefix_match"
 _PART: Final = re.compile(r"\$\$\{|\$\{([^{}]*)\}|\$\{")
 _MATCH: Final = re.compile(r"match\(\s*(\d{1,9})\s*\)")
 _CALL: Final = re.compile(r"([\w.]+)\(")
-# a match takes time in proportion to the name's length, times the groups, times the instructions
+# The time of a match is proportional to the name's length, times the groups, times the instructions.
 _LENGTH_MAX: Final = 1 << 10
 _GROUPS_MAX: Final = 32
 _INSTRUCTIONS_MAX: Final = 4000
 
 
 class TemplateError(ValueError):
-    """The text is Consul's own, except for our limits."""
+    """A template is invalid. The text is Consul's, except for Quorate's own limits."""
 
 
 def render(query: Mapping[str, Any], name: str) -> dict[str, Any]:
-    """The query for ``name``. Raises BadTemplate."""
+    """Return the query with the template rendered for ``name``. Raises TemplateError."""
     template, prefix = query["Template"], query["Name"]
     groups: list[str] = _groups(template["Regexp"], name)
     values: dict[str, str] = {
@@ -38,7 +39,7 @@ def render(query: Mapping[str, Any], name: str) -> dict[str, Any]:
     }
 
     def value(expression: str) -> str:
-        """Raises ValueError."""
+        """Evaluate one expression. Raises ValueError."""
         found = _MATCH.fullmatch(expression)
         if found is not None:
             number = int(found[1])
@@ -59,7 +60,7 @@ def render(query: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def _interpolate(found: Any, where: str, value: Callable[[str], str]) -> Any:
-    """With all texts in it rendered. Raises BadTemplate."""
+    """Return a JSON value with all its strings rendered. Raises TemplateError."""
     if isinstance(found, dict):
         return {key: _interpolate(item, f"{where}.{key}", value) for key, item in found.items()}
     if isinstance(found, list):
@@ -81,7 +82,7 @@ def _interpolate(found: Any, where: str, value: Callable[[str], str]) -> Any:
 
 
 def _groups(pattern: str, name: str) -> list[str]:
-    """Raises BadTemplate."""
+    """Return the pattern's match in ``name``, followed by its groups. Raises TemplateError."""
     if not pattern:
         return []
     try:

@@ -1,7 +1,8 @@
-"""``/v1/session``: sessions that hold locks. Each is a lease with the same number in every shard.
+"""``/v1/session``: the sessions that hold locks. A session is a lease with the same number in every shard.
 
-As in Consul, a session ends two TTLs after it was created or last renewed. Clients renew it every TTL or more often, and give up their locks
-after one or two TTLs without an answer. So a client has given up its locks before its session ends.
+As in Consul, a session expires two TTLs after its creation or last renewal. Clients renew at least once per TTL, and
+abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
+session expires.
 """
 
 import json
@@ -32,23 +33,24 @@ from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
 
 TTL_MULTIPLIER = 2
-"""A session without renewals ends after so many TTLs."""
+"""A session expires after this many TTLs without a renewal."""
 _DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
 CRITICAL = "critical"
 NODE_CHECK = "serfHealth"
-"""The only check that every node has: the node is reachable."""
+"""The only check that every node has. It passes while the node is reachable."""
 
 
 class SessionEndpoints:
-    """Its methods are endpoints."""
+    """The session endpoints. Each may raise HttpError."""
 
     def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._settings = settings
 
-    # ---- changes
+    # ---- writes
 
     def create(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/create``."""
         wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         id_, lease = new_session_id(self._backend.env.random)
         behavior = wanted.text("Behavior") or "release"
@@ -103,6 +105,7 @@ class SessionEndpoints:
         return ttl
 
     def destroy(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/destroy/<id>``."""
         lease = known_lease_of(_require_id(rest))
         self._need_to_write(request.authorizer, lease)
         body = commands.numbers_body([lease])
@@ -111,6 +114,7 @@ class SessionEndpoints:
         )
 
     def renew(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/renew/<id>``."""
         lease = known_lease_of(_require_id(rest))
         self._need_to_write(request.authorizer, lease)
 
@@ -123,7 +127,10 @@ class SessionEndpoints:
         return respond_later(partial(self._backend.keep_alive, lease), respond)
 
     def _need_to_write(self, authorizer: Authorizer, number: int) -> None:
-        """Raises Refusal. One that this member does not know has no node that a rule could name: it takes the right to all sessions."""
+        """Raise HttpError unless the client may write the session.
+
+        A session that this member does not know has no node for a rule to match, so it requires access to all sessions.
+        """
         if authorizer.allows_prefix("session", write=True):
             return
         lease = self._backend.front.shards.services[0].machine.leases.get(number)
@@ -134,15 +141,18 @@ class SessionEndpoints:
     # ---- reads
 
     def info(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/info/<id>``."""
         wanted = known_lease_of(_require_id(rest))
         return self._show(request, lambda lease: lease.id == wanted)
 
     def node(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/node/<name>``."""
         if not rest:
             raise HttpError(400, "Missing node name")
         return self._show(request, lambda lease: (session_meta(lease) or {}).get("Node") == rest)
 
     def list(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/list``."""
         return self._show(request, lambda lease: True)
 
     def _show(self, request: Request, wanted: Callable[[StoredLease], bool]) -> Pending:
@@ -187,7 +197,7 @@ def _require_id(session: str) -> str:
 
 
 def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object]:
-    """The session's checks, as its JSON shows them. Raises Refusal for one that does not pass."""
+    """Return the session's check fields. Raises HttpError if a check is missing or critical."""
     node = list(dict.fromkeys([*wanted.texts("Checks"), *wanted.texts("NodeChecks")]))
     if not wanted.has("Checks") and not wanted.has("NodeChecks"):
         node = [NODE_CHECK]
@@ -205,13 +215,13 @@ def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object
 
 
 def checks_of(session: Mapping[str, Any]) -> list[str]:
-    """Ids of the checks with which a session ends, but for that of its node."""
+    """Return the IDs of the checks whose failure invalidates the session, except ``NODE_CHECK``."""
     service = [Fields(item, DECODE_FAILED).text("ID") for item in session.get("ServiceChecks") or []]
     return [check for check in [*(session.get("NodeChecks") or []), *service] if check != NODE_CHECK]
 
 
 def _lock_delay(wanted: Fields) -> int:
-    """Nanoseconds. The client gives a duration or a number; a number below 1000 means seconds, as in Consul."""
+    """Return the lock delay in nanoseconds. As in Consul, a value below 1000 means seconds."""
     given = wanted.value("LockDelay")
     if given is None:
         return _DELAY_DEFAULT

@@ -1,11 +1,11 @@
-"""All instances and nodes in this member's memory, for reads that cost the ensemble nothing.
+"""The in-memory catalog of instances and nodes, which serves reads without a request to the ensemble.
 
-Every member has the same index for the same state, for it comes from the ensemble's zxids: that of the last change of the whole catalogue, and of each
-service. It never goes back, even if the zxids do (see ``offset``). A service that does not exist has the index of the catalogue, as in Consul.
+The catalog and each service have an index, derived from the zxid of their last change, so all members have the same
+index for the same state. An index never decreases, even if zxids do (see ``index_offset``). A service that does not
+exist has the catalog's index, as in Consul. A change that is discovered late gets the index after the last visible one,
+so that no blocking query misses it.
 
-Changes that are found late have the index after the last one that was shown, so that no blocking read misses them.
-
-Changes are told twice: to ``listeners``, each with the record before and after it, and to watches, which end with the first change after their index.
+``listeners`` receive every change with the old and new record. A watch fires once, at the first change after its index.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,12 +14,12 @@ from types import MappingProxyType
 from quorate.registry.catalog.records import OWN_NODE, Instance, Key, Node
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
-"""The instance before and after a change; None where there is none."""
+"""Receives the key and the instance before and after a change. None means that the instance does not exist."""
 NodeListener = Callable[[str, Node | None, Node | None], None]
 
 
 class Watch:
-    """What ``Catalog.watch`` returns."""
+    """A one-time watch, as returned by ``Catalog.watch``."""
 
     __slots__ = ("_changed", "_place")
 
@@ -28,14 +28,17 @@ class Watch:
         self._changed = changed
 
     def cancel(self) -> None:
-        """Does nothing once it has fired."""
+        """Cancel the watch. This does nothing once it has fired."""
         self._place.pop(self, None)
 
     def fire(self) -> None:
+        """Call the watch's callback."""
         self._changed()
 
 
 class Service:
+    """The instances of one service, and the index of their last change."""
+
     __slots__ = ("_sorted", "by_key", "index", "name")
 
     def __init__(self, name: str) -> None:
@@ -46,37 +49,38 @@ class Service:
 
     @property
     def instances(self) -> tuple[Instance, ...]:
-        """In the order of their ids. The same object until something changes."""
+        """The instances, sorted by ID. The same tuple is returned until the service changes."""
         if self._sorted is None:
             self._sorted = tuple(sorted(self.by_key.values(), key=_order))
         return self._sorted
 
     def changed(self, index: int) -> None:
+        """Record a change at ``index``."""
         self._sorted = None
         self.index = max(self.index, index)
 
     @property
     def tags(self) -> list[str]:
-        """Those of all instances, sorted."""
+        """The tags of all instances, sorted."""
         return sorted({tag for instance in self.instances for tag in instance.tags})
 
 
 class Catalog:
-    """Read by the faces; written by what follows the ensemble (``put`` to ``reached``)."""
+    """All instances and nodes. The APIs read it; only code that follows the ensemble calls ``begin`` to ``reached``."""
 
     def __init__(self) -> None:
         self.index = 1
-        """Never 0: that means "do not wait" in a blocking read."""
+        """The index of the last change. It is never 0, which means "do not wait" in a blocking query."""
         self.offset = 0
-        """An index is a zxid plus this."""
+        """The number that is added to a zxid to get an index."""
         self._floor = 1
-        """The index at which the offset last changed. No service or node has a lower one."""
+        """The index at which the offset last changed. No service or node has a lower index."""
         self.changes = 0
-        """How often instances or nodes changed: answers made from them are good until it grows."""
+        """The number of changes so far. A cached response is valid until this grows."""
         self.listeners: list[Listener] = []
         self.node_listeners: list[NodeListener] = []
         self._shown = 0
-        """The index before the present batch of changes."""
+        """The index before the current batch of changes."""
         self._services: dict[str, Service] = {}
         self._nodes: dict[str, Node] = {OWN_NODE: Node(OWN_NODE)}
         self._node_indexes: dict[str, int] = {}
@@ -85,53 +89,57 @@ class Catalog:
         self._all: dict[Key, Instance] = {}
         self._watches: dict[str | None, dict[Watch, None]] = {}
 
-    # ---- reading
+    # ---- reads
 
     def services(self) -> Mapping[str, Service]:
-        """Those that have instances, by name, in no order that means anything."""
+        """Return the services that have instances, by name, in arbitrary order."""
         return MappingProxyType(self._services)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
+        """Return a service's instances, sorted by ID."""
         found = self._services.get(service)
         return found.instances if found is not None else ()
 
     def index_of(self, service: str) -> int:
-        """For a blocking read of the service, or of its instances' nodes and checks."""
+        """Return the index for a blocking query on a service, including its instances' nodes and checks."""
         found = self._services.get(service)
         return found.index if found is not None else self.index
 
     def index_of_node(self, name: str) -> int:
-        """For a blocking read of the node's own record."""
+        """Return the index for a blocking query on a node's own record."""
         return max(self._node_indexes.get(name, 1), self._floor)
 
     def instance(self, key: Key) -> Instance | None:
+        """Return the instance with this key, or None."""
         return self._all.get(key)
 
     def with_id(self, id: str) -> tuple[Instance, ...]:
-        """Of any service and node."""
+        """Return the instances with this ID, of any service and node."""
         return tuple(self._by_id.get(id, {}).values())
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
+        """Return the instances on a node."""
         return tuple(self._by_node.get(node, {}).values())
 
     def all(self) -> Mapping[Key, Instance]:
-        """Every instance."""
+        """Return all instances by key."""
         return MappingProxyType(self._all)
 
     def nodes(self) -> Mapping[str, Node]:
-        """Also of OWN_NODE, whose address is that of any member."""
+        """Return the nodes by name. ``OWN_NODE`` is always present; any member's address serves as its address."""
         return MappingProxyType(self._nodes)
 
     def __len__(self) -> int:
-        """Number of instances."""
+        """Return the number of instances."""
         return len(self._all)
 
     def watch(self, service: str | None, index: int, changed: Callable[[], None]) -> Watch:
-        """Have ``changed`` called once, when the index of ``service`` (None: of the catalogue) is greater than ``index``; at once if it is already.
+        """Call ``changed`` once, as soon as the index of ``service`` exceeds ``index``, which may be at once.
 
-        It is called in the middle of a change: it may look at the catalogue only later.
+        If ``service`` is None, the catalog's index is watched. The callback runs in the middle of a change, so it must
+        defer any read of the catalog.
         """
-        # one that does not exist has the index of the catalogue
+        # A service that does not exist has the catalog's index.
         place = service if service in self._services else None
         watches = self._watches.setdefault(place, {})
         watch = Watch(watches, changed)
@@ -141,36 +149,44 @@ class Catalog:
             watches[watch] = None
         return watch
 
-    # ---- following the ensemble
+    # ---- updates from the ensemble
 
     def begin(self) -> None:
-        """What follows is seen by readers together."""
+        """Start a batch of changes that readers see together."""
         self._shown = self.index
 
     def shift(self, offset: int, zxid: int) -> None:
-        """The offset was written at ``zxid``. A new one counts as a change of everything, so that all members have the same indexes again."""
+        """Set the offset that was written at ``zxid``.
+
+        A new offset counts as a change of everything, so that all members have the same indexes again.
+        """
         if offset != self.offset:
             self.offset = offset
             self._floor = self._changed(list(self._services.values()), zxid)
 
     def put(self, instance: Instance) -> None:
-        """The record may be older than the known one: the ensemble may have been restored from a copy."""
+        """Add or replace an instance. It may be older than the known one, if the ensemble was restored from a
+        backup.
+        """
         before = self._all.get(instance.key)
         if instance != before:
             self._replace(instance.key, before, instance, instance.modified)
 
     def remove(self, key: Key, index: int) -> None:
+        """Remove an instance. ``index`` is the zxid of the removal."""
         before = self._all.get(key)
         if before is not None:
             self._replace(key, before, None, index)
 
     def put_node(self, node: Node) -> None:
+        """Add or replace a node."""
         before = self._nodes.get(node.name)
         if node != before:
             self._nodes[node.name] = node
             self._node_changed(node.name, before, node, node.modified)
 
     def remove_node(self, name: str, index: int) -> None:
+        """Remove a node. ``OWN_NODE`` is reset to an empty record instead."""
         before = self._nodes.pop(name, None)
         if before is not None:
             if name == OWN_NODE:
@@ -178,7 +194,7 @@ class Catalog:
             self._node_changed(name, before, None, index)
 
     def reached(self, index: int, service: str) -> None:
-        """There was a change of that index which left nothing else to be seen: something was removed, perhaps all of ``service``."""
+        """Advance the indexes to the zxid of a change that left no record, such as a removal from ``service``."""
         index += self.offset
         known = self._services.get(service)
         if known is not None:
@@ -214,7 +230,7 @@ class Catalog:
             listener(name, before, after)
 
     def _changed(self, services: list[Service], zxid: int) -> int:
-        """Returns the index of the change."""
+        """Advance the indexes, fire the watches, and return the index of the change."""
         self.changes += 1
         index = max(zxid + self.offset, self._shown + 1, self._floor)
         self.index = max(self.index, index)

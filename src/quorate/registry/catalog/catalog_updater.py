@@ -1,4 +1,4 @@
-"""From the registry's part of the ensemble's tree to the catalogue and the list of members."""
+"""Applies changes of the registry's znodes to the catalog and the member list."""
 
 import logging
 from typing import Final
@@ -22,6 +22,8 @@ _WARNINGS_MAX: Final = 1000
 
 
 class CatalogUpdater:
+    """Decodes znodes into records. An invalid record is logged and treated as absent."""
+
     def __init__(self, catalog: Catalog, members: Members, offset: IndexOffset) -> None:
         self._offset = offset
         self._catalog = catalog
@@ -29,7 +31,7 @@ class CatalogUpdater:
         self._failures: set[str] = set()
 
     def found(self, found: list[ChildData], whole: bool) -> None:
-        """As ``Mirror`` tells it."""
+        """Apply one batch from ``TreeCache``. With ``whole``, records that the batch lacks are removed."""
         catalog = self._catalog
         catalog.begin()
         self._offset.found(found, whole)
@@ -72,7 +74,7 @@ class CatalogUpdater:
         try:
             record = unpack_instance(node.data)
             if record.key != key:
-                raise InvalidRecordError(f"the record is that of {record.key}")
+                raise InvalidRecordError(f"the record belongs to {record.key}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
             self._catalog.remove(key, node.zxid)
@@ -95,7 +97,7 @@ class CatalogUpdater:
         try:
             record = unpack_node(node.data)
             if record.name != name:
-                raise InvalidRecordError(f"the record is that of {record.name}")
+                raise InvalidRecordError(f"the record belongs to {record.name}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
             self._catalog.remove_node(name, node.zxid)
@@ -111,7 +113,7 @@ class CatalogUpdater:
         )
 
     def _warn(self, path: str, error: InvalidRecordError) -> None:
-        """Once for each node."""
+        """Log an invalid record, once per znode."""
         if path not in self._failures and len(self._failures) < _WARNINGS_MAX:
             self._failures.add(path)
-            log.warning("%s is left out: %s", path, error)
+            log.warning("ignoring %s: %s", path, error)

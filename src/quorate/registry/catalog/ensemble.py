@@ -1,4 +1,4 @@
-"""The way to the ensemble: one session, the parts of the tree that are followed on it, and reads that are as new as any write."""
+"""The registry's ZooKeeper session: its tree caches, its requests, and syncs for consistent reads."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -15,20 +15,26 @@ from quorate.zookeeper.protocol.constants import ALL, Event, KeeperState
 log = logging.getLogger(__name__)
 
 SESSION_TIMEOUT_MS: Final = 6_000
-"""A member that is silent for so long has its instances looked after by others."""
+"""After this time without contact, other members take over a member's instances."""
 TRUST: Final = SESSION_TIMEOUT_MS // 2 * MILLISECOND
-"""A member whose last sync is older must expect that the others hold it for dead, and have taken its instances over."""
+"""A member whose last sync is older must assume that the others consider it dead and have taken over its instances."""
 _GIVE_UP: Final = 10 * SESSION_TIMEOUT_MS * MILLISECOND
 _CLOSED: Final = intern_acl((AclEntry(ALL, "auth", ""),))
-"""To all but those who have the credentials of the client that makes the node."""
+"""The ACL that admits only clients with the credentials of the znode's creator."""
 _SYNC_EVERY: Final = 1000 * MILLISECOND
-"""While heartbeats come."""
+"""The interval between syncs while heartbeats arrive."""
 
 
 class Ensemble:
-    """``opened`` is called for each new connection, ``read`` once everything was read on it.
+    """The connection to the ZooKeeper ensemble.
 
-    ``credentials``: a name and a password, "name:password", or "sasl:name:password" for a login by SASL. What is made below ``own`` is then open to them alone.
+    Args:
+        env: The clock and the network.
+        servers: The addresses of the ZooKeeper servers.
+        opened: Called for each new connection.
+        read: Called once all caches are loaded on a connection.
+        own: The registry's root path. With credentials, only they give access to new znodes below it.
+        credentials: "name:password" for digest authentication, "sasl:name:password" for SASL, or empty.
     """
 
     def __init__(
@@ -47,52 +53,58 @@ class Ensemble:
         self._acl = _CLOSED if credentials else OPEN_ACL
         self.connected = False
         self.loaded = False
-        """Everything was read once."""
+        """True once all caches have been loaded at least once."""
         self.rereading = False
-        """The findings are still those of an earlier connection. The ensemble may have lost them since."""
+        """True while the cached data comes from an earlier connection. The ensemble may have lost it since."""
         self.gave_up = False
-        """This member has given up a session, so it may have seen higher zxids than the ensemble has."""
+        """True if this member has abandoned a session, so it may have seen higher zxids than the ensemble has."""
         self._env = env
         self._opened = opened
         self._read = read
         self._caches: list[TreeCache] = []
         self._lost = env.now()
         self._fresh = -1
-        """When the latest sync that was answered began, in nanoseconds."""
+        """The start time of the latest successful sync, in nanoseconds."""
         self._syncing = False
         self._sync_waiters: list[Callable[[bool], None]] = []
-        """For the next sync."""
+        """The callbacks that wait for the next sync."""
         self._quorum = False
-        """The next sync has to be a write."""
+        """True if the next sync must be a quorum write."""
         self._stopped: Callable[[], None] | None = None
 
     def follow(self, root: str, listener: Callable[[list[ChildData], bool], None]) -> None:
-        """Have ``listener`` called as ``TreeCache`` does. Before ``start``."""
+        """Add a ``TreeCache`` for ``root`` that reports to ``listener``. Call this before ``start``."""
         self._caches.append(TreeCache(root, self.client.ask, self._env.call_soon, listener, root == self._own))
 
     def start(self) -> None:
+        """Start connecting."""
         self.client.start()
 
     def stop(self, stopped: Callable[[], None]) -> None:
+        """Close the session, then call ``stopped``."""
         self._stopped = stopped
         self.client.stop()
 
     @property
     def stopped(self) -> bool:
+        """Whether ``stop`` was called."""
         return self._stopped is not None
 
     @property
     def session(self) -> int:
-        """Its number."""
+        """The session ID."""
         return self.client.session.id
 
     @property
     def silent_ms(self) -> int:
-        """For how long nothing was heard from the ensemble; 0 while there is a connection."""
+        """The time since the connection was lost, in milliseconds; 0 while connected."""
         return 0 if self.connected else max((self._env.now() - self._lost) // MILLISECOND, 1)
 
     def trusted(self) -> bool:
-        """Whether this member surely still counts as alive, and may act by what it has in memory. Asked again and again, it stays so while the ensemble answers."""
+        """Return whether this member certainly still counts as alive, and may act on its in-memory state.
+
+        Regular calls trigger syncs, so the result stays true while the ensemble responds.
+        """
         age = self._env.now() - self._fresh
         if self._fresh < 0 or age > TRUST:
             return False
@@ -101,20 +113,20 @@ class Ensemble:
         return True
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, container: bool = False) -> Request:
-        """With the access list that the path is to have."""
+        """Return a create request with the right ACL for the path."""
         own = path == self._own or path.startswith(f"{self._own}/")
         return requests.create(path, data, self._acl if own else OPEN_ACL, ephemeral=ephemeral, container=container)
 
     def submit(self, request: Request, done: Done) -> None:
-        """Raises Unsent."""
+        """Send a request. Raises Unsent."""
         self.client.ask(request, done)
 
     def behind(self, path: str) -> bool:
-        """Whether the server has told of a change at ``path`` that was not found yet. ``after`` waits for it."""
+        """Return whether a watch event for ``path`` is not yet reflected in the caches. ``after`` waits for it."""
         return any(cache.behind(path) for cache in self._caches)
 
     def after(self, done: Callable[[bool], None]) -> None:
-        """Call ``done(True)`` once all that the server has told of until now was found; ``done(False)`` if the connection is lost before."""
+        """Call ``done(True)`` once the caches reflect all events so far, or ``done(False)`` on a connection loss."""
         left = len(self._caches)
         whole = True
 
@@ -129,9 +141,10 @@ class Ensemble:
             cache.after(one)
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0, quorum: bool = False) -> None:
-        """Call ``callback`` once what was found is at most ``staleness`` nanoseconds old; with False if the ensemble cannot be asked.
+        """Call ``callback`` once the caches are at most ``staleness`` nanoseconds old, or with False on failure.
 
-        A leader answers a sync alone, and may have lost the ensemble without knowing it yet. ``quorum``: a majority has to agree, which costs a write.
+        A leader serves a sync alone, and may not yet know that it has lost its quorum. With ``quorum``, a majority must
+        confirm, which costs a write.
         """
         if not self.loaded or not self.connected:
             callback(False)
@@ -141,7 +154,7 @@ class Ensemble:
             self._sync_waiters.append(callback)
             self._quorum |= quorum
             if not self._syncing:
-                # all that come in one turn share a sync
+                # All calls in one iteration of the event loop share a sync.
                 self._syncing = True
                 self._env.call_soon(self._sync)
 
@@ -166,7 +179,7 @@ class Ensemble:
                 fresh(False)
 
         try:
-            # ZooKeeper commits operations that go together also if they change nothing, or fail
+            # ZooKeeper commits a multi even if it changes nothing or fails.
             self.client.ask(requests.multi([requests.check("/")]) if quorum else requests.sync("/"), synced)
         except UnsentError:
             self._syncing = False
@@ -186,7 +199,7 @@ class Ensemble:
             self.after(self._all_read)
         elif event.state == KeeperState.DISCONNECTED:
             if not self.stopped:
-                log.warning("the connection to the ensemble is lost")
+                log.warning("lost the connection to the ensemble")
             self.connected = False
             self._lost = self._env.now()
             self._env.call_at(self._lost + _GIVE_UP, self._give_up)
@@ -196,10 +209,10 @@ class Ensemble:
             self._stopped()
 
     def _give_up(self) -> None:
-        """An ensemble that was emptied, or restored from an older copy, hangs up on sessions that have seen more than it has."""
+        """Abandon the session. An emptied or restored ensemble rejects a session that has seen a higher zxid."""
         if not self.stopped and self.silent_ms * MILLISECOND >= _GIVE_UP:
             log.warning(
-                "the ensemble has not answered for %d s: a new session is tried", _GIVE_UP // (1000 * MILLISECOND)
+                "the ensemble has not responded for %d s: trying a new session", _GIVE_UP // (1000 * MILLISECOND)
             )
             self.gave_up = True
             self.client.session.forget()

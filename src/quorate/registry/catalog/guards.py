@@ -1,7 +1,8 @@
-"""Guards keep a write for one record away from a later record at the same path.
+"""Guards keep a write that was meant for one record from changing a later record at the same path.
 
-ZooKeeper compares only a znode's version, and a znode that is created again starts at version 0 again. So each path belongs to a guard, an empty znode that
-is never deleted. A removal raises the guard's version. A write over an existing record fails if the guard has changed since the member read the record.
+ZooKeeper compares only a znode's version, and a recreated znode starts at version 0 again. So each path is assigned to
+a guard, an empty znode that is never deleted. A removal increments the guard's version. A write to an existing record
+fails if the guard has changed since the member read the record.
 """
 
 from typing import Final
@@ -14,23 +15,24 @@ from quorate.zookeeper.client.requests import Request
 
 _FOLDER: Final = "guards"
 _COUNT: Final = 1024
-"""Part of the format. With fewer guards, removals repeat more often. With more, each new connection reads more znodes."""
+"""The number of guards, which is part of the format. Fewer cause more retries; more slow down each connection."""
 
 
 class Guards:
-    """A write is safe only if the catalogue's record is at least as new as the guard's version here.
+    """Builds guarded writes. A write is safe only if the catalog's record is at least as new as the guard's version.
 
-    So ``found`` is called after the catalogue has the same findings, and no write is made while ``Ensemble.behind`` holds for its path.
+    So ``found`` must be called after the catalog has applied the same batch, and no write may be sent while
+    ``Ensemble.behind`` is true for its path.
     """
 
     def __init__(self, ensemble: Ensemble, root: str) -> None:
         self._ensemble = ensemble
         self._root = root
         self._versions: dict[str, int] = {}
-        """Of the guards and their folder, by path below the root."""
+        """The versions of the guards and their parent, by path relative to the root."""
 
     def found(self, found: list[ChildData], whole: bool) -> None:
-        """As ``Mirror`` tells it."""
+        """Apply one batch from ``TreeCache``."""
         if whole:
             self._versions.clear()
         for node in found:
@@ -42,9 +44,11 @@ class Guards:
                 self._versions[node.path] = node.stat.version
 
     def set_data(self, path: str, data: bytes, version: int) -> Request:
+        """Return a request that sets the data if the guard is unchanged."""
         return self._guarded(requests.set_data(path, data, version), removes=False)
 
     def delete(self, path: str, version: int) -> Request:
+        """Return a request that deletes the znode and increments the guard's version."""
         return self._guarded(requests.delete(path, version), removes=True)
 
     def _guarded(self, write: Request, removes: bool) -> Request:
@@ -53,7 +57,7 @@ class Guards:
         if version is not None:
             first = [requests.set_data(guard, b"", version) if removes else requests.check(guard, version)]
         else:
-            # this fails if a removal has created the guard meanwhile
+            # This fails if a removal has created the guard meanwhile.
             missing = [guard] if _FOLDER in self._versions else [f"{self._root}/{_FOLDER}", guard]
             first = [self._ensemble.create(path) for path in missing]
         return requests.multi([*first, write])

@@ -1,7 +1,8 @@
-"""The number that all members add to zxids to get indexes. It is 0 until the ensemble is emptied, or restored from an older copy.
+"""The number that all members add to zxids to get indexes.
 
-The zxids go back then, but clients still wait for an index above the last one that they saw, at any member. So a member that has shown higher indexes writes the
-difference to a znode, in decimal digits.
+It is 0 until the ensemble is emptied or restored from a backup. Zxids then decrease, but clients still wait, at any
+member, for an index above the last one that they saw. So a member that has served higher indexes writes the difference
+to a znode, as a decimal number.
 """
 
 import logging
@@ -20,15 +21,17 @@ _DIGITS_MAX: Final = 18
 
 
 class IndexOffset:
+    """Reads and raises the offset znode."""
+
     def __init__(self, ensemble: Ensemble, catalog: Catalog, root: str) -> None:
         self._ensemble = ensemble
         self._catalog = catalog
         self._path = f"{root}/{_NAME}"
         self._version: int | None = None
-        """Of the znode; None while there is none."""
+        """The znode's version, or None while it does not exist."""
 
     def found(self, found: list[ChildData], whole: bool) -> None:
-        """As ``Mirror`` tells it, before the catalogue gets the records."""
+        """Apply one batch from ``TreeCache``. Call this before the catalog receives the batch's records."""
         node = next((node for node in found if node.path == _NAME), None)
         if node is not None and node.stat is not None:
             self._version = node.stat.version
@@ -51,10 +54,10 @@ class IndexOffset:
             else:
                 ensemble.submit(requests.set_data(self._path, data, self._version), self._written)
         except UnsentError:
-            return  # the next connection begins anew
+            return  # The next connection tries again.
 
     def _written(self, reply: Reply) -> None:
-        """If the parent is missing, ``settle`` is called again when this member has announced itself."""
+        """Handle the reply. If the parent is missing, ``settle`` runs again once this member has announced itself."""
         if reply.code in (Code.NODE_EXISTS, Code.BAD_VERSION):
             self._ensemble.after(lambda seen: self.settle() if seen else None)
         elif reply.code not in (0, Code.NO_NODE) and not reply.unknown:

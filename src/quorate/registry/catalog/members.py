@@ -1,7 +1,8 @@
-"""The members that live, and which of them looks after a record: the one that took the registration, or another one if that is gone.
+"""The live members of the registry, and the owner of each record.
 
-A member's life is an ephemeral node with its address. All members see the same ones, and choose the same successor without a word or a write: so nothing has
-to be changed when a member dies, and nothing changes back when it returns.
+The owner is the member that accepted the registration, or a successor while that member is down. Each live member has
+an ephemeral znode with its address. All members see the same znodes and choose the same successor by rendezvous
+hashing, so a member's failure or return needs no message and no write.
 """
 
 import logging
@@ -20,14 +21,14 @@ _RETRY_DELAY = 1000 * MILLISECOND
 
 
 class Members:
-    """``changed`` is called when a member came or went."""
+    """The member list. ``changed`` is called when a member joins or leaves."""
 
     def __init__(
         self, env: Environment, ensemble: Ensemble, folder: str, name: str, address: str, changed: Callable[[], None]
     ) -> None:
         self.name = name
         self.alive: dict[str, str] = {}
-        """Addresses by name."""
+        """The addresses of the live members, by name."""
         self._env = env
         self._ensemble = ensemble
         self._folder = folder
@@ -35,27 +36,30 @@ class Members:
         self._address = address
         self._changed = changed
         self._sessions: set[int] = set()
-        """Those in which this process has made its node. One that was there before is of a process that is gone, for it had the same name."""
+        """The sessions in which this process created its znode. An older znode belongs to a dead process of this
+        name.
+        """
         self._conflict_logged = False
 
     def owner(self, record: Instance | Node) -> str:
-        """The name of the member that looks after it; empty while none lives."""
+        """Return the name of the record's current owner, or an empty string if no member is alive."""
         if record.owner in self.alive or not self.alive:
             return record.owner if self.alive else ""
         return self._choose("/".join(record.key) if isinstance(record, Instance) else record.name)
 
     def chosen(self, what: str) -> bool:
-        """Whether this member is the one of all that does something."""
+        """Return whether this member is the one that is responsible for the task ``what``."""
         return bool(self.alive) and self._choose(what) == self.name
 
     def _choose(self, what: str) -> str:
         return max(self.alive, key=lambda name: (blake2b(f"{name}/{what}".encode(), digest_size=8).digest(), name))
 
     def mine(self, record: Instance | Node) -> bool:
+        """Return whether this member owns the record."""
         return self.owner(record) == self.name
 
     def found(self, name: str, address: str | None) -> None:
-        """What the ensemble tells of a member; None: it is gone."""
+        """Record a member's address from the ensemble. None means that the member is gone."""
         if address == self.alive.get(name):
             return
         if address is None:
@@ -68,10 +72,10 @@ class Members:
             log.info("member %s is at %s", name, address)
         self._changed()
 
-    # ---- this member's own node
+    # ---- this member's znode
 
     def announce(self) -> None:
-        """Make it, or see that it is there. Called for each connection, and when it is gone."""
+        """Create this member's znode, or verify that it exists. Called on each connection and when it disappears."""
         self._send(self._ensemble.create(self._path, self._address.encode(), ephemeral=True), self._created)
 
     def _created(self, reply: Reply) -> None:
@@ -83,7 +87,7 @@ class Members:
         elif reply.code == Code.NODE_EXISTS:
             self._send(requests.exists(self._path), self._on_exists)
         elif not reply.unknown:
-            log.error("%s cannot be made: error %d", self._path, reply.code)
+            log.error("%s cannot be created: error %d", self._path, reply.code)
 
     def _on_exists(self, reply: Reply) -> None:
         if reply.code or reply.value is None:
@@ -93,7 +97,7 @@ class Members:
         elif self._sessions and reply.value.ephemeral_owner not in self._sessions:
             if not self._conflict_logged:
                 self._conflict_logged = True
-                log.error("another member of the registry has the name %s, expected one of its own for each", self.name)
+                log.error("another member of the registry has the name %s, expected a unique name", self.name)
             self._retry()
         else:
             again = self._ensemble.create(self._path, self._address.encode(), ephemeral=True)
@@ -116,4 +120,4 @@ class Members:
         try:
             self._ensemble.submit(request, done)
         except UnsentError:
-            return  # the next connection begins anew
+            return  # The next connection tries again.

@@ -1,7 +1,7 @@
-"""What the registry knows of an instance, its checks and its node, and the JSON in which the ensemble keeps each.
+"""The records of instances, checks and nodes, and their JSON encoding on the ensemble.
 
-Records are values: a change makes another one (``_replace``). A field that has its default is not stored. What only one API knows is in ``extra`` under
-that API's name, so that each gets back what it gave.
+Records are immutable; ``_replace`` creates a changed copy. Fields with their default value are not stored. Data that
+only one API uses is in ``extra`` under that API's name, so each API returns what it received.
 """
 
 import json
@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 from quorate.errors import QuorateError
 
 OWN_NODE: Final = "quorate"
-"""The node of all instances that name none: the members together are one agent."""
+"""The node of all instances that name no node. All members together act as its agent."""
 
 PASSING: Final = "passing"
 WARNING: Final = "warning"
@@ -34,11 +34,11 @@ _VERSION: Final = 1
 
 
 class InvalidRecordError(QuorateError):
-    """A znode that holds no record of ours."""
+    """A znode does not hold a valid record."""
 
 
 class Key(NamedTuple):
-    """Of an instance. Eureka's ids are unique within a service, Consul's within a node."""
+    """The key of an instance. Eureka's IDs are unique within a service, and Consul's within a node."""
 
     service: str
     id: str
@@ -46,82 +46,92 @@ class Key(NamedTuple):
 
 
 class Check(NamedTuple):
+    """A health check of an instance or a node."""
+
     id: str
     name: str = ""
     status: str = ""
-    """PASSING, WARNING or CRITICAL. Only in a registration it may be empty: as it was, and critical for a new check."""
+    """PASSING, WARNING or CRITICAL. A registration may leave it empty to keep the status; a new check is critical."""
     output: str = ""
     notes: str = ""
     kind: str = ""
-    """TTL, HTTP, TCP, GRPC or SCRIPT; empty for one whose status others report, and which never expires."""
+    """TTL, HTTP, TCP, GRPC or SCRIPT; empty if the status is reported from outside and never expires."""
     target: str = ""
-    """Of HTTP the URL, else "host:port", with GRPC perhaps "/service"."""
+    """The URL for HTTP, and otherwise "host:port". For GRPC, "/service" may follow."""
     ttl_ms: int = 0
-    """Of TTL: the check turns critical after so long without a heartbeat."""
+    """A TTL check turns critical after this time without a heartbeat."""
     interval_ms: int = 0
     timeout_ms: int = 0
     remove_after_ms: int = NEVER
-    """The instance is removed once the check was critical for so long. 0: as soon as it expires, like an Eureka lease."""
+    """The instance is removed after the check has been critical this long. 0 removes it on expiry, as in Eureka."""
     passing_after: int = 0
-    """Successes in a row that are needed to pass."""
+    """The number of consecutive successes before the check passes."""
     critical_after: int = 0
-    """Failures in a row that are needed to turn critical."""
+    """The number of consecutive failures before the check turns critical."""
     definition: Mapping[str, Any] = {}
-    """How it is run: ``method``, ``header`` (lists of values by name), ``body``, ``tls``, ``skip_verify``, ``server_name``; ``args`` and ``output_max`` of SCRIPT. What else the API was given is kept."""
+    """The settings for running the check, and anything else that the API stores with it.
+
+    HTTP and GRPC use ``method``, ``header`` (lists of values by name), ``body``, ``tls``, ``skip_verify`` and
+    ``server_name``. SCRIPT uses ``args`` and ``output_max``.
+    """
     stamp: int = 0
-    """Of TTL: grows with each write that begins the time to live anew. Set by the registry (``health.stamped``)."""
+    """A counter that grows with each write that restarts the TTL. ``health.monitor.stamped`` sets it."""
 
 
 class Instance(NamedTuple):
+    """One instance of a service."""
+
     service: str
     id: str
     node: str = OWN_NODE
     address: str = ""
-    """Empty for that of the node."""
+    """Empty if the instance uses its node's address."""
     port: int = 0
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] = {}
     weights: tuple[int, int] = (1, 1)
-    """While passing, while warning."""
+    """The weights while passing and while warning."""
     checks: tuple[Check, ...] = ()
     override: str = ""
-    """Eureka's name of a status that somebody set from outside. Consul's maintenance is OUT_OF_SERVICE."""
+    """A status that an operator set, with Eureka's name for it. Consul's maintenance mode is OUT_OF_SERVICE."""
     reason: str = ""
-    """Why it was set."""
+    """The reason for the override."""
     source: str = ""
-    """The API that registered the instance: "consul", "eureka", "curator"."""
+    """The API that registered the instance: "consul", "eureka" or "curator"."""
     extra: Mapping[str, Any] = {}
-    """By API."""
+    """API-specific data, by API name."""
     owner: str = ""
-    """The member that runs its checks, and is the first to let them expire. Set by the registry."""
+    """The member that runs the checks and is the first to expire them. The registry sets it."""
     created: int = 0
-    """Index (zxid). This and the rest come from the ensemble and are not stored."""
+    """The zxid of the creation. This field and the following ones come from the znode's stat and are not stored."""
     modified: int = 0
     created_ms: int = 0
-    """Since the Unix epoch."""
+    """Milliseconds since the Unix epoch."""
     modified_ms: int = 0
     version: int = -1
-    """Of the znode."""
+    """The znode's version."""
 
     @property
     def key(self) -> Key:
+        """The instance's key in the catalog."""
         return Key(self.service, self.id, self.node)
 
     @property
     def health(self) -> str:
-        """That of the worst check, or critical if somebody took the instance out of service. The node's checks are not looked at."""
+        """The worst status of the instance's own checks, or CRITICAL if an override takes it out of service."""
         return worst(self.checks) if self.override in ("", UP) else CRITICAL
 
     def check(self, id: str) -> Check | None:
+        """Return the check with this ID, or None."""
         return next((check for check in self.checks if check.id == id), None)
 
     def with_check(self, check: Check) -> "Instance":
-        """``check`` takes the place of the one with its id, or comes last."""
+        """Return a copy in which ``check`` replaces the check with its ID, or is appended."""
         return self._replace(checks=_with(self.checks, check))
 
 
 class Node(NamedTuple):
-    """``catalog/register`` makes them, for hosts that run no agent. OWN_NODE is always there."""
+    """A host. ``/v1/catalog/register`` creates nodes for hosts without an agent, and ``OWN_NODE`` always exists."""
 
     name: str
     id: str = ""
@@ -139,18 +149,20 @@ class Node(NamedTuple):
 
     @property
     def health(self) -> str:
+        """The worst status of the node's checks."""
         return worst(self.checks)
 
     def check(self, id: str) -> Check | None:
+        """Return the check with this ID, or None."""
         return next((check for check in self.checks if check.id == id), None)
 
     def with_check(self, check: Check) -> "Node":
-        """``check`` takes the place of the one with its id, or comes last."""
+        """Return a copy in which ``check`` replaces the check with its ID, or is appended."""
         return self._replace(checks=_with(self.checks, check))
 
 
 def worst(checks: tuple[Check, ...]) -> str:
-    """A status of which nothing is known is as bad as CRITICAL."""
+    """Return the worst status of the checks. An unknown status counts as CRITICAL."""
     return _BY_SEVERITY[max((_SEVERITY.get(check.status, 2) for check in checks), default=0)]
 
 
@@ -160,26 +172,27 @@ def _with(checks: tuple[Check, ...], new: Check) -> tuple[Check, ...]:
     return (*checks, new)
 
 
-# ---- names of znodes
+# ---- znode names
 
 
 def encode_name(name: str) -> str:
-    """``name`` as one part of a path."""
+    """Escape ``name`` for use as one path segment."""
     encoded = quote(name, safe="")
     return encoded.replace(".", "%2E") if encoded in (".", "..") else encoded
 
 
 def decode_name(part: str) -> str:
+    """Reverse ``encode_name``."""
     return unquote(part)
 
 
 def instance_name(id: str, node: str) -> str:
-    """``id``, and the node behind an @ if it is another than OWN_NODE."""
+    """Return an instance's znode name: its ID, followed by "@node" unless the node is ``OWN_NODE``."""
     return encode_name(id) if node == OWN_NODE else f"{encode_name(id)}@{encode_name(node)}"
 
 
 def split_instance_name(part: str) -> tuple[str, str]:
-    """(id, node)"""
+    """Return the ID and the node in an instance's znode name."""
     id, separator, node = part.partition("@")
     return decode_name(id), decode_name(node) if separator else OWN_NODE
 
@@ -194,6 +207,7 @@ _INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_add
 
 
 def pack(record: Instance | Node) -> bytes:
+    """Encode a record as the data of its znode."""
     fields = _INSTANCE_FIELDS if isinstance(record, Instance) else _NODE_FIELDS
     stored = _stored(record, fields)
     if record.checks:
@@ -207,19 +221,19 @@ def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[st
 
 
 def unpack_instance(data: bytes) -> Instance:
-    """Raises BadRecord."""
+    """Decode an instance. Raises InvalidRecordError."""
     return Instance(**_loaded(data, Instance, _INSTANCE_FIELDS, ("service", "id")))
 
 
 def unpack_node(data: bytes) -> Node:
-    """Raises BadRecord."""
+    """Decode a node. Raises InvalidRecordError."""
     return Node(**_loaded(data, Node, _NODE_FIELDS, ("name",)))
 
 
 def _loaded(
     data: bytes, kind: type[Instance] | type[Node], fields: tuple[str, ...], needed: tuple[str, ...]
 ) -> dict[str, Any]:
-    """Fields of a later version are left out."""
+    """Decode and validate the fields of a record. Fields of a later format version are ignored."""
     try:
         found = json.loads(data)
         record = {name: found[name] for name in fields if name in found}
@@ -231,9 +245,9 @@ def _loaded(
         missing = [name for name in needed if name not in record]
         _verify(kind, record)
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError) as error:
-        raise InvalidRecordError(f"no record of the registry: {error}") from None
+        raise InvalidRecordError(f"not a registry record: {error}") from None
     if missing:
-        raise InvalidRecordError(f"record without {missing[0]}")
+        raise InvalidRecordError(f"the record has no {missing[0]}")
     return record
 
 
@@ -244,7 +258,7 @@ def _check(stored: Mapping[str, Any]) -> Check:
 
 
 def _verify(kind: type[Instance] | type[Node] | type[Check], values: Mapping[str, Any]) -> None:
-    """Whoever can write to the ensemble could have written anything. Raises TypeError."""
+    """Raise TypeError if a value has the wrong type. Any client of the ensemble could have written it."""
     for name, value in values.items():
         expected = type(kind._field_defaults.get(name, ""))
         if type(value) is not expected:
@@ -253,6 +267,6 @@ def _verify(kind: type[Instance] | type[Node] | type[Check], values: Mapping[str
         if inner is not None and not all(
             type(part) is inner for part in (value.values() if expected is dict else value)
         ):
-            raise TypeError(f"{name} holds something else than {inner.__name__}")
+            raise TypeError(f"{name} has an element that is not {inner.__name__}")
     if len(values.get("weights", _WEIGHTS)) != len(_WEIGHTS):
-        raise TypeError("weights has not two parts")
+        raise TypeError("weights must have two elements")

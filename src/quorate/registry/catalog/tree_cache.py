@@ -1,9 +1,12 @@
-"""A part of the ensemble's tree, followed: every node below a path is read once, and again whenever a watch tells that it changed.
+"""Follows a subtree of the ensemble, like Curator's ``TreeCache``.
 
-Reads are made in rounds. A round reads all that changed before it began, and its findings are given out together, so that whoever looks at them sees no
-state that never was. The first round on each connection reads everything: what happened without a connection, no watch tells.
+Every znode below the root is read once, and again whenever a watch reports a change. Reads run in rounds. A round reads
+everything that changed before it began and delivers the results as one batch, so the listener never sees a state that
+did not exist. The first round on each connection reads the whole subtree, because watches do not report changes that
+happened while disconnected.
 
-A server tells of a change before it answers a request that comes after it. So ``after`` can promise that what was written or synced before is in the findings.
+A server sends a watch event before its reply to any later request. ``after`` can therefore guarantee that earlier
+writes and syncs have been delivered.
 """
 
 import logging
@@ -19,37 +22,45 @@ from quorate.zookeeper.protocol.constants import Code
 log = logging.getLogger(__name__)
 
 _IN_FLIGHT_MAX = 500
-"""Reads that wait for their replies."""
+"""The maximum number of outstanding reads."""
 
 
 class ChildData(NamedTuple):
-    """A node as it is now. Without a ``stat`` it is gone; ``zxid`` is then that of the last change among the children of the nearest parent that is left."""
+    """The current state of a znode.
+
+    If ``stat`` is None, the znode was deleted, and ``zxid`` is the pzxid of its nearest remaining ancestor.
+    """
 
     path: str
-    """Relative to the root, without a slash at its start."""
+    """The path relative to the root, without a leading slash."""
     data: bytes
     stat: Stat | None
     zxid: int
 
 
 class _Round:
-    """The reads of one round and what came of them."""
+    """The reads of one round and their results."""
 
     def __init__(self, whole: bool) -> None:
         self.whole = whole
         self.reads: deque[tuple[Request, Done]] = deque()
         self.open = 0
         self.nodes: dict[str, tuple[bytes, Stat] | None] = {}
-        """By whole path; None for one that is gone."""
+        """The results by absolute path; None for a deleted znode."""
         self.requested: set[str] = set()
         self.denied = False
-        """Something could not be seen that has to be."""
+        """True if an ACL denied a required read."""
 
 
 class TreeCache:
-    """``submit`` sends a request as the client does. ``listener`` gets the findings; with True they are all that there is.
+    """Reads and watches the znodes below ``root``.
 
-    ``own``: it is useless to see only some of the nodes, as others' access lists may want it.
+    Args:
+        root: The path of the subtree.
+        submit: Sends a request to the ensemble.
+        soon: Schedules a call on the event loop.
+        listener: Receives each batch, and True if the batch is the whole subtree.
+        own: True if a partial view is useless. A round then fails if an ACL hides a znode.
     """
 
     def __init__(
@@ -68,9 +79,9 @@ class TreeCache:
         self._listener = listener
         self._changed: dict[str, None] = {}
         self._waiting: list[Callable[[bool], None]] = []
-        """For the end of the next round."""
+        """The callbacks that wait for the end of the next round."""
         self._ending: list[Callable[[bool], None]] = []
-        """For the end of this one."""
+        """The callbacks that wait for the end of the current round."""
         self._round: _Round | None = None
         self._whole = False
         self._scheduled = False
@@ -78,7 +89,7 @@ class TreeCache:
     # ---- the connection
 
     def open(self) -> None:
-        """There is a new connection to a server."""
+        """Set the watch on a new connection, and schedule a full read."""
         self.connected = True
         self._whole = True
         self._changed.clear()
@@ -93,13 +104,13 @@ class TreeCache:
     def _watched(self, reply: Reply) -> None:
         if reply.code not in (0, Code.CONNECTION_LOSS):
             log.error(
-                "%s cannot be watched: error %d, expected a server that is ZooKeeper 3.6 or later",
+                "%s cannot be watched: error %d, expected ZooKeeper 3.6 or later",
                 self.root,
                 reply.code,
             )
 
     def close(self) -> None:
-        """The connection is lost."""
+        """Handle the loss of the connection."""
         self.connected = False
         self._round = None
         self._fail_waiters()
@@ -111,17 +122,17 @@ class TreeCache:
             done(False)
 
     def event(self, event: WatchedEvent) -> None:
-        """A watch fired."""
+        """Handle a watch event."""
         if event.path == self.root or event.path.startswith(f"{self.root}/"):
             self._changed[event.path] = None
             self._schedule()
 
     def behind(self, path: str) -> bool:
-        """Whether the node at this whole path waits for a round to end, so that its latest finding may be old."""
+        """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
         return path in self._changed or (self._round is not None and path in self._round.requested)
 
     def after(self, done: Callable[[bool], None]) -> None:
-        """Call ``done(True)`` once the findings include all that the server told of until now; ``done(False)`` if the connection is lost before."""
+        """Call ``done(True)`` once all events so far are delivered, or ``done(False)`` on a connection loss."""
         if not self.connected:
             done(False)
         elif self._changed or self._whole:
@@ -135,7 +146,7 @@ class TreeCache:
     # ---- rounds
 
     def _schedule(self) -> None:
-        """Begin a round once all events that came together are handled."""
+        """Start a round after all events that arrived together are handled."""
         if not self._scheduled and self._round is None:
             self._scheduled = True
             self._soon(self._begin)
@@ -166,11 +177,11 @@ class TreeCache:
             elif reply.code == Code.NO_NODE:
                 round.nodes[path] = None
                 if path != "/" and not round.whole:
-                    # its parent knows when
+                    # The parent's stat has the zxid of the deletion.
                     self._read(round, path.rpartition("/")[0] or "/")
             elif reply.code == Code.NO_AUTH and self._own:
                 if not round.denied:
-                    log.error("%s is closed to this member: expected the credentials with which it was made", path)
+                    log.error("access to %s is denied: expected the credentials with which it was created", path)
                 round.denied = True
             else:
                 log.warning("%s cannot be read: error %d", path, reply.code)
@@ -196,7 +207,7 @@ class TreeCache:
             try:
                 self._submit(request, on_reply)
             except UnsentError as error:
-                # the connection is about to end, and the next one begins anew
+                # The connection is about to close, and the next one starts over.
                 log.info("reading %s was interrupted: %s", self.root, error)
                 return
         if not round.open and not round.reads:
@@ -205,7 +216,7 @@ class TreeCache:
     def _end(self, round: _Round) -> None:
         self._round = None
         if round.denied:
-            # all is read again, should it be opened
+            # The next round reads everything, in case access has been granted.
             self._whole = True
             self._fail_waiters()
             return

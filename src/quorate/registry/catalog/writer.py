@@ -1,8 +1,9 @@
-"""Changes of records in the ensemble: each is a compare-and-set, tried again with the newer record if somebody was faster.
+"""Writes records to the ensemble with compare-and-set, and retries with the newer record after a conflict.
 
-An edit that refuses, or finds that nothing is to be changed, may have seen an old record: it is asked again once the catalogue is surely new.
+An edit that rejects or changes nothing may have seen a stale record, so it runs again after a quorum sync.
 
-A change whose connection broke before the answer came may have been carried out. It is tried again, too: an edit that finds what it wanted writes nothing.
+A write whose connection was lost before the reply may have been committed. It is retried too: an edit that finds its
+result already in place writes nothing.
 """
 
 from collections import deque
@@ -21,12 +22,12 @@ UNKNOWN: Final = "there is no such instance, node or check"
 UNAVAILABLE: Final = "the ensemble of the registry cannot be reached"
 
 HOLD: Final = 7_000 * MILLISECOND
-"""For so long a change waits for a connection: another leader is a delay for clients, no error."""
+"""The time that a write waits for a connection, so that a leader election is only a delay for clients."""
 RECORD_MAX: Final = 512 << 10
-"""Bytes of a record and its path. A ZooKeeper server takes 1 MiB in a request."""
+"""The size limit of a record and its path, in bytes. A ZooKeeper server accepts requests of up to 1 MiB."""
 _TRIES = 50
 _IN_FLIGHT_MAX = 500
-"""Changes that wait for their replies."""
+"""The maximum number of changes in progress."""
 _QUEUE_MAX = 100_000
 
 Record = TypeVar("Record", Instance, Node)
@@ -34,11 +35,11 @@ Done = Callable[[str], None]
 
 
 class EditRejectedError(Exception):
-    """What an edit raises; ``done`` gets the text."""
+    """An edit rejects the change. ``done`` receives the text."""
 
 
 class Writer:
-    """Carries changes out, a bounded number at once."""
+    """Runs changes, with a bound on how many are in progress."""
 
     def __init__(self, env: Environment, ensemble: Ensemble, guards: Guards) -> None:
         self.env = env
@@ -55,14 +56,18 @@ class Writer:
         edit: Callable[[Record | None], Record | None],
         done: Done,
     ) -> None:
-        """``read`` gives the record as the catalogue has it. ``edit`` returns the one to write: the same for no change, None to remove it."""
+        """Change the record at ``path``, and call ``done`` with an error text or an empty string.
+
+        ``read`` returns the catalog's record. ``edit`` returns the record to write: the same object for no change, or
+        None to remove it.
+        """
         if len(self._queue) >= _QUEUE_MAX:
-            done(f"{_QUEUE_MAX} changes wait already")
+            done(f"the write queue is full ({_QUEUE_MAX} changes)")
         else:
             self.run(_Change(self, path, read, edit, done).attempt)
 
     def run(self, work: Callable[[], None]) -> None:
-        """When it is its turn; it calls ``ended`` once."""
+        """Run ``work`` when a slot is free. It must call ``ended`` once."""
         if self._open < _IN_FLIGHT_MAX:
             self._open += 1
             work()
@@ -70,19 +75,22 @@ class Writer:
             self._queue.append(work)
 
     def ended(self) -> None:
+        """Free a slot and start the next queued change."""
         self._open -= 1
         if self._queue:
             self._open += 1
             self.env.call_soon(self._queue.popleft())
 
     def hold(self, work: Callable[[], None]) -> None:
-        """Until there is a connection again and everything was read."""
+        """Defer ``work`` until there is a connection and the caches are loaded."""
         self._held[work] = None
 
     def drop(self, work: Callable[[], None]) -> None:
+        """Cancel a ``hold``."""
         self._held.pop(work, None)
 
     def resume(self) -> None:
+        """Run all deferred work."""
         held, self._held = self._held, {}
         for work in held:
             work()
@@ -103,16 +111,17 @@ class _Change(Generic[Record]):
         self._edit: Callable[[Record | None], Record | None] = edit
         self._done = done
         self._occupied = False
-        """The last write found a node at the path, or at that of its guard."""
+        """True if the last write found an existing znode at the path or at its guard's path."""
         self._fresh = False
-        """The catalogue was made new for this change."""
+        """True once a quorum sync has completed for this change."""
         self._tries = 0
         self._until = 0
-        """How long it waits for a connection; 0 while there was no need to."""
+        """The deadline for getting a connection; 0 until the change has to wait for one."""
         self._timer: Timer | None = None
         self._over = False
 
     def attempt(self) -> None:
+        """Run the edit on the current record and send the write."""
         if self._over:
             return
         if self._timer is not None:
@@ -120,15 +129,15 @@ class _Change(Generic[Record]):
             self._timer = None
         self._tries += 1
         if self._tries > _TRIES:
-            self._end(f"others changed the record {_TRIES} times meanwhile")
+            self._end(f"the write conflicted with other writes {_TRIES} times")
             return
         if not self._writer.ensemble.connected or self._writer.ensemble.rereading:
-            # in a restored ensemble, the version that this member knows may belong to another record
+            # On a restored ensemble, the version that this member knows may belong to another record.
             self._hold()
             return
         before = self._read()
         if before is not None and self._writer.ensemble.behind(self._path):
-            # the guard may have been read after a removal that the catalogue does not show yet
+            # The guard may have been read after a removal that the catalog does not show yet.
             self._writer.ensemble.after(lambda _: self.attempt())
             return
         try:
@@ -141,13 +150,13 @@ class _Change(Generic[Record]):
         if after is before or (after is not None and before is not None and data == pack(before)):
             self._unless_old("")
         elif size > RECORD_MAX:
-            # the ensemble would end the connection, and every other change on it
+            # The server would close the connection, which would fail all other changes on it.
             self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
         elif after is None:
             assert before is not None
             self._send(self._writer.guards.delete(self._path, before.version), self._on_reply)
         elif before is None and self._occupied:
-            # by something that is no record, or the catalogue would have it
+            # The existing znode is not a valid record, or the catalog would have it.
             self._send(requests.get_data(self._path), lambda reply: self._replace(reply, data))
         elif before is None:
             self._send(self._writer.ensemble.create(self._path, data), self._on_reply)
@@ -155,7 +164,7 @@ class _Change(Generic[Record]):
             self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
 
     def _unless_old(self, error: str) -> None:
-        """End without a write."""
+        """Finish without a write if the catalog was synced; otherwise sync and try again."""
         if self._fresh:
             self._end(error)
         else:
@@ -178,7 +187,7 @@ class _Change(Generic[Record]):
         if reply.code:
             self._on_reply(reply)
         elif self._read() is not None or self._writer.ensemble.behind(self._path):
-            # the reply may show a record that the edit has not seen
+            # The reply may contain a record that the edit has not seen.
             self._writer.ensemble.after(lambda _: self.attempt())
         else:
             self._send(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._on_reply)
@@ -203,7 +212,7 @@ class _Change(Generic[Record]):
             self._hold()
 
     def _make_parents(self, path: str) -> None:
-        """Containers: the ensemble removes them when they are empty."""
+        """Create the parents as container znodes, which the ensemble deletes when they are empty."""
 
         def made(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):

@@ -1,4 +1,7 @@
-"""Clients of the service registry: ``aio.Client`` for asyncio, ``sync.Client`` for everyone else; they work with Consul's agents as well."""
+"""Clients of the service registry: ``aio.Client`` for asyncio, and the blocking ``sync.Client``.
+
+Both also work with Consul agents.
+"""
 
 from quorate.registry.client.errors import LockTimeoutError, RegistryError, RequestRejectedError, UnreachableError
 from quorate.registry.client.records import ServiceInstance

@@ -1,9 +1,11 @@
-"""The client for asyncio. It speaks Consul's HTTP API, to members of Quorate or to Consul's agents.
+"""The asyncio client of the registry. It uses Consul's HTTP API, so it works with Quorate and with Consul agents.
 
-async with Client("127.0.0.1:8500") as registry:
-    async with await registry.register("web", port=80):
-        async for instances in registry.watch("web"):
-            print(instances)
+::
+
+    async with Client("127.0.0.1:8500") as registry:
+        async with await registry.register("web", port=80):
+            async for instances in registry.watch("web"):
+                print(instances)
 """
 
 import asyncio
@@ -23,10 +25,16 @@ from quorate.registry.client.semaphores import Semaphore, holders
 log = logging.getLogger(__name__)
 
 _WAIT_SECONDS: Final = 30.0
-"""A blocking read ends after so long: so a member that hangs is noticed."""
+"""The wait time of a blocking query. It bounds how long a hung member goes unnoticed."""
 
 
 class Client:
+    """Registers services, discovers instances and takes locks.
+
+    Every call that sends a request raises ``UnreachableError`` if no member responds in time, and
+    ``RequestRejectedError`` if a member rejects the request.
+    """
+
     def __init__(
         self,
         addresses: str | Sequence[str],
@@ -35,8 +43,18 @@ class Client:
         tls: ssl.SSLContext | None = None,
         token: str = "",
     ) -> None:
-        """``addresses``: ``host:port`` of as many members as may be asked; of Consul's agents only the one on this host. ``timeout``: seconds for each call.
-        ``token``: for Consul's access control lists. Raises UsageError."""
+        """Create a client. It connects only when a call needs to.
+
+        Args:
+            addresses: The "host:port" of each member, as a sequence or separated by commas. With Consul, give only the
+                agent on this host.
+            timeout: The timeout of each call, in seconds.
+            tls: The context for HTTPS, or None for plain HTTP.
+            token: The ACL token, if the members require one.
+
+        Raises:
+            UsageError: An address is malformed.
+        """
         self.timeout = timeout
         self._transport = Transport(parse_addresses(addresses), tls, token)
         self._held: list[Registration | Lock] = []
@@ -48,7 +66,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Deregister what is registered, and release what is locked. Raises Unreachable."""
+        """Deregister this client's registrations and release its locks."""
         held, self._held = self._held, []
         ends = [one.release() if isinstance(one, Lock) else one.deregister() for one in held]
         for error in await asyncio.gather(*ends, return_exceptions=True):
@@ -58,7 +76,7 @@ class Client:
     def _hold(self, one: Registration | Lock) -> None:
         self._held = [before for before in self._held if not before.ended] + [one]
 
-    # ---- registering
+    # ---- registration
 
     async def register(
         self,
@@ -72,14 +90,26 @@ class Client:
         ttl: float = 10.0,
         deregister_after: float = 0.0,
     ) -> Registration:
-        """Register an instance, healthy from now on, and send its heartbeats until it is deregistered.
+        """Register a healthy instance, and send its heartbeats until it is deregistered.
 
-        ``address``: that of this host, as the members see it, if none is given. ``id``: one on each host; ``web-80`` if none is given. ``ttl``: seconds
-        without a heartbeat after which it is critical. ``deregister_after``: seconds after which a critical one is removed (0: never).
-        Raises Unreachable, Refused, UsageError.
+        Args:
+            service: The service name.
+            port: The instance's port.
+            address: The instance's address. The default is this host's address as the members see it.
+            id: An ID that is unique on this host. The default has the form ``web-80``.
+            tags: The instance's tags.
+            meta: The instance's metadata.
+            ttl: The instance turns critical after this many seconds without a heartbeat.
+            deregister_after: A critical instance is removed after this many seconds; 0 means never.
+
+        Returns:
+            The registration. As a context manager, it deregisters the instance on exit.
+
+        Raises:
+            UsageError: ``service`` is empty, or ``ttl`` is not positive.
         """
         if ttl <= 0:
-            raise UsageError(f"a time to live of {ttl:g} s, expected more than 0")
+            raise UsageError(f"ttl is {ttl:g} s, expected more than 0")
         check: dict[str, Any] = {"TTL": f"{ttl:g}s"}
         if deregister_after:
             check["DeregisterCriticalServiceAfter"] = f"{deregister_after:g}s"
@@ -100,45 +130,46 @@ class Client:
         meta: Mapping[str, str] | None = None,
         check: Mapping[str, Any] | None = None,
     ) -> str:
-        """Register an instance that stays until ``deregister``; its id. ``check``: as Consul's API has it, run by the members: ``{"HTTP": url, "Interval": "5s"}``.
+        """Register an instance that stays until ``deregister`` is called, and return its ID.
 
-        Raises Unreachable, Refused.
+        ``check`` is a Consul check definition that the members run, such as ``{"HTTP": url, "Interval": "5s"}``. The
+        other arguments are those of ``register``.
         """
         definition = definition_of(service, port, address, id, tags, meta) | ({"Check": dict(check)} if check else {})
         require_registry(await self._request("PUT", "/v1/agent/service/register", body=definition))
         return str(definition["ID"])
 
     async def deregister(self, id: str) -> bool:
-        """Whether there was one. Raises Unreachable, Refused."""
+        """Deregister the instance with this ID, and return whether it existed."""
         name = escaped(id)
         if (await self._request("GET", f"/v1/agent/service/{name}")).missing:
             return False
         await self._request("PUT", f"/v1/agent/service/deregister/{name}")
         return True
 
-    # ---- finding
+    # ---- discovery
 
     async def services(self) -> Mapping[str, Sequence[str]]:
-        """The names of all services, each with the tags of its instances. Raises Unreachable, Refused."""
+        """Return the tags of each service's instances, by service name."""
         found: dict[str, list[str]] = require_registry(await self._request("GET", "/v1/catalog/services")).json()
         return dict(sorted(found.items()))
 
     async def instances(self, service: str, *, healthy: bool = True) -> Sequence[ServiceInstance]:
-        """Those whose checks all pass, or with ``healthy=False`` all. Raises Unreachable, Refused."""
+        """Return the service's instances whose checks all pass, or all instances with ``healthy=False``."""
         return instances_of((await self._read(service, healthy)).json())
 
     async def watch(self, service: str, *, healthy: bool = True) -> AsyncIterator[Sequence[ServiceInstance]]:
-        """The instances now, and again after each change, as ``instances`` gives them. Changes that follow one another fast may come as one; the last state
-        always comes. When a member fails, the watch goes on at another one, for as long as it takes.
+        """Yield the result of ``instances`` now and after each change.
 
-        Raises Unreachable before the first state; Refused.
+        Rapid changes may be merged, but the latest state is always delivered. If a member fails, the watch moves to
+        another one and retries indefinitely. ``UnreachableError`` is raised only before the first result.
         """
         response = await self._read(service, healthy)
         last = instances_of(response.json())
         yield last
         while True:
             try:
-                # an index below the one before is taken as it is: the state that came with it was seen
+                # A lower index than before is accepted, because its state has been seen.
                 response = await self._read(service, healthy, max(response.index, 1))
             except UnreachableError as error:
                 log.warning("watch of service %s: %s", service, error)
@@ -148,19 +179,31 @@ class Client:
                 last = found
                 yield found
 
-    # ---- locking
+    # ---- locks
 
     async def lock(
         self, name: str, *, limit: int = 1, value: str = "", ttl: float = 15.0, wait: float | None = None
     ) -> Lock:
-        """Hold the lock ``name``, which excludes ``consul lock`` as well. ``ttl``: how soon another client may have it after this one has died, about;
-        Consul wants 10 s or more. ``wait``: seconds, None for as long as it takes. ``limit``: so many clients may have it at once, all with the same limit.
-        ``value``: what ``holders`` tells others, such as an address: so a lock elects a leader. This process' host and number if none is given.
+        """Acquire a lock. It is compatible with ``consul lock``.
 
-        Raises NotAcquired, Unreachable, Refused, UsageError.
+        Args:
+            name: The lock's name, which is a key prefix.
+            limit: The number of clients that may hold the lock at once. All clients must use the same limit.
+            value: The value that ``holders`` returns for this client, such as a leader's address. The default is this
+                process's host name and PID.
+            ttl: Roughly how many seconds after this client's death another can acquire the lock. Consul requires at
+                least 10.
+            wait: The maximum time to wait, in seconds, or None for no limit.
+
+        Returns:
+            The held lock. As a context manager, it is released on exit.
+
+        Raises:
+            LockTimeoutError: The lock did not become free within ``wait``.
+            UsageError: ``name`` is invalid, or ``limit`` is below 1.
         """
         if limit < 1:
-            raise UsageError(f"a limit of {limit}, expected at least 1")
+            raise UsageError(f"limit is {limit}, expected at least 1")
         lock = (
             Lock(self._transport, name, ttl, self.timeout, value)
             if limit == 1
@@ -171,10 +214,10 @@ class Client:
         return lock
 
     async def holders(self, name: str) -> Sequence[str]:
-        """The values of those who hold the lock now: none, the leader's, or up to its limit. Raises Unreachable, Refused, UsageError."""
+        """Return the values of the lock's current holders. Raises UsageError if ``name`` is invalid."""
         return await holders(self._transport, name, self.timeout)
 
-    # ---- asking
+    # ---- requests
 
     async def _request(self, method: str, path: str, body: object = None) -> Response:
         return await self._transport.request(method, path, body=body, seconds=self.timeout)
@@ -191,7 +234,7 @@ class Client:
 def definition_of(
     service: str, port: int, address: str, id_: str, tags: Sequence[str], meta: Mapping[str, str] | None
 ) -> dict[str, Any]:
-    """As Consul's ``agent/service/register`` takes it. Raises UsageError."""
+    """Return the body for ``/v1/agent/service/register``. Raises UsageError if ``service`` is empty."""
     if not service:
         raise UsageError("a service needs a name")
     return {

@@ -1,18 +1,18 @@
-"""The errors that a client of the registry raises, besides UsageError."""
+"""The errors that the registry's clients raise, besides UsageError."""
 
 from quorate.errors import QuorateError
 
 
 class RegistryError(QuorateError):
-    """Base of the errors of a client."""
+    """The base class of the client's errors."""
 
 
 class UnreachableError(RegistryError):
-    """No member answered in time. A change may have been made or not; the same call may be made again."""
+    """No member responded in time. A write may or may not have been applied; it is safe to repeat the call."""
 
 
 class RequestRejectedError(RegistryError):
-    """A member answered that it will not do that, and why."""
+    """A member rejected the request. ``status`` is the HTTP status, and the text gives the reason."""
 
     def __init__(self, status: int, text: str) -> None:
         self.status = status
@@ -20,4 +20,4 @@ class RequestRejectedError(RegistryError):
 
 
 class LockTimeoutError(RegistryError):
-    """The time was up, and another client still held the lock."""
+    """Another client still held the lock when the wait time ended."""

@@ -1,7 +1,7 @@
-"""Requests to Consul's HTTP API, to whichever member answers.
+"""Sends requests to Consul's HTTP API, with failover between members.
 
-Each request has a connection of its own. Every request of this client may be sent twice without harm, so one that is not answered goes to the next
-member. ``exchange`` is the protocol without I/O; ``Transport`` moves its bytes.
+Each request has its own connection. Every request of this client is safe to repeat, so one that gets no response is
+sent to the next member.
 """
 
 import asyncio
@@ -26,18 +26,18 @@ log = logging.getLogger(__name__)
 CONNECT_SECONDS: Final = 2.0
 BODY_MAX: Final = 64 << 20
 _RETRYABLE: Final = (429, 502, 503, 504)
-"""Statuses of a member, or of a proxy before it, that cannot answer now."""
+"""The statuses with which a member, or a proxy in front of it, says that it is temporarily unavailable."""
 _LEADERLESS: Final = ("No cluster leader", "rpc error getting client", "leadership lost")
-"""In the texts of members, ours and Consul's, that another one can do better than."""
+"""The error texts, Quorate's and Consul's, after which another member may succeed."""
 _PAUSE_SECONDS: Final = 0.1
 _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 3}
-"""So that a blocking read does not wait for a host that is gone."""
+"""TCP keepalive keeps a blocking query from waiting for a dead host."""
 _NOT_FOUND: Final = 404
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """``index``: of the state that it shows, 0 if it names none."""
+    """An HTTP response. ``index`` is its X-Consul-Index, or 0."""
 
     status: int
     index: int
@@ -45,14 +45,15 @@ class Response:
 
     @property
     def missing(self) -> bool:
+        """Whether the status is 404."""
         return self.status == _NOT_FOUND
 
     def json(self) -> Any:
-        """Raises Refused."""
+        """Return the decoded body, or None if it is empty. Raises RequestRejectedError if it is not JSON."""
         try:
             return json.loads(self.body) if self.body else None
         except ValueError:
-            raise RequestRejectedError(self.status, f"the answer is not JSON: {self.body[:80]!r}") from None
+            raise RequestRejectedError(self.status, f"the response is not JSON: {self.body[:80]!r}") from None
 
 
 def encode_request(
@@ -78,7 +79,7 @@ def decode_response(protocol: ClientProtocol, data: bytes) -> Response | None:
 
 
 def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
-    """``host:port``, several with commas between or as a sequence. Raises UsageError."""
+    """Parse "host:port" addresses, given as a sequence or separated by commas. Raises UsageError."""
     found = []
     for text in addresses.split(",") if isinstance(addresses, str) else addresses:
         address = text.strip().removeprefix("http://").removeprefix("https://").rstrip("/")
@@ -89,7 +90,7 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 
 
 def require_registry(response: Response) -> Response:
-    """Of the registry's endpoints. Raises Refused if the members have none."""
+    """Return the response of a registry endpoint. Raises RequestRejectedError for 404, which means no registry."""
     if response.missing:
         raise RequestRejectedError(
             response.status, "the members have no service registry: their files lack a table [registry]"
@@ -98,25 +99,25 @@ def require_registry(response: Response) -> Response:
 
 
 def _reason(error: Exception) -> str:
-    # asyncio puts words of its own in the place of the system's; errors of TLS have number 1, those of names are negative
+    # asyncio replaces the system's error text. TLS errors have errno 1, and resolver errors a negative one.
     number = getattr(error, "errno", None) or 0
     return os.strerror(number) if number > 1 else getattr(error, "strerror", None) or str(error)
 
 
 def escaped(name: str) -> str:
-    """For one part of a path."""
+    """Escape ``name`` for use as one path segment."""
     return quote(name, safe="")
 
 
 class Transport:
-    """``token``: of Consul's access control lists, for servers that have them."""
+    """Sends requests to the members in turn. ``token`` is the ACL token, or empty."""
 
     def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None, token: str) -> None:
         self._addresses = addresses
         self._tls = tls
         self._headers = {"X-Consul-Token": token} if token else {}
         self._current = 0
-        """The member that answered last."""
+        """The position of the member that responded last."""
 
     async def request(
         self,
@@ -128,14 +129,23 @@ class Transport:
         seconds: float,
         wait: float = 0.0,
     ) -> Response:
-        """The answer of the first member that gives one; also 404. ``body``: bytes, or what becomes JSON. ``seconds``: for all members together.
-        ``wait``: for a blocking read, how long a member may wait for a change.
+        """Return the first response that is a success or a 404.
 
-        Raises Unreachable, Refused.
+        Args:
+            method: The HTTP method.
+            path: The escaped path.
+            query: The query parameters.
+            body: Bytes, or a value to encode as JSON.
+            seconds: The timeout for all attempts together.
+            wait: The wait time of a blocking query, in seconds. It extends the timeout.
+
+        Raises:
+            UnreachableError: No member responded in time.
+            RequestRejectedError: A member rejected the request.
         """
         data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
         if wait:
-            # Consul waits for up to a sixteenth longer, so that not all clients come back at once
+            # Consul adds up to a sixteenth of the wait time as jitter.
             query, seconds = {**(query or {}), "wait": f"{wait:g}s"}, seconds + wait * 17 / 16
         target = f"{path}?{urlencode(query)}" if query else path
         loop = asyncio.get_running_loop()
@@ -144,7 +154,7 @@ class Transport:
         while True:
             address = self._addresses[self._current % len(self._addresses)]
             left = deadline - loop.time()
-            # a member that hangs leaves time to ask another one
+            # A member that hangs must leave time to try another.
             share = seconds if wait else left if len(self._addresses) == 1 else left / 2
             try:
                 async with asyncio.timeout(share):
@@ -168,7 +178,7 @@ class Transport:
             if failed % len(self._addresses) == 0:
                 await asyncio.sleep(min(_PAUSE_SECONDS, max(deadline - loop.time(), 0)))
             if deadline - loop.time() < _PAUSE_SECONDS:
-                raise UnreachableError(f"no member answered within {seconds:g} s; the last one: {shown}")
+                raise UnreachableError(f"no member responded within {seconds:g} s; the last one: {shown}")
 
     async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Response:
         name = address[0] if self._tls else None

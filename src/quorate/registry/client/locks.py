@@ -1,7 +1,8 @@
-"""Locks on Consul's sessions and keys, in the form of ``consul lock`` and Consul's client for Go: all of them exclude one another.
+"""Locks on Consul sessions and keys, compatible with ``consul lock`` and Consul's Go client.
 
-The lock is the key ``<name>/.lock``, held by a session that this client renews. The store ends a session no sooner than one TTL after its last renewal.
-A client that reaches no member takes its lock for lost a little before that, by its own clock.
+A lock is the key ``<name>/.lock``, held by a session that this client renews. The store expires a session no sooner
+than one TTL after its last renewal. A client that reaches no member considers its lock lost shortly before that, by its
+own clock.
 """
 
 import asyncio
@@ -18,29 +19,32 @@ from quorate.registry.client.http import Response, Transport, escaped
 log = logging.getLogger(__name__)
 
 FLAGS: Final = 0x2DDCCBC058A50C18
-"""On each key that is a lock of this form."""
+"""The flags that mark a key as a lock (``LockFlagValue`` in Consul's Go client)."""
 _SAFE_FRACTION: Final = 0.99
-"""Of a TTL: the clocks of client and store may differ by the rest."""
+"""The fraction of the TTL that the client relies on. The rest allows for clock drift."""
 _RENEWALS_PER_TTL: Final = 3
 _WAIT_SECONDS: Final = 30.0
 _PAUSE_SECONDS: Final = 1.0
-"""Between attempts while nobody holds the lock and it is refused: its last holder ended without a release, and the store keeps it closed for a while."""
+"""The delay between attempts during a lock delay, which follows when a holder's session ends without a release."""
 
 
 class Lock:
-    """``lost`` is set when the lock may be another client's soon. Nothing is lost by ``release``. ``value``: what others find in the key.
+    """An exclusive lock, as returned by ``Client.lock``.
 
-    ``token``: the fencing token, a number greater than that of every holder before; 0 if several clients may hold the lock at once.
+    Attributes:
+        name: The lock's name.
+        lost: An event that is set when another client may soon hold the lock. ``release`` does not set it.
+        token: The fencing token, which is greater than that of every earlier holder; 0 for a semaphore.
     """
 
     _behavior = "release"
-    """What the store does with the session's keys at its end."""
+    """The session's ``Behavior``, which decides what happens to its keys when it ends."""
 
     def __init__(self, transport: Transport, name: str, ttl: float, seconds: float, value: str = "") -> None:
-        # as Consul's servers and clients want their paths
+        # Consul's servers and clients expect paths without empty or relative segments.
         parts = [escaped(part) for part in name.split("/") if part]
         if not parts or "." in parts or ".." in parts:
-            raise UsageError(f"{name!r} is not a name for a lock")
+            raise UsageError(f"{name!r} is not a valid lock name")
         self.name = name
         self.lost = asyncio.Event()
         self.token = 0
@@ -56,10 +60,11 @@ class Lock:
 
     @property
     def ended(self) -> bool:
+        """Whether the lock has been released."""
         return not self._session
 
     async def acquire(self, wait: float | None) -> None:
-        """Raises NotAcquired, Unreachable, Refused."""
+        """Wait up to ``wait`` seconds for the lock. Raises LockTimeoutError, UnreachableError, RequestRejectedError."""
         try:
             async with asyncio.timeout(wait):
                 while not await self._try_acquire():
@@ -73,10 +78,10 @@ class Lock:
         self._tasks.append(asyncio.create_task(self._watch()))
 
     async def release(self) -> None:
-        """Raises Unreachable; then the lock is free once its session has ended."""
+        """Release the lock. If this raises UnreachableError, the lock becomes free when its session expires."""
         tasks, self._tasks = self._tasks, []
         session, self._session = self._session, ""
-        # in the child of a fork the lock is still its parent's
+        # After a fork, the lock still belongs to the parent.
         if not session or os.getpid() != self._process:
             return
         for task in tasks:
@@ -85,7 +90,7 @@ class Lock:
         await self._release(session)
 
     async def _release(self, session: str) -> None:
-        # released before its session ends, the key is free at once
+        # Releasing the key before the session is destroyed avoids the lock delay.
         await self._request("PUT", self._path, {"release": session, "flags": FLAGS})
         await self._request("PUT", f"/v1/session/destroy/{session}")
         found = await self._request("GET", self._path)
@@ -117,13 +122,14 @@ class Lock:
             raise RequestRejectedError(error.status, f"the members refuse a ttl of {self._ttl:g} s: {error}") from None
         if response.missing:
             raise RequestRejectedError(
-                response.status, "the members have no key-value store, which locks need: a table [kv]"
+                response.status,
+                "the members have no key-value store, which locks need: expected a [kv] table in their files",
             )
         self._session = response.json()["ID"]
         self._tasks = [asyncio.create_task(self._renew(sent + _SAFE_FRACTION * self._ttl))]
 
     async def _try_acquire(self) -> bool:
-        """Whether the lock is ours now."""
+        """Try once to acquire the lock, and return whether that succeeded."""
         if not self._session or self.lost.is_set():
             self._expect_lock(await self._request("GET", self._path))
             await self._begin_session()
@@ -136,7 +142,7 @@ class Lock:
             return False
         if response.json() is not True:
             return False
-        # the index at which the key became ours: the store gives out none twice, also if the key is deleted in between
+        # The token is the index of the acquisition. The store never reuses one, even if the key is deleted.
         found = await self._request("GET", self._path, {"consistent": ""})
         if found.missing or found.json()[0].get("Session") != self._session:
             self.lost.set()
@@ -145,7 +151,7 @@ class Lock:
         return True
 
     async def _wait_until_free(self) -> None:
-        """Until another attempt may help. Raises Refused."""
+        """Wait until another attempt may succeed. Raises RequestRejectedError."""
         response = await self._request("GET", self._path)
         if not _held(response):
             await asyncio.sleep(_PAUSE_SECONDS)
@@ -154,14 +160,14 @@ class Lock:
             self._expect_lock(response)
 
     def _expect_lock(self, key: Response) -> None:
-        """Raises Refused."""
+        """Raise RequestRejectedError if the key exists and is not a lock."""
         if not key.missing and key.json()[0]["Flags"] != FLAGS:
             raise RequestRejectedError(
-                409, f"lock {self.name}: its key is there as something else, such as a semaphore"
+                409, f"lock {self.name}: its key exists but is not a lock; it may be a semaphore"
             )
 
     async def _renew(self, until: float) -> None:
-        """Until the session is over, or may be."""
+        """Renew the session until it has expired or may have, then set ``lost``."""
         loop = asyncio.get_running_loop()
         pause = self._ttl / _RENEWALS_PER_TTL
         while loop.time() < until:
@@ -181,13 +187,13 @@ class Lock:
         self.lost.set()
 
     async def _watch(self) -> None:
-        """Until another session has the key, or none."""
+        """Watch the key, and set ``lost`` once this session no longer holds it."""
         index = 0
         while not self.lost.is_set():
             try:
                 held, index = await self._holds(index)
             except RegistryError as error:
-                # whether it is lost is for the renewals to say
+                # Only failed renewals decide that an unreachable lock is lost.
                 log.info("lock %s: %s", self.name, error)
                 await asyncio.sleep(_PAUSE_SECONDS)
                 continue
@@ -195,7 +201,7 @@ class Lock:
                 self.lost.set()
 
     async def _holds(self, index: int) -> tuple[bool, int]:
-        """Whether the lock is ours, once that may have changed since ``index``; and the next index."""
+        """Block until the key may have changed since ``index``. Return whether the lock is held, and the new index."""
         query: dict[str, object] = {"consistent": "", "index": index}
         response = await self._request("GET", self._path, query, wait=_WAIT_SECONDS)
         return not response.missing and response.json()[0].get("Session") == self._session, response.index

@@ -1,4 +1,4 @@
-"""What the client shows: instances of services, with their health."""
+"""The service instances that the client returns."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -6,12 +6,16 @@ from typing import Any
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (CRITICAL, WARNING, PASSING)
-"""The worst first."""
+"""The health statuses, from worst to best."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceInstance:
-    """``address``: never empty; that of the host, if the instance was registered without one. ``status``, ``output``: of its worst check."""
+    """One instance of a service.
+
+    ``address`` is never empty: it is the host's address if the instance was registered without one. ``status`` and
+    ``output`` are those of the worst check.
+    """
 
     service: str
     id: str
@@ -25,11 +29,12 @@ class ServiceInstance:
 
     @property
     def healthy(self) -> bool:
+        """Whether all checks pass."""
         return self.status == PASSING
 
 
 def instances_of(entries: Sequence[Mapping[str, Any]] | None) -> tuple[ServiceInstance, ...]:
-    """Of an answer of ``health/service``, ordered by node and id."""
+    """Convert a response of ``/v1/health/service`` to instances, sorted by node and ID."""
     found = []
     for entry in entries or ():
         node, service = entry["Node"], entry["Service"]

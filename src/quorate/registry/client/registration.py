@@ -1,4 +1,4 @@
-"""An instance that is registered for as long as its program lives: heartbeats in the background, gone at the end."""
+"""Keeps an instance registered while its program runs, with heartbeats in the background."""
 
 import asyncio
 import contextlib
@@ -15,11 +15,13 @@ from quorate.registry.client.records import PASSING, STATUSES
 log = logging.getLogger(__name__)
 
 _HEARTBEATS_PER_TTL: Final = 3
-"""Heartbeats in a time to live."""
 
 
 class Registration:
-    """``definition``: as Consul's ``agent/service/register`` takes it, with a check that has a time to live."""
+    """A registered instance, as returned by ``Client.register``. ``id`` is its service ID.
+
+    ``definition`` is the body for ``/v1/agent/service/register``, with a TTL check.
+    """
 
     def __init__(self, transport: Transport, definition: Mapping[str, Any], ttl: float, seconds: float) -> None:
         self.id: str = definition["ID"]
@@ -33,26 +35,37 @@ class Registration:
 
     @property
     def ended(self) -> bool:
+        """Whether the instance has been deregistered."""
         return self._task is None
 
     async def start(self) -> None:
-        """Raises Unreachable, Refused."""
+        """Register the instance and start the heartbeats. Raises UnreachableError, RequestRejectedError."""
         await self._register(self._seconds)
-        # one that was registered before keeps the status it had
+        # A repeated registration keeps the old status, so a heartbeat must set it.
         await self._heartbeat(self._seconds)
         self._task = asyncio.create_task(self._send_heartbeats())
 
     async def report(self, status: str, output: str = "") -> None:
-        """How the instance does from now on: "passing", "warning" or "critical", and why. Raises Unreachable, Refused, UsageError."""
+        """Set the status that this and all later heartbeats report.
+
+        Args:
+            status: "passing", "warning" or "critical".
+            output: The reason, which becomes the check's output.
+
+        Raises:
+            UsageError: The status is invalid.
+            UnreachableError: No member responded in time.
+            RequestRejectedError: A member rejected the request.
+        """
         if status not in STATUSES:
             raise UsageError(f"status {status!r}, expected one of {', '.join(STATUSES)}")
         self._state = {"Status": status, "Output": output}
         await self._heartbeat(self._seconds)
 
     async def deregister(self) -> None:
-        """Raises Unreachable; then the instance turns critical once its time to live is over."""
+        """Deregister the instance. If this raises UnreachableError, the instance turns critical after its TTL."""
         task, self._task = self._task, None
-        # in the child of a fork the instance is still its parent's
+        # After a fork, the instance still belongs to the parent.
         if task is None or os.getpid() != self._process:
             return
         task.cancel()
@@ -79,12 +92,12 @@ class Registration:
             response = await self._transport.request("PUT", path, body=self._state, seconds=seconds)
             known = not response.missing
         except RequestRejectedError as error:
-            # Consul has no status of its own for a check that it does not know
+            # Consul responds to an unknown check with a generic 500.
             if error.status < 500:
                 raise
             known = False
         if not known:
-            log.warning("instance %s is not registered any more: registering it again", self.id)
+            log.warning("instance %s is no longer registered: registering it again", self.id)
             await self._register(seconds)
 
     async def _send_heartbeats(self) -> None:

@@ -1,7 +1,8 @@
-"""Locks that several clients may hold at once, in the form of ``consul lock -n`` and of Consul's client for Go.
+"""Locks that several clients can hold at once, compatible with ``consul lock -n`` and Consul's Go client.
 
-The key ``<name>/.lock`` says who has a place, as JSON: ``{"Limit": 2, "Holders": {"<session>": true}}``. It is changed by compare-and-set. Each client that has
-one or wants one also has the key ``<name>/<session>``, which goes with its session: so a place is free again when its holder has died.
+The key ``<name>/.lock`` lists the holders as JSON, ``{"Limit": 2, "Holders": {"<session>": true}}``, and is changed by
+compare-and-set. Each holder or waiter also has the contender key ``<name>/<session>``, which is deleted with its
+session. A slot therefore becomes free when its holder dies.
 """
 
 import base64
@@ -13,25 +14,25 @@ from quorate.registry.client.http import Response, Transport
 from quorate.registry.client.locks import Lock
 
 FLAGS: Final = 0xE0F69A2BAA414DE0
-"""On each key that belongs to a lock of this form."""
+"""The flags that mark a key as part of a semaphore (``SemaphoreFlagValue`` in Consul's Go client)."""
 _WAIT_SECONDS: Final = 30.0
 
 
 class _State(NamedTuple):
     seen: int
-    """The index, for a blocking read."""
+    """The index for the next blocking query."""
     modified: int
-    """Of the common key, 0 if there is none."""
+    """The ModifyIndex of the ``.lock`` key, or 0 if it does not exist."""
     limit: int
-    """0 if there is none."""
+    """The limit in the ``.lock`` key, or 0 if it does not exist."""
     holders: tuple[str, ...]
-    """Sessions that live."""
+    """The holders whose sessions are alive."""
     values: dict[str, str]
-    """Of all who have a place or want one, by session."""
+    """The values of all holders and waiters, by session."""
 
 
 class Semaphore(Lock):
-    """One of ``limit`` places."""
+    """A lock with ``limit`` slots, of which this client holds one."""
 
     _behavior = "delete"
 
@@ -41,14 +42,14 @@ class Semaphore(Lock):
         self._seen = 0
 
     async def _read_state(self, index: int = 0, **query: object) -> _State:
-        """Raises Refused if the lock is of another form."""
+        """Read the semaphore's keys. Raises RequestRejectedError if they belong to an exclusive lock."""
         query = {"recurse": "", **({"index": index} if index else {}), **query}
         return _state(
             self.name, await self._request("GET", f"{self.folder}/", query, wait=_WAIT_SECONDS if index else 0)
         )
 
     async def _write(self, state: _State, holders: tuple[str, ...]) -> bool:
-        """False if somebody else was faster."""
+        """Write the holders with compare-and-set. Return False after a conflict."""
         content = json.dumps({"Limit": self._limit, "Holders": dict.fromkeys(holders, True)}).encode()
         response = await self._request("PUT", self._path, {"cas": state.modified, "flags": FLAGS}, content)
         return response.json() is True
@@ -84,7 +85,7 @@ class Semaphore(Lock):
 
 
 async def holders(transport: Transport, name: str, seconds: float) -> list[str]:
-    """The values of a lock's holders, whatever its form. Raises Unreachable, Refused, UsageError."""
+    """Return the values of the holders of a lock or semaphore. Raises RegistryError or UsageError."""
     lock = Lock(transport, name, 0.0, seconds)
     response = await transport.request("GET", f"{lock.folder}/", {"recurse": ""}, seconds=seconds)
     found = {entry["Key"].rpartition("/")[2]: entry for entry in ([] if response.missing else response.json())}
@@ -102,14 +103,16 @@ def _text(entry: dict[str, Any]) -> str:
 
 
 def _state(name: str, response: Response) -> _State:
-    """Raises Refused."""
+    """Parse the semaphore's keys. Raises RequestRejectedError if they belong to an exclusive lock."""
     entries = [] if response.missing else response.json()
     common = next((entry for entry in entries if entry["Key"].endswith("/.lock")), None)
     values = {entry["Session"]: _text(entry) for entry in entries if entry.get("Session")}
     if common is None:
         return _State(response.index, 0, 0, (), values)
     if common["Flags"] != FLAGS:
-        raise RequestRejectedError(409, f"lock {name}: it is one that a single client can hold")
+        raise RequestRejectedError(
+            409, f"lock {name}: it is an exclusive lock for a single client, expected a semaphore"
+        )
     found = json.loads(_text(common))
     living = tuple(holder for holder in found["Holders"] or {} if holder in values)
     return _State(response.index, common["ModifyIndex"], found["Limit"], living, values)

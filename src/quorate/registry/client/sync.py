@@ -1,10 +1,13 @@
-"""The client without asyncio: the same calls, blocking. Any thread may use a client; each client's loop has a thread, which sends the heartbeats.
+"""The blocking client of the registry, with the same calls as ``aio.Client``::
 
     with Client("127.0.0.1:8500") as registry, registry.register("web", port=80):
         for instances in registry.watch("web"):
             print(instances)
 
-After a fork, the child can use the client too. Registrations, locks and watches stay with the process that began them.
+Any thread may use a client. Each client runs an event loop in its own thread, which sends the heartbeats.
+
+After a fork, the child can use the client too. Registrations, locks and watches stay with the process that started
+them.
 """
 
 import os
@@ -22,7 +25,7 @@ Value = TypeVar("Value")
 
 
 class Registration:
-    """As ``registration.Registration``."""
+    """The blocking form of ``registration.Registration``."""
 
     def __init__(self, client: "Client", inner: registration.Registration) -> None:
         self.id = inner.id
@@ -30,9 +33,11 @@ class Registration:
         self._inner = inner
 
     def report(self, status: str, output: str = "") -> None:
+        """Set the status that heartbeats report: "passing", "warning" or "critical". ``output`` is the reason."""
         self._client.run(self._inner.report(status, output))
 
     def deregister(self) -> None:
+        """Stop the heartbeats and deregister the instance."""
         self._client.run(self._inner.deregister())
 
     def __enter__(self) -> "Registration":
@@ -43,7 +48,7 @@ class Registration:
 
 
 class Lock:
-    """As ``locks.Lock``."""
+    """The blocking form of ``locks.Lock``. ``token`` is the fencing token."""
 
     def __init__(self, client: "Client", inner: locks.Lock) -> None:
         self.name = inner.name
@@ -53,9 +58,11 @@ class Lock:
 
     @property
     def lost(self) -> bool:
+        """Whether another client may soon hold the lock."""
         return self._inner.lost.is_set()
 
     def release(self) -> None:
+        """Release the lock."""
         self._client.run(self._inner.release())
 
     def __enter__(self) -> "Lock":
@@ -66,7 +73,7 @@ class Lock:
 
 
 class Client:
-    """See ``aio.Client`` for what the calls do and raise."""
+    """The blocking client. ``aio.Client`` documents the arguments and errors of each call."""
 
     def __init__(
         self,
@@ -86,10 +93,11 @@ class Client:
         self.close()
 
     def run(self, work: Coroutine[Any, Any, Value]) -> Value:
-        """Carry out ``work`` on this client's loop. Raises RegistryError if the client is closed."""
+        """Run ``work`` on this client's event loop and return its result. Raises RegistryError if it is closed."""
         return self._thread.run(work)
 
     def close(self) -> None:
+        """Deregister this client's registrations, release its locks and stop its thread."""
         self._thread.close(self._inner.close)
 
     def register(
@@ -104,6 +112,7 @@ class Client:
         ttl: float = 10.0,
         deregister_after: float = 0.0,
     ) -> Registration:
+        """Register a healthy instance, and send its heartbeats until it is deregistered."""
         registered = self._inner.register(
             service,
             port=port,
@@ -127,36 +136,42 @@ class Client:
         meta: Mapping[str, str] | None = None,
         check: Mapping[str, Any] | None = None,
     ) -> str:
+        """Register an instance that stays until ``deregister`` is called, and return its ID."""
         return self.run(
             self._inner.define(service, port=port, address=address, id=id, tags=tags, meta=meta, check=check)
         )
 
     def deregister(self, id: str) -> bool:
+        """Deregister the instance with this ID, and return whether it existed."""
         return self.run(self._inner.deregister(id))
 
     def services(self) -> Mapping[str, Sequence[str]]:
+        """Return the tags of each service's instances, by service name."""
         return self.run(self._inner.services())
 
     def instances(self, service: str, *, healthy: bool = True) -> Sequence[ServiceInstance]:
+        """Return the service's instances whose checks all pass, or all instances with ``healthy=False``."""
         return self.run(self._inner.instances(service, healthy=healthy))
 
     def watch(self, service: str, *, healthy: bool = True) -> Iterator[Sequence[ServiceInstance]]:
-        """Blocks between states; closing the iterator ends the watch."""
+        """Yield the instances now and after each change. Closing the iterator ends the watch."""
         states = self._inner.watch(service, healthy=healthy)
         process = os.getpid()
         try:
             while True:
                 if os.getpid() != process:
-                    raise RegistryError("this watch was begun by the process that this one was forked from")
+                    raise RegistryError("this watch was started by the parent process, before the fork")
                 yield self.run(_next(states))
         finally:
             if os.getpid() == process and not self._thread.closed:
                 self.run(_close(states))
 
     def lock(self, name: str, *, limit: int = 1, value: str = "", ttl: float = 15.0, wait: float | None = None) -> Lock:
+        """Acquire a lock, waiting up to ``wait`` seconds."""
         return Lock(self, self.run(self._inner.lock(name, limit=limit, value=value, ttl=ttl, wait=wait)))
 
     def holders(self, name: str) -> Sequence[str]:
+        """Return the values of the lock's current holders."""
         return self.run(self._inner.holders(name))
 
 

@@ -1,4 +1,4 @@
-"""Checks that the registry runs itself: HTTP, TCP, gRPC and, if allowed, programs, as Consul's agents do. Only for records that this member looks after."""
+"""Runs HTTP, TCP, gRPC and script checks, as a Consul agent does, for the records that this member owns."""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -14,7 +14,7 @@ from quorate.registry.health.grpc import ALPN, GrpcCheck
 
 KINDS: Final = (HTTP, TCP, GRPC, SCRIPT)
 _START_JITTER: Final = 1000 * MILLISECOND
-"""The first time is at random within so long, for many may be registered at once."""
+"""The first run has a random delay of up to this time, because many checks may be registered at once."""
 _INTERVAL_MIN_MS: Final = 100
 _TIMEOUT_MS: Final = 10_000
 _REDIRECTS_MAX: Final = 10
@@ -23,11 +23,12 @@ _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _HEADERS: Final = {"User-Agent": "Quorate Health Check", "Accept": "text/plain, text/*, */*"}
 
 Secured = Callable[[Mapping[str, Any], str], Environment]
-"""The environment whose connections have TLS, by a check's ``definition``: ``skip_verify``, ``server_name``.
+"""Returns an environment that connects over TLS.
 
-The second argument is the ALPN protocol to offer, or empty."""
+It receives a check's ``definition`` (for ``skip_verify`` and ``server_name``), and the ALPN protocol or "".
+"""
 Report = Callable[[Key, str, str, str], None]
-"""Gets the record's key, the check's id, its status and output."""
+"""Receives the record's key, and the check's ID, status and output."""
 
 
 class _Running(Protocol):
@@ -35,15 +36,17 @@ class _Running(Protocol):
 
 
 RunScript = Callable[[Sequence[str], int, int, Callable[[int | None, bytes, int], None]], _Running]
-"""Runs a program: its arguments, milliseconds and bytes of output at most, and who gets the exit status (None: its time was up),
-the end of the output, and how many bytes there were."""
+"""Starts a program, given its arguments, a timeout in milliseconds, an output limit in bytes, and a callback.
+
+The callback receives the exit status (None after a timeout), the end of the output, and the output's total size.
+"""
 _BY_STATUS: Final = {0: PASSING, 1: WARNING}
-"""Of a program, by its exit status. Any other one is critical."""
+"""The check status for each exit status of a script. Any other exit status is critical."""
 OUTPUT_MAX: Final = 4096
 
 
 class _TcpCheck(BaseHandler):
-    """A connection that is only made."""
+    """Opens a TCP connection and closes it at once."""
 
     def __init__(
         self, env: Environment, address: tuple[str, int], timeout_ms: int, callback: Callable[[str], None]
@@ -59,7 +62,7 @@ class _TcpCheck(BaseHandler):
         self._end("")
 
     def received(self, data: bytes) -> None:
-        """What it says does not matter."""
+        """Ignore the server's data."""
 
     def closed(self, reason: str) -> None:
         self._end(reason)
@@ -71,7 +74,7 @@ class _TcpCheck(BaseHandler):
 
 
 class CheckRunner:
-    """``report`` hears of every result that counts. ``script``: None where no programs may be run."""
+    """Runs checks periodically. ``report`` receives the results, and ``script`` is None if scripts are disabled."""
 
     def __init__(self, env: Environment, secured: Secured, report: Report, script: RunScript | None = None) -> None:
         self.env = env
@@ -81,7 +84,7 @@ class CheckRunner:
         self._probes: dict[Key, dict[str, _Probe]] = {}
 
     def set(self, key: Key, checks: list[Check]) -> None:
-        """These checks of a record are to be run, and no others."""
+        """Run exactly these checks for the record. Unchanged checks keep their schedule."""
         old = self._probes.pop(key, {})
         new = {}
         for check in checks:
@@ -98,6 +101,7 @@ class CheckRunner:
             self._probes[key] = new
 
     def stop(self) -> None:
+        """Stop all checks."""
         for key in list(self._probes):
             self.set(key, [])
 
@@ -108,7 +112,7 @@ class _Probe:
         self._probes = probes
         self._key = key
         self._successes = 0
-        """Successes in a row."""
+        """The number of consecutive successes."""
         self._failures = 0
         self._running: _Running | None = None
         env = probes.env
@@ -152,9 +156,9 @@ class _Probe:
         self._result(CRITICAL if error else PASSING, f"{what} {self.check.target}: {error or 'Success'}")
 
     def _script(self) -> None:
-        """Raises ValueError."""
+        """Start a script check. Raises ValueError."""
         if self._probes.script is None:
-            raise ValueError("the member that looks after this check runs no programs, expected enable_script_checks")
+            raise ValueError("the member that owns this check runs no programs, expected enable_script_checks")
         definition = self.check.definition
         limit = int(definition.get("output_max") or OUTPUT_MAX)
 
@@ -174,7 +178,7 @@ class _Probe:
         self._running = self._probes.script([str(word) for word in args], self._timeout, limit, callback)
 
     def _http(self, url: str, method: str, redirects: int) -> None:
-        """Raises ValueError."""
+        """Start an HTTP check, or follow a redirect. Raises ValueError."""
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https"):
             raise ValueError("expected a URL that begins with http:// or https://")
@@ -206,7 +210,7 @@ class _Probe:
         self._running = exchange
 
     def _result(self, status: str, output: str) -> None:
-        """Counts once it came so many times in a row as the check wants."""
+        """Report a result once it has occurred as many consecutive times as the check requires."""
         self._running = None
         if status == CRITICAL:
             self._successes, self._failures = 0, self._failures + 1
@@ -219,7 +223,7 @@ class _Probe:
 
 
 def _address(url: str, port: int) -> tuple[str, int]:
-    """Raises ValueError."""
+    """Return the URL's host and port, with ``port`` as the default. Raises ValueError."""
     parts = urlsplit(url)
     found = parts.port or port
     if not parts.hostname or not found:

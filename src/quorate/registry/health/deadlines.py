@@ -1,4 +1,4 @@
-"""Many deadlines on one timer. To put one off costs no more than an entry in a dictionary: most heartbeats do nothing else."""
+"""Many deadlines on one timer. Postponing a deadline, which is all that most heartbeats do, is one dict update."""
 
 import heapq
 from collections.abc import Callable, Hashable
@@ -7,17 +7,17 @@ from typing import Generic, TypeVar
 from quorate.common.environment import MILLISECOND, Environment, Timer
 
 _PULSE = 250 * MILLISECOND
-"""The timer is called so often while there are deadlines, to see whether this process runs."""
+"""While there are deadlines, the timer fires at least this often, to detect pauses of the process."""
 _LATE = 50 * MILLISECOND
-"""A timer that is called so much later than it was due: this process stood still, and heartbeats may wait unread."""
+"""A timer that fires later than this means that the process was paused, and heartbeats may be waiting unread."""
 
 Item = TypeVar("Item", bound=Hashable)
 
 
 class Deadlines(Generic[Item]):
-    """Calls ``due`` with what was ``set`` when its time has come. Times are nanoseconds of the environment's clock.
+    """Calls ``due`` with each item when its deadline passes. Times are nanoseconds on the environment's clock.
 
-    Only time in which this process runs counts: each time that it stood still puts all deadlines off by as much, but for one pulse at most.
+    Only time in which the process runs counts. A pause postpones all deadlines by its length, less at most one pulse.
     """
 
     def __init__(self, env: Environment, due: Callable[[Item], None]) -> None:
@@ -25,12 +25,12 @@ class Deadlines(Generic[Item]):
         self._due = due
         self._when: dict[Item, int] = {}
         self._heap: list[tuple[int, int, Item]] = []
-        """May be too early: ``_when`` is right."""
+        """An entry may be too early; ``_when`` has the true deadline."""
         self._number = 0
         self._timer: Timer | None = None
         self._next = 0
         self._paused = 0
-        """For how long this process stood still until now. ``_when`` and ``_heap`` are without it."""
+        """The total time that the process has been paused. ``_when`` and ``_heap`` exclude it."""
 
     def __contains__(self, item: Item) -> bool:
         return item in self._when
@@ -39,7 +39,7 @@ class Deadlines(Generic[Item]):
         return len(self._when)
 
     def set(self, item: Item, when: int) -> None:
-        """In place of another one that it may have."""
+        """Set or replace the item's deadline."""
         when -= self._paused + self._lateness()
         before = self._when.get(item)
         self._when[item] = when
@@ -48,9 +48,11 @@ class Deadlines(Generic[Item]):
             self._arm()
 
     def drop(self, item: Item) -> None:
+        """Remove the item's deadline, if it has one."""
         self._when.pop(item, None)
 
     def clear(self) -> None:
+        """Remove all deadlines."""
         self._when.clear()
         self._heap.clear()
         if self._timer is not None:
@@ -58,7 +60,7 @@ class Deadlines(Generic[Item]):
             self._timer = None
 
     def age(self, duration: int) -> None:
-        """All deadlines are ``duration`` earlier, but not in the past: that would look as if this process had stood still."""
+        """Move all deadlines ``duration`` earlier, but not into the past, which would look like a pause."""
         now = self._env.now() - self._paused
         self._when = {item: max(when - duration, min(when, now)) for item, when in self._when.items()}
         self._heap.clear()
@@ -82,7 +84,7 @@ class Deadlines(Generic[Item]):
         self._timer = self._env.call_at(self._next, self._fire)
 
     def _lateness(self) -> int:
-        """For how long this process has stood still, if the timer has not seen it yet."""
+        """Return the length of a pause that the timer has not yet accounted for."""
         late = self._env.now() - self._next if self._timer is not None else 0
         return late if late > _LATE else 0
 

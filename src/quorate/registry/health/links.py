@@ -1,6 +1,7 @@
-"""Questions from one member to another, each answered with yes or no.
+"""Carries heartbeats and vote requests from one member to another. Each message gets a yes or no in reply.
 
-A link keeps its connection and has one request under way. The questions that come meanwhile go together in the next request.
+A link keeps its connection open and has at most one request in flight. Messages that arrive meanwhile are batched into
+the next request.
 """
 
 import contextlib
@@ -20,20 +21,22 @@ log = logging.getLogger(__name__)
 
 TIMEOUT_MS: Final = 1000
 MISDIRECTED: Final = 421
-"""The status for a request that names another member."""
+"""The HTTP status for a request that names another member."""
 _BATCH_MAX: Final = 500
-"""Questions in one request. Their answers fit into ``net.http.client.BODY_MAX``."""
+"""The maximum number of messages per request. Their replies fit in ``net.http.client.BODY_MAX``."""
 _BATCH_BYTES_MAX: Final = 64 << 10
-"""Of a request with more than one question."""
+"""The size limit of a request with more than one message."""
 
 ReplyCallback = Callable[[bool], None]
 
 
 class CheckMessage(NamedTuple):
+    """A heartbeat for a check, or a request for a vote on its expiry."""
+
     key: Key
     check: str
     state: str
-    """What the asking member has in its catalogue: the check's status for a heartbeat, its stamp for a vote."""
+    """The sender's view of the check: its status for a heartbeat, or its stamp for a vote."""
 
 
 def _pack(messages: list[CheckMessage]) -> bytes:
@@ -42,7 +45,7 @@ def _pack(messages: list[CheckMessage]) -> bytes:
 
 
 def unpack_messages(body: bytes) -> list[CheckMessage]:
-    """Raises ValueError, RecursionError."""
+    """Decode a request body. Raises ValueError or RecursionError."""
     rows = json_body.loads(body)
     if not isinstance(rows, list) or not all(
         isinstance(row, list) and all(isinstance(part, str) for part in row) for row in rows
@@ -52,17 +55,17 @@ def unpack_messages(body: bytes) -> list[CheckMessage]:
 
 
 class PeerLink:
-    """To ``path`` of the member ``name`` at ``address``, which is "host:port"."""
+    """A connection to ``path`` on the member ``name`` at ``address``, which is "host:port"."""
 
     def __init__(self, env: Environment, name: str, address: str, path: str, token: str) -> None:
         self.address = address
         self.broken = False
-        """The latest request got no answer."""
+        """True if the latest request got no valid response."""
         self._env = env
         self._name = name
         self._path = path
         self._status = 0
-        """Of the latest answer."""
+        """The HTTP status of the latest response."""
         self._headers = (("X-Consul-Token", token),) if token else ()
         self._waiting: dict[CheckMessage, list[ReplyCallback]] = {}
         self._exchange: Exchange | None = None
@@ -70,14 +73,14 @@ class PeerLink:
         self._closing = False
 
     def send(self, message: CheckMessage, on_reply: ReplyCallback) -> None:
-        """No answer counts as no."""
+        """Queue a message. ``on_reply`` receives False if no reply arrives."""
         self._waiting.setdefault(message, []).append(on_reply)
         if not self._busy:
             self._busy = True
             self._env.call_soon(self._flush)
 
     def close(self) -> None:
-        """End the connection once all questions are answered."""
+        """Close the connection once all messages have replies."""
         self._closing = True
         if not self._busy and self._exchange is not None:
             self._exchange.cancel()
@@ -114,9 +117,9 @@ class PeerLink:
                 )
             elif not self.broken:
                 log.warning(
-                    "the member at %s does not answer %s: %s", self.address, self._path, status or body.decode()
+                    "the member at %s does not respond to %s: %s", self.address, self._path, status or body.decode()
                 )
-            # a heartbeat that came late would keep a dead instance
+            # Queued messages fail too, because a late heartbeat would keep a dead instance alive.
             callbacks_by_message += self._waiting.values()
             self._waiting = {}
             replies = [False] * len(callbacks_by_message)

@@ -1,10 +1,12 @@
-"""Health over time: what expires without heartbeats, and what is removed after it was critical for long.
+"""Expires TTL checks that get no heartbeats, and removes instances that stay critical.
 
-Every member hears every heartbeat and keeps every time to live, in memory. When one is over, the member asks for votes (``witnesses``) and writes the expiry.
-The member that looks after the record (``members``) asks first. Only that member runs its other checks, and removes it after it was critical for long.
+Every member receives every heartbeat and tracks every TTL in memory. When a TTL runs out, the member requests votes
+(``witnesses``) and writes the expiry. The record's owner (``catalog.members``) does so first. Only the owner runs the
+record's other checks, and removes it after it has been critical for too long.
 
-A vote is a promise: the member vouches for no further heartbeat of that check until the check's stamp changes. A late heartbeat is then written to the record.
-That raises the stamp, and an expiry is written only over the stamp that was voted on.
+A vote is a promise: the voter vouches for no further heartbeat of that check until the check's stamp changes. A late
+heartbeat is then written to the record. That raises the stamp, and an expiry is written only if the stamp is still the
+one that was voted on.
 """
 
 import logging
@@ -29,17 +31,17 @@ log = logging.getLogger(__name__)
 
 EXPIRED: Final = "TTL expired"
 _OWNER_DELAY: Final = 20 * MILLISECOND
-"""The member that looks after a record asks so long after the time to live: the others heard the heartbeat a little later."""
+"""The owner requests votes this long after the TTL, because the others received the heartbeat slightly later."""
 _NON_OWNER_DELAY: Final = 250 * MILLISECOND
-"""The other members ask so long after it."""
+"""The other members request votes this long after the TTL."""
 _RETRY_DELAY: Final = 200 * MILLISECOND
-"""Until the change is written."""
+"""The interval between attempts until the change is written."""
 _PRESERVED_INTERVAL: Final = 1000 * MILLISECOND
-"""A lease that self-preservation keeps is looked at so often."""
+"""The interval at which a lease that self-preservation keeps is checked again."""
 _VOTE_LIFETIME: Final = 2000 * MILLISECOND
-"""Older votes are asked for again, for the members may have changed."""
+"""Older votes are requested again, because the membership may have changed."""
 _IN_FLIGHT_MAX: Final = 500
-"""Polls and writes under way. With more, the votes would be too old before their write has its turn."""
+"""The limit for polls and writes in progress. With more, votes would expire before their write runs."""
 _EXPIRY: Final = 0
 _REMOVAL: Final = 1
 
@@ -49,27 +51,29 @@ Change = Callable[[Key, Callable[[Record | None], Record | None], Done], None]
 
 
 def node_key(name: str) -> Key:
-    """Of a node where instances have theirs, too."""
+    """Return the key that stands for a node among the keys of instances."""
     return Key("", "", name)
 
 
 def expires(check: Check) -> bool:
-    """Whether the check has a time to live that runs."""
+    """Return whether the check has a running TTL."""
     return check.kind == TTL and (check.status != CRITICAL or check.remove_after_ms == 0)
 
 
 def renews(before: Record | None, check: Check) -> bool:
-    """Whether writing the check to the record counts as a heartbeat. An output does not: it may be written minutes after it came."""
+    """Return whether writing the check counts as a heartbeat. New output does not, as it may be written minutes
+    late.
+    """
     was = before.check(check.id) if before is not None else None
     return was is None or check.stamp > was.stamp or was._replace(output=check.output, stamp=check.stamp) != check
 
 
 def stamped(edit: Callable[[_Record | None], _Record | None]) -> Callable[[_Record | None], _Record | None]:
-    """The same edit, which also raises the stamps of the checks that it renews. The other checks keep theirs."""
+    """Wrap an edit so that it raises the stamps of the checks that it renews. Other checks keep their stamps."""
 
     def stamp(before: Record, check: Check) -> Check:
         was = before.check(check.id) or check
-        # above the version, so that a check which was removed and added again has a new stamp
+        # The stamp exceeds the version, so a check that was removed and added again gets a new stamp.
         return check._replace(stamp=max(before.version, was.stamp) + 1 if renews(before, check) else was.stamp)
 
     def stamping(before: _Record | None) -> _Record | None:
@@ -89,18 +93,22 @@ class _Timeout(NamedTuple):
     check: str
 
     def state(self, record: Record, check: Check) -> str:
-        """What must stay the same from the decision to its write."""
+        """Return the state that must stay unchanged between the decision and its write."""
         return f"{record.created}/{check.stamp}" if self.kind == _EXPIRY else str(record.modified)
 
 
 class _Decision(NamedTuple):
     state: str
     requested_at: int
-    """When the votes were asked for."""
+    """The time at which the votes were requested."""
 
 
 class HealthMonitor:
-    """``change`` writes a record. The key of a node is its ``node_key``. The other members are reached through ``members_env``, with ``token``."""
+    """Tracks the TTLs and removal deadlines of all checks.
+
+    ``change`` writes a record, and identifies a node by its ``node_key``. Requests to other members go through
+    ``members_env`` and carry ``token``.
+    """
 
     def __init__(
         self,
@@ -123,36 +131,36 @@ class HealthMonitor:
         self._change = change
         self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due)
         self._kept: dict[Key, list[_Timeout]] = {}
-        """Deadlines by record."""
+        """The timeouts of each record."""
         self._heard: dict[_Timeout, int] = {}
-        """When this member learned of the latest heartbeat, or of the check itself."""
+        """The time at which this member learned of the latest heartbeat, or of the check itself."""
         self._voted: set[_Timeout] = set()
-        """This member has voted for their expiry, at their present stamps."""
+        """The expiries that this member has voted for, at the checks' current stamps."""
         self._overdue: OrderedDict[_Timeout, None] = OrderedDict()
-        """They wait in line for a poll, and have no deadline meanwhile."""
+        """The queue of expiries that wait for a poll. They have no deadline meanwhile."""
         self._syncing = False
         self._polls = 0
-        """Under way."""
+        """The number of polls in progress."""
         self._ending: dict[Key, dict[_Timeout, _Decision]] = {}
-        """What is being written, or goes into the record's next write."""
+        """The decisions that are being written, or that wait for the record's next write."""
         self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
         catalog.listeners.append(lambda key, before, after: self._changed(key, before, after))
         catalog.node_listeners.append(lambda name, before, after: self._changed(node_key(name), before, after))
 
     def hear(self, heartbeat: CheckMessage) -> None:
-        """Begin the time to live anew."""
+        """Restart the check's TTL."""
         record, check = self._find(heartbeat)
         if record is not None and check is not None and expires(check):
             self._renew(_Timeout(_EXPIRY, heartbeat.key, check.id), record, check)
 
     def vouch(self, heartbeat: CheckMessage) -> bool:
-        """Whether a heartbeat that this member has heard needs no write, as far as this member knows."""
+        """Return whether, as far as this member knows, a received heartbeat needs no write."""
         _, check = self._find(heartbeat)
         voted = _Timeout(_EXPIRY, heartbeat.key, heartbeat.check) in self._voted
         return check is not None and check.status == heartbeat.state and not voted
 
     def members_changed(self) -> None:
-        """Another member may look after a record now."""
+        """Re-evaluate all records, because their owners may have changed."""
         self.witnesses.members_changed()
         for key, instance in self._catalog.all().items():
             self._changed(key, instance, instance)
@@ -160,15 +168,16 @@ class HealthMonitor:
             self._changed(node_key(name), node, node)
 
     def unheard(self, duration: int) -> None:
-        """All heartbeats came ``duration`` earlier, also for the votes of this member."""
+        """Move all heartbeats ``duration`` into the past, which also affects this member's votes."""
         self.witnesses.age(duration)
         self._heard = {timeout: when - duration for timeout, when in self._heard.items()}
 
     def age(self, duration: int) -> None:
-        """Let time pass for checks, once every member counts it (``unheard``)."""
+        """Move all deadlines ``duration`` earlier. Call this after ``unheard`` has run on every member."""
         self._deadlines.age(duration)
 
     def stop(self) -> None:
+        """Stop all timers, checks and links."""
         self._kept.clear()
         self._overdue.clear()
         self._deadlines.clear()
@@ -186,12 +195,12 @@ class HealthMonitor:
         wait = _OWNER_DELAY if self._members.mine(record) else _NON_OWNER_DELAY
         if self._preservation is not None and check.remove_after_ms == 0:
             self._preservation.keep(timeout)
-            # all members count the leases in the same order, or each would end a share of its own
+            # All members must count the leases in the same order, or each would evict its own share.
             wait = _NON_OWNER_DELAY
         self._deadlines.set(timeout, now + check.ttl_ms * MILLISECOND + wait)
 
     def _silent(self, timeout: _Timeout, check: Check, slack: int = 0) -> bool:
-        """Whether this member has heard no heartbeat for the time to live."""
+        """Return whether this member has received no heartbeat for the check's TTL."""
         return timeout in self._heard and self._env.now() - self._heard[timeout] + slack >= check.ttl_ms * MILLISECOND
 
     def _changed(self, key: Key, before: Record | None, after: Record | None) -> None:
@@ -227,7 +236,7 @@ class HealthMonitor:
     def _forget(self, timeout: _Timeout, check: Check | None) -> None:
         if self._preservation is not None:
             if check is not None and self._silent(timeout, check, _NON_OWNER_DELAY):
-                # a lease that another member has ended counts here as well
+                # A lease that another member has evicted counts here too.
                 self._preservation.may_end(timeout)
             self._preservation.drop(timeout)
         self._deadlines.drop(timeout)
@@ -235,7 +244,7 @@ class HealthMonitor:
         self._voted.discard(timeout)
         self._overdue.pop(timeout, None)
 
-    # ---- the end of a time
+    # ---- expiry and removal
 
     def _due(self, timeout: _Timeout) -> None:
         record, check = self._find(timeout)
@@ -260,7 +269,7 @@ class HealthMonitor:
             self._env.call_soon(lambda: self._ensemble.sync_read(self._poll))
 
     def _poll(self, fresh: bool) -> None:
-        """Ask about those that have waited longest. One that stays joins the end of the line again."""
+        """Request votes for the longest-waiting expiries. One that is not written joins the end of the queue again."""
         now = self._env.now()
         while self._may_poll():
             timeout, _ = self._overdue.popitem(last=False)
@@ -297,11 +306,11 @@ class HealthMonitor:
             self._ending[timeout.key] = {}
             self._env.call_soon(partial(self._write, timeout.key))
         if timeout not in self._ending[timeout.key]:
-            log.info("%s: the time of its check %s is over", "/".join(filter(None, timeout.key)), timeout.check)
+            log.info("%s: check %s has expired", "/".join(filter(None, timeout.key)), timeout.check)
             self._ending[timeout.key][timeout] = decision
 
     def _write(self, key: Key) -> None:
-        """All that is decided for the record goes into one write."""
+        """Write all decisions for the record in one change."""
         decisions = dict(self._ending[key])
 
         def edit(record: Record | None) -> Record | None:
@@ -321,7 +330,7 @@ class HealthMonitor:
         self._change(key, edit, written)
 
     def _ended(self, before: Record | None, timeout: _Timeout, decision: _Decision) -> Record | None:
-        """The record after the decision; the same one if the decision no longer holds."""
+        """Return the record after the decision, or the same record if the decision no longer holds."""
         check = before.check(timeout.check) if before is not None else None
         if before is None or check is None or timeout.state(before, check) != decision.state:
             return before

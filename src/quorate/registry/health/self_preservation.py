@@ -1,7 +1,7 @@
-"""Eureka's self-preservation: when many leases end at once, the network between clients and members is more likely at fault than the instances.
+"""Eureka's self-preservation: if many leases expire at once, a network fault is more likely than dead instances.
 
-Where it is switched on, leases end only while those that are overdue, and those that ended within the last minute, are at most 15 % of all leases. So a
-registry that has few of them ends none: Eureka does the same.
+When it is enabled, leases are evicted only while the overdue leases and those evicted in the last minute make up at
+most 15 % of all leases. A registry with few leases therefore evicts none, as in Eureka.
 """
 
 from collections.abc import Hashable
@@ -16,27 +16,29 @@ Lease = TypeVar("Lease", bound=Hashable)
 
 
 class SelfPreservation(Generic[Lease]):
+    """Counts overdue and evicted leases, and decides whether another may be evicted."""
+
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._leases: dict[Lease, bool] = {}
-        """Whether each is overdue."""
+        """All leases, each with whether it is overdue."""
         self._overdue = 0
         self._ended: dict[Lease, int] = {}
-        """When, in nanoseconds; the oldest first."""
+        """The eviction times in nanoseconds, oldest first."""
 
     def keep(self, lease: Lease) -> None:
-        """It is a new lease, or has got a heartbeat."""
+        """Record a new lease or a heartbeat."""
         self._overdue -= self._leases.get(lease, False)
         self._leases[lease] = False
 
     def drop(self, lease: Lease) -> None:
-        """It is none any more. What is none at all does no harm."""
+        """Forget a lease, and count it as evicted if it was overdue. An unknown lease is ignored."""
         if self._leases.pop(lease, False):
             self._overdue -= 1
             self._ended[lease] = self._env.now()
 
     def may_end(self, lease: Lease) -> bool:
-        """No heartbeat came in time."""
+        """Mark a lease as overdue, and return whether it may be evicted."""
         if not self._leases.get(lease, True):
             self._leases[lease] = True
             self._overdue += 1

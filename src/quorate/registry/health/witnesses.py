@@ -1,6 +1,7 @@
-"""Two members know of each acknowledged heartbeat, and all members but one must vote for an expiry (decision 31).
+"""Replicates heartbeats among the members, and collects their votes on expiries (decision 31).
 
-So a member that knows the latest heartbeat takes part in each vote, and no vote waits for a dead member.
+Two members know of each acknowledged heartbeat, and all members but one must vote for an expiry. So every vote includes
+a member that knows the latest heartbeat, and no vote waits for a dead member.
 """
 
 import json
@@ -19,11 +20,11 @@ HEARTBEATS: Final = "/quorate/registry/v2/heartbeats"
 _VOTES: Final = "/quorate/registry/v2/votes"
 PATHS: Final = (HEARTBEATS, _VOTES)
 _GREETING: Final = CheckMessage(Key("", "", ""), "", "")
-"""A new member sends it among the heartbeats. Yes means that the other member has read the list of members since."""
+"""A new member sends this among its heartbeats. A yes means that the receiver has since read the member list."""
 
 
 class Witnesses:
-    """``hear`` takes a heartbeat from another member. ``vouch`` and ``vote`` give this member's answers, as ``Health`` does."""
+    """The protocol between members. ``hear``, ``vouch`` and ``vote`` are the handlers of ``HealthMonitor``."""
 
     def __init__(
         self,
@@ -43,17 +44,18 @@ class Witnesses:
         self._vouch = vouch
         self._vote = vote
         self._links: dict[str, dict[str, PeerLink]] = {}
-        """To the other members that live, by name and path."""
+        """The links to the other live members, by name and path."""
         self._session: int | None = None
-        """The one in which this member is on the list of members."""
+        """The session in which this member is on the member list."""
         self._joined = 0
-        """When it got there."""
+        """The time at which this member joined the list."""
         self._gone: dict[str, int] = {}
-        """When members left the list. They took what they had heard with them."""
+        """The times at which members left the list. Their knowledge of heartbeats is lost."""
         self._alone: dict[str, int] = {}
-        """Until when an older member may have acknowledged heartbeats alone, because it did not know of this one."""
+        """For each older member, the time until which it may have acknowledged heartbeats without this member."""
 
     def members_changed(self) -> None:
+        """Open and close links to match the member list, and greet the others after joining."""
         if self._ensemble.rereading or self._ensemble.stopped:
             return
         now, alive = self._env.now(), self._members.alive
@@ -72,20 +74,21 @@ class Witnesses:
                 links[HEARTBEATS].send(_GREETING, partial(self._greeted, self._alone, name))
 
     def age(self, duration: int) -> None:
-        """All changes of the members were ``duration`` earlier."""
+        """Move all membership changes ``duration`` into the past."""
         self._joined -= duration
         for times in (self._gone, self._alone):
             for name in times:
                 times[name] -= duration
 
     def stop(self) -> None:
+        """Close all links."""
         for name in list(self._links):
             self._drop(name)
         self._session = None
 
     @property
     def joined(self) -> int | None:
-        """Since when this member knows that it is on the list of members; None while it does not."""
+        """The time since which this member knows that it is on the member list, or None."""
         return self._joined if self._listed else None
 
     @property
@@ -101,10 +104,13 @@ class Witnesses:
         if yes:
             alone[name] = min(alone[name], self._env.now())
 
-    # ---- asking
+    # ---- requests to other members
 
     def broadcast(self, heartbeat: CheckMessage, witnessed: ReplyCallback) -> None:
-        """Send a heartbeat to all other members. ``witnessed`` is called once: with True if one of them vouches for it, or if there is none."""
+        """Send a heartbeat to all other members.
+
+        ``witnessed`` is called once, with True if one of them vouches for the heartbeat or if there is no other member.
+        """
         links = [links[HEARTBEATS] for links in self._links.values()]
         left = len(links)
         waiting = self._listed and not all(link.broken for link in links)
@@ -122,9 +128,10 @@ class Witnesses:
             witnessed(self._listed and not links)
 
     def poll(self, expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
-        """Call ``decided`` once: with True as soon as the votes prove that no heartbeat was acknowledged for ``ttl`` nanoseconds, else when all have answered.
+        """Request votes on an expiry. The member list must be up to date.
 
-        The list of members must be fresh.
+        ``decided`` is called once: with True as soon as the votes prove that no heartbeat was acknowledged for ``ttl``
+        nanoseconds, and otherwise with False when all members have replied.
         """
         since = self._env.now() - ttl
         if not self._listed or self._joined > since or not self._vote(expiry):
@@ -153,14 +160,14 @@ class Witnesses:
         for name, links in self._links.items():
             links[_VOTES].send(expiry, partial(voted, name))
 
-    # ---- answering
+    # ---- requests from other members
 
     def route(self, request: Request) -> Response | Pending:
-        """A request of another member."""
+        """Handle a request from another member."""
         if request.method != "POST":
             return method_not_allowed("POST")
         if ("to", self._members.name) not in request.query:
-            # or one member would count as several witnesses and voters
+            # Otherwise one member could count as several witnesses or voters.
             return error_response(MISDIRECTED, f"the request is for another member, expected to={self._members.name}")
         try:
             messages = unpack_messages(request.body)
@@ -177,7 +184,7 @@ class Witnesses:
 
         if all(replies := vouched(False)) or not self._ensemble.loaded or not self._ensemble.connected:
             return _response(replies)
-        # a no may cost a write, and this member may only be behind
+        # A no may cost a write, and this member may just be behind, so it syncs first.
         pending = Pending()
         self._ensemble.sync_read(lambda fresh: pending.respond(_response(vouched(fresh))))
         return pending
