@@ -14,7 +14,7 @@ from quorate.cli.interrupts import INTERRUPTED
 PATIENCE = 60.0
 SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
 MOMENTS = {
-    "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_hear", 2), ("select", 5)],
+    "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_read", 2), ("select", 5)],
     "explore": [("cb", 1), ("cb", 30), ("any", 100_000)],
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
     "up": [("cb", 1), ("cb", 30), ("_execute_child", 2), ("_set_role", 4)],
