@@ -1,13 +1,30 @@
-"""Quorate keeps distributed systems consistent: one package, drop-in for the servers teams use for it today.
+"""Quorate: coordination services for distributed systems, in one Python package.
 
-Floors (a module imports only from floors below its own, docs/architecture.md):
+It replaces ZooKeeper, Kafka, Redis Sentinel, Consul and Eureka, with their wire protocols and configuration files. It
+adds a Multi-Paxos key-value store and two-phase commit.
 
-    5  cli                      faces
-    4  node                     composition root: one process = the services its configuration names
-    3  zookeeper                services: wire codec, sessions, state machine
-    2  consensus                replication cores: contract, zab
-    1  runtime, storage         what the code above sees of the world: connections, time, disk
-    0  errors, binary           ground
+The protocol code does no I/O. It gets time, connections and files through ``common.environment`` and ``common.disk``,
+which ``runtime`` implements for production and ``simulation`` for deterministic tests.
+
+A package imports only the packages listed below it (see docs/architecture.md)::
+
+    cli                     argument parsing and output
+    simulation              deterministic simulation with fault injection
+    verification, fixtures  history checkers and the state explorer; pytest fixtures
+    testing                 real clusters for the tests of applications
+    node                    one module for each kind of server process
+    dashboard               the status web page
+    cluster                 ``quorate up``: the supervisor and status probes
+    transactions            two-phase commit across databases
+    eureka, optimistic      Eureka's API; optimistic concurrency control
+    consul                  Consul's HTTP and DNS APIs
+    registry                the service catalog and health checks
+    zookeeper, sentinel, kv, kafka
+                            the services
+    consensus               Zab and Multi-Paxos
+    runtime                 real sockets, files, TLS and processes
+    net, security, common   shared code without I/O
+    errors                  the exception hierarchy
 """
 
 __version__ = "0.1.0"

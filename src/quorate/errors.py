@@ -1,20 +1,23 @@
-"""The errors Quorate raises on purpose. Anything else that escapes is a bug of ours."""
+"""Quorate's exception hierarchy. Any other exception that escapes is a bug."""
 
 
 class QuorateError(Exception):
-    """Base of every error Quorate raises on purpose; its text is one sentence fit for a user."""
+    """The base class of all errors that Quorate raises deliberately. The message is one sentence for the user."""
 
 
 class UsageError(QuorateError):
-    """The user asked for something that cannot be done as asked (exit status 2)."""
+    """The user's request is invalid. The command exits with status 2."""
 
 
 class UnavailableError(UsageError):
-    """A port or folder is another process's, or an address is not there, maybe only for a moment: a service manager tries again (exit status 75)."""
+    """A port or directory is in use, or an address does not exist, possibly only for a moment.
+
+    The command exits with status 75, so that a service manager retries.
+    """
 
 
 class ConfigError(UsageError):
-    """A configuration file is wrong. The text starts with ``file:line:`` where a line is to blame."""
+    """A configuration file is invalid. The message starts with ``file:line:`` if the line is known."""
 
     def __init__(self, message: str, file: str | None = None, line: int | None = None) -> None:
         where = "" if file is None else f"{file}: " if line is None else f"{file}:{line}: "
@@ -24,11 +27,11 @@ class ConfigError(UsageError):
 
 
 class StorageError(QuorateError):
-    """The disk refused a read or a write; the member must stop and never acknowledge again."""
+    """A disk read or write failed. The member must stop and must not acknowledge anything more."""
 
 
 class CorruptionError(StorageError):
-    """Bytes on disk are not what was written, before the torn tail that a crash explains."""
+    """Data on disk is damaged in a way that a torn write during a crash does not explain."""
 
     def __init__(self, file: str, offset: int, message: str) -> None:
         super().__init__(f"{file}: offset {offset}: {message}")
@@ -37,8 +40,8 @@ class CorruptionError(StorageError):
 
 
 class RemoteProtocolError(QuorateError):
-    """A peer or client sent bytes that its protocol does not allow; its connection is closed."""
+    """A peer or client violated the protocol. Its connection is closed."""
 
 
 class LocalProtocolError(QuorateError):
-    """We were about to break the protocol: a bug of ours, raised before anything is sent."""
+    """This process was about to violate a protocol. This is a bug, and is raised before anything is sent."""

@@ -1,9 +1,10 @@
-"""Fixtures for pytest, which finds them by itself: ``zookeeper``, ``kv``, ``registry``, ``redis_sentinel`` and ``kafka``.
+"""The pytest plugin with the fixtures ``zookeeper``, ``kv``, ``registry``, ``redis_sentinel`` and ``kafka``.
 
-The first test that takes one starts its cluster, which all tests of the session share. Each test gets it empty and whole: data is removed, and faults are healed,
-before the test begins. In pyproject.toml or pytest.ini ``quorate_nodes`` says how many members a service has (default: 3).
+The first test that uses a fixture starts its cluster, which the whole session then shares. Before each test, all data
+is removed and all faults are healed. ``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per
+service (default: 3).
 
-When a test fails, its report has what was done to the members, and what they logged meanwhile.
+The report of a failed test lists the injected faults and what the members logged during the test.
 """
 
 import time
@@ -20,18 +21,18 @@ if TYPE_CHECKING:
     from quorate.testing.zookeeper import ZooKeeper
 
 _LINES: Final = 30
-"""Of each member's log that a report has at most."""
+"""The maximum number of lines from each member's log in a report."""
 _CLUSTERS: Final = pytest.StashKey[dict[str, "Cluster"]]()
 _MARKS: Final = pytest.StashKey[list[tuple["Cluster", float, dict[str, int]]]]()
-"""Of a test: its clusters, when it got them, and how long their logs were."""
+"""For each cluster that a test uses: the cluster, the time when the test got it, and the sizes of its logs then."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("quorate_nodes", "members of each service in quorate's fixtures: 1, 3 or 5", default="3")
+    parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
 
 
 def _cluster(request: pytest.FixtureRequest, service: str) -> "Cluster":
-    """Running, empty and whole."""
+    """Return the service's cluster, running, empty and without faults."""
     from quorate.testing.cluster import Cluster
 
     clusters = request.config.stash.setdefault(_CLUSTERS, {})
@@ -60,41 +61,41 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         began = marks[0][1]
         faults = sorted([fault for cluster, since, _ in marks for fault in cluster.faults if fault[0] >= since])
         lines = [f"{at - began:8.3f} s  {what}" for at, what in faults]
-        report.sections.append(("what was done to the members", "\n".join(lines) or "nothing"))
+        report.sections.append(("injected faults", "\n".join(lines) or "nothing"))
         for cluster, _, sizes in marks:
             for name, path in cluster.logs().items():
                 with path.open("rb") as file:
                     file.seek(sizes.get(name, 0))
-                    said = file.read().decode("utf-8", "replace").splitlines()
-                if said:
-                    report.sections.append((f"log of {name}", "\n".join(said[-_LINES:])))
+                    logged = file.read().decode("utf-8", "replace").splitlines()
+                if logged:
+                    report.sections.append((f"log of {name}", "\n".join(logged[-_LINES:])))
 
 
 @pytest.fixture
 def zookeeper(request: pytest.FixtureRequest) -> "ZooKeeper":
-    """An ensemble; ``zookeeper.hosts`` is for its clients."""
+    """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``."""
     return _cluster(request, "zookeeper").zookeeper
 
 
 @pytest.fixture
 def kv(request: pytest.FixtureRequest) -> "Kv":
-    """The key-value store, also with Consul's API."""
+    """Return the key-value store, which also serves Consul's API."""
     return _cluster(request, "kv").kv
 
 
 @pytest.fixture
 def registry(request: pytest.FixtureRequest) -> "Registry":
-    """The service registry: ``consul.catalog``, ``eureka``."""
+    """Return the service registry. Clients connect to ``registry.consul`` or ``registry.eureka``."""
     return _cluster(request, "registry").registry
 
 
 @pytest.fixture
 def redis_sentinel(request: pytest.FixtureRequest) -> "Sentinel":
-    """Sentinels over a real Redis or Valkey master and its replicas."""
+    """Return sentinels that monitor a real Redis or Valkey master and its replicas."""
     return _cluster(request, "sentinel").sentinel
 
 
 @pytest.fixture
 def kafka(request: pytest.FixtureRequest) -> "Kafka":
-    """Brokers; ``kafka.hosts`` is what clients call bootstrap servers."""
+    """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``."""
     return _cluster(request, "kafka").kafka

@@ -1,1 +1,1 @@
-"""The command line: what people and scripts start and read."""
+"""The ``quorate`` command: argument parsing and output."""

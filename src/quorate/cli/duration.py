@@ -1,4 +1,4 @@
-"""Durations as people write them on a command line: a number with s, m or h."""
+"""Parsing of command-line durations: a number with the unit s, m or h."""
 
 import re
 from typing import Final
@@ -10,7 +10,7 @@ _DURATION: Final = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)([smh]?)", re.ASCII)
 
 
 def seconds(option: str, text: str) -> float:
-    """Seconds; 0 for "". Raises UsageError, naming the ``option``, for what is not a time or none at all."""
+    """Return the duration in seconds, or 0 for "". Raises UsageError, naming ``option``, if it is invalid or zero."""
     if not text:
         return 0.0
     match = _DURATION.fullmatch(text)

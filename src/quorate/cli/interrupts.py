@@ -1,8 +1,9 @@
-"""Ctrl-C, in the same way for every command.
+"""Uniform Ctrl-C handling for all commands.
 
-Python's own way is an exception wherever the program happens to be. In a callback (of an import, a weak reference, the garbage collector) such an
-exception is reported as ignored, and the program goes on. Here Ctrl-C ends the program on the spot, whatever it does; a command that has something to
-do before it ends says so with ``noted``. ``quorate up`` and the servers have handlers of their own (``cluster.supervisor``, ``runtime.loop``).
+By default, Python raises KeyboardInterrupt wherever the program happens to be. Inside a callback of an import, a weak
+reference or the garbage collector, that exception is ignored and the program continues. Here, Ctrl-C exits immediately
+instead. A command that must clean up first uses ``noted``. ``quorate up`` and the servers install their own handlers
+(``cluster.supervisor``, ``runtime.loop``).
 """
 
 import os
@@ -12,17 +13,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 INTERRUPTED = 130
-"""The exit status: what a shell reports for a program that Ctrl-C ended."""
+"""The exit status that a shell reports for a program ended by Ctrl-C."""
 
 
 def end_at_once() -> None:
-    """From now on Ctrl-C ends the program, unless it was started with Ctrl-C ignored (by ``nohup``, or with ``&`` in a script)."""
+    """Make Ctrl-C exit the program, unless SIGINT was ignored at start-up (``nohup``, or ``&`` in a script)."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, _end)
 
 
 def _end(number: int, frame: object) -> None:
-    # it may have been interrupted while it wrote, or its reader may be gone
+    # The flush fails if the signal interrupted a write, or if the reader has exited.
     with suppress(Exception):
         sys.stdout.flush()
     os._exit(INTERRUPTED)
@@ -30,7 +31,7 @@ def _end(number: int, frame: object) -> None:
 
 @contextmanager
 def noted() -> Iterator[Callable[[], bool]]:
-    """Meanwhile Ctrl-C only makes the call that this gives return True. A second one ends the program at once."""
+    """Yield a function that returns whether Ctrl-C was pressed inside the context. A second Ctrl-C exits at once."""
     interrupted = False
 
     def note(number: int, frame: object) -> None:

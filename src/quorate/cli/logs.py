@@ -1,4 +1,4 @@
-"""How a server process logs: one line per event on standard error, in the form that readers of ZooKeeper's logs know."""
+"""Logging for server processes: one line per event on standard error, in the style of ZooKeeper's log."""
 
 import argparse
 import logging
@@ -7,17 +7,15 @@ LEVELS = ("debug", "info", "warning", "error")
 
 
 def add_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--log-level", choices=LEVELS, default="info", help="least severe events to log (default: info)"
-    )
+    parser.add_argument("--log-level", choices=LEVELS, default="info", help="the minimum level to log (default: info)")
 
 
 def configure(level: str, my_id: int | None) -> None:
-    """Log events of ``level`` and above, marked with the member's number; None: it is no member of anything."""
-    # WARNING and CRITICAL are longer than the column; the others line up
+    """Log events of ``level`` and above, tagged with the member ID ``my_id`` unless it is None."""
+    # WARNING and CRITICAL are too long for the column.
     logging.addLevelName(logging.WARNING, "WARN")
     logging.addLevelName(logging.CRITICAL, "FATAL")
-    # no thread or process names in the lines, so none are looked up
+    # The format has no thread or process names, so skip looking them up.
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     handler = logging.StreamHandler()
     mark = "" if my_id is None else f" [myid:{my_id}]"

@@ -1,7 +1,8 @@
-"""The program ``quorate``: turns errors into one sentence and an exit status.
+"""The entry point of ``quorate``. It turns errors into one sentence and an exit status.
 
-Exit statuses: 0 for success, 1 for a failure, 2 for a user's mistake, 75 for a port, address or folder that is unavailable, 130 after Ctrl-C. An exception that is none of ours is a bug and keeps its
-traceback. Little is imported before Ctrl-C is taken care of.
+The exit status is 0 for success, 1 for a failure, 2 for a usage error, 75 for an unavailable port, address or
+directory, and 130 after Ctrl-C. An unexpected exception is a bug, and keeps its traceback. Little is imported before
+the Ctrl-C handler is installed.
 """
 
 import os
@@ -14,7 +15,11 @@ from quorate.runtime.process.platform_check import require_linux
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the program with ``argv`` (without its name) and return its exit status. Without ``argv`` this process is the program."""
+    """Run the command and return its exit status.
+
+    Args:
+        argv: The arguments, without the program name. If None, ``sys.argv`` is used and Ctrl-C exits the process.
+    """
     if argv is None:
         interrupts.end_at_once()
     from quorate.cli import commands
@@ -23,13 +28,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         require_linux()
         return commands.run(sys.argv[1:] if argv is None else argv)
     except UnavailableError as error:
-        return _say(error, os.EX_TEMPFAIL)
+        return _report(error, os.EX_TEMPFAIL)
     except UsageError as error:
-        return _say(error, 2)
+        return _report(error, 2)
     except (QuorateError, OSError) as error:
-        return _say(error, 1)
+        return _report(error, 1)
 
 
-def _say(error: Exception, status: int) -> int:
+def _report(error: Exception, status: int) -> int:
     sys.stderr.write(f"quorate: {' '.join(str(error).split())}\n")
     return status

@@ -1,8 +1,8 @@
-"""The log of a server that stands in for Redis: where its configuration says, in lines that readers of Redis's logs know.
+"""Logging for sentinels, with Redis's destinations and line format.
 
     4711:X 18 Dec 2026 16:41:45.233 # +switch-master mymaster 127.0.0.1 6379 127.0.0.1 6380
 
-The marks are ``.`` debug, ``-`` verbose, ``*`` notice, ``#`` warning. ``X`` is a sentinel.
+The level marks are ``.`` debug, ``-`` verbose, ``*`` notice and ``#`` warning. The role ``X`` means sentinel.
 """
 
 import logging
@@ -29,16 +29,16 @@ class _Lines(logging.Formatter):
 
 
 def configure(config: SentinelConfig) -> None:
-    """Raises UsageError if the log file cannot be written. Called in the process that serves."""
+    """Set up logging in the serving process. Raises UsageError if the log file cannot be written."""
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     handlers: list[logging.Handler] = []
     if config.logfile:
-        # imported here because it takes a while, and members of `quorate up` need none
+        # Imported here because it is slow to load, and the members of ``quorate up`` do not need it.
         from logging.handlers import WatchedFileHandler
 
         path = os.path.join(config.directory, config.logfile)
         try:
-            # opened again when a program that rotates logs has moved it
+            # This handler reopens the file after log rotation.
             handlers.append(WatchedFileHandler(path, encoding="utf-8", errors="surrogateescape"))
         except OSError as error:
             raise UsageError(f"the log file {path} cannot be written: {(error.strerror or '').lower()}") from None

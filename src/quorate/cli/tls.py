@@ -1,4 +1,4 @@
-"""The options of commands that speak to members with TLS."""
+"""The TLS options of client commands."""
 
 import argparse
 import os
@@ -15,9 +15,9 @@ _AUTHORITY, _CERTIFICATE, _KEY = "QUORATE_CACERT", "QUORATE_CERT", "QUORATE_CERT
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("TLS", "for members whose configuration has a [tls] table")
     for name, variable, what in (
-        ("--cacert", _AUTHORITY, "speak TLS, and believe members whose certificates these authorities signed"),
-        ("--cert", _CERTIFICATE, "the client's own certificate, if members ask for one"),
-        ("--cert-key", _KEY, "the key of --cert, if it is in a file of its own"),
+        ("--cacert", _AUTHORITY, "use TLS, and trust the CAs in this file"),
+        ("--cert", _CERTIFICATE, "the client certificate, if the members require one"),
+        ("--cert-key", _KEY, "the key of --cert, if it is in a separate file"),
     ):
         group.add_argument(
             name, metavar="FILE.pem", default=os.environ.get(variable, ""), help=f"{what} (default: ${variable})"
@@ -25,7 +25,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def context(arguments: argparse.Namespace) -> "ssl.SSLContext | None":
-    """None without TLS. Raises UsageError."""
+    """Return the client's SSL context, or None without TLS. Raises UsageError."""
     if not arguments.cacert:
         if arguments.cert:
             raise UsageError("--cert is for TLS: name the members' authority with --cacert")

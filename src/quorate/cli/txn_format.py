@@ -1,4 +1,4 @@
-"""Transactions as ``quorate txn`` shows them: tables for people, and the same as JSON."""
+"""The output of ``quorate txn``, as text tables and as JSON."""
 
 import datetime
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ NOTHING = "-"
 
 
 def age(seconds: float) -> str:
-    """Two units at most: ``12s``, ``3m05s``, ``2h10m``, ``3d04h``."""
+    """Format a duration with at most two units: ``12s``, ``3m05s``, ``2h10m``, ``3d04h``."""
     whole = max(0, int(seconds))
     if whole < 60:
         return f"{whole}s"
@@ -28,7 +28,7 @@ def age(seconds: float) -> str:
 
 
 def clock(seconds: float) -> str:
-    """UTC, to the second."""
+    """Format a Unix time in UTC, to the second."""
     return datetime.datetime.fromtimestamp(seconds, datetime.UTC).strftime("%Y-%m-%d %H:%M:%SZ")
 
 
@@ -45,7 +45,7 @@ def survey_text(survey: Survey, everything: bool) -> str:
     else:
         parts.append("no transactions\n" if everything else "nothing is unfinished\n")
     if survey.foreign:
-        foreign: list[tuple[str, ...]] = [("foreign branch", "participant", "age", "owner", "left alone, for it is")]
+        foreign: list[tuple[str, ...]] = [("foreign branch", "participant", "age", "owner", "why it is left alone")]
         foreign += [
             (one.name, one.participant, NOTHING if one.age is None else age(one.age), one.owner or NOTHING, one.why)
             for one in survey.foreign
@@ -172,9 +172,9 @@ def examined_text(examined: TransactionReport) -> str:
 
 def _branch(found: BranchStatus) -> tuple[str, ...]:
     prepared = found.prepared
-    outcome = f"cannot be asked: {found.error}" if found.error else found.outcome.value if found.outcome else NOTHING
+    outcome = f"cannot be queried: {found.error}" if found.error else found.outcome.value if found.outcome else NOTHING
     if prepared is not None and prepared.live:
-        outcome += ", and its connection is there"
+        outcome += ", and its connection is open"
     since = NOTHING if prepared is None or prepared.age is None else f"{age(prepared.age)} ago"
     token = found.branch.token if found.branch is not None else ""
     return (found.participant, outcome, token or NOTHING, since, (prepared.owner if prepared else "") or NOTHING)
@@ -182,12 +182,12 @@ def _branch(found: BranchStatus) -> tuple[str, ...]:
 
 def _blocking(found: BranchStatus) -> str:
     if found.blocking is None:
-        return f"what it locks at {found.participant} cannot be asked: {found.blocking_error}\n"
+        return f"its locks at {found.participant} cannot be queried: {found.blocking_error}\n"
     blocking = found.blocking
     note = f" ({blocking.note})" if blocking.note else ""
     text = f"locks at {found.participant}{note}: {', '.join(blocking.locks) or 'none'}\n"
     if not blocking.waiters:
-        return text + f"nobody at {found.participant} waits for it\n"
+        return text + f"no session at {found.participant} waits for it\n"
     rows = [("waiting session", "for", "on", "statement")]
     rows += [
         (
@@ -270,19 +270,19 @@ def acknowledged_json(record: DecisionRecord) -> dict[str, Any]:
 
 
 def report_rows(report: SweepReport) -> list[tuple[str, str, str]]:
-    """What was done or found, transaction and participant of each."""
+    """Return (event, transaction, participant) for everything that the sweep did or found."""
     return [
         *[("committed", gtid, name) for gtid, name in report.committed],
         *[("rolled back", gtid, name) for gtid, name in report.aborted],
         *[(f"prepared for {age(old)}", gtid, name) for gtid, name, old in report.in_doubt],
         *[(f"{what} against its decision", gtid, name) for gtid, name, what in heuristics(report)],
-        *[("decided, and cannot be told whether it is done here", gtid, name) for gtid, name in report.unknown],
+        *[("decided, but its outcome here is unknown", gtid, name) for gtid, name in report.unknown],
         *[("foreign, left alone", what, name) for name, what in report.foreign],
     ]
 
 
 def heuristics(report: SweepReport) -> list[tuple[str, str, str]]:
-    """Each once: those that were found now are recorded too, most of them."""
+    """Return the heuristic outcomes without duplicates. Most newly found ones are also in the log."""
     return list(dict.fromkeys([*report.heuristic, *report.unresolved]))
 
 

@@ -17,22 +17,27 @@ _SOCKET = "admin.sock"
 _PREFIX = "/quorate/v1/"
 _STATUS_SECONDS = 5.0
 _GRACE_SECONDS = 5.0
-"""After what a change may take; then its leader is taken for dead."""
+"""The extra time after a change's own timeout before its leader is considered dead."""
 _LEADER_SECONDS = 40.0
-"""For somebody to lead, or to answer."""
+"""The time to wait for a leader to be elected, or to respond."""
 _PAUSE_SECONDS = 0.2
 _NO_LEADER = 503
 _WRONG = 400
-_AGAIN = "then the same command may be given again: it goes on where this one ended"
+_AGAIN = "then run the same command again to resume"
 
 
-def sockets(layout: str) -> list[str]:
-    """Where members that run here may be asked. ``layout``: a data folder, or a member's configuration file. Raises UsageError."""
-    folder = layout
-    if not os.path.isdir(layout):
-        folder = os.path.join(
-            os.path.dirname(os.path.abspath(layout)), toml.read(layout).table("node").text("data_dir")
-        )
+def sockets(path: str) -> list[str]:
+    """Return the admin sockets of the members on this machine.
+
+    Args:
+        path: A data directory, or a member's configuration file.
+
+    Raises:
+        UsageError: No socket was found.
+    """
+    folder = path
+    if not os.path.isdir(path):
+        folder = os.path.join(os.path.dirname(os.path.abspath(path)), toml.read(path).table("node").text("data_dir"))
     own = os.path.join(folder, _SOCKET)
     found = (
         [own]
@@ -41,30 +46,31 @@ def sockets(layout: str) -> list[str]:
     )
     if not found:
         raise UsageError(
-            f"no member of a store has run in {folder}: name the data folder of one that runs here with --data-dir, or its configuration with --file"
+            f"no member of a store has run in {folder}: name the data folder of one that runs here with --data-dir, "
+            "or its configuration with --file"
         )
     return found
 
 
 class AdminClient:
-    """Known by the sockets of some members. ``seconds``: what a change may take in a group."""
+    """A client that tries several members' ``sockets``. ``seconds`` is the timeout for a change in one group."""
 
     def __init__(self, sockets: list[str], seconds: float) -> None:
         self._sockets = sockets
         self._seconds = seconds
 
     def status(self) -> dict[str, Any]:
-        """Of the first member that answers. Raises QuorateError."""
+        """Return the status from the first member that responds. Raises QuorateError."""
         status, body = self._request("GET", "status", _STATUS_SECONDS)
         if status != http.client.OK or not isinstance(body, dict):
-            raise QuorateError(f"the member answers with status {status}")
+            raise QuorateError(f"the member responded with status {status}")
         return body
 
     def groups(self) -> list[int]:
         return [group["group"] for group in self.status()["groups"]]
 
     def leader(self, group: int) -> int:
-        """Waits until there is one. Raises QuorateError."""
+        """Return the ID of the group's leader, waiting until there is one. Raises QuorateError."""
 
         def poll() -> int | None:
             known = next(found for found in self.status()["groups"] if found["group"] == group)
@@ -81,12 +87,12 @@ class AdminClient:
             found = poll()
             if found is not None or time.monotonic() > deadline:
                 return found
-            # who answered may be cut off from the others, or removed: another one is asked first
+            # The member that responded may be partitioned or removed, so try another one first.
             self._sockets = [*self._sockets[1:], *self._sockets[:1]]
             time.sleep(_PAUSE_SECONDS)
 
     def change(self, group: int, method: str, path: str, body: dict[str, str] | None = None) -> None:
-        """Have it made by the group's leader, whoever it is by then. Raises QuorateError with what it says."""
+        """Send a membership change, retrying until the group's current leader accepts it. Raises QuorateError."""
         reason = ""
 
         def attempt() -> bool | None:
@@ -107,7 +113,7 @@ class AdminClient:
             raise QuorateError(f"group {group}: {reason}; {_AGAIN}")
 
     def _request(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:
-        """The first member that can be reached. Raises QuorateError."""
+        """Send a request to the first reachable member, and return the status and body. Raises QuorateError."""
         reasons = []
         for address in self._sockets:
             connection = UnixHttpConnection(address, seconds)
@@ -120,17 +126,17 @@ class AdminClient:
                 continue
             finally:
                 connection.close()
-            # another one may be stopped, and keep whoever asks it waiting
+            # Prefer this member from now on. Another one may be paused, and would make each request wait.
             self._sockets = [address, *[other for other in self._sockets if other != address]]
             try:
                 return response.status, json.loads(data)
             except ValueError:
                 return response.status, data.decode("utf-8", "replace").strip()
-        raise QuorateError(f"no member answers: {'; '.join(reasons)}")
+        raise QuorateError(f"no member responds: {'; '.join(reasons)}")
 
 
 class UnixHttpConnection(http.client.HTTPConnection):
-    """HTTP over a member's socket."""
+    """An HTTP connection over a member's unix socket."""
 
     sock: socket.socket
 

@@ -15,19 +15,19 @@ NOT_SERVING = frozenset((STARTING, ELECTING, SILENT, DOWN))
 
 
 class RoleProbe(NamedTuple):
-    """How to ask a child for its role if its program is not ours and does not report."""
+    """The way to poll the role of an external program, which does not report it itself."""
 
     host: str
     port: int
     probe: StatusProbe
     role: Callable[[bytes], str]
-    """By the answer; empty if it does not serve."""
+    """Extracts the role from the response. An empty role means that the child is not serving."""
     pause: float = 0.0
-    """Seconds before it is started again."""
+    """The delay in seconds before the child is restarted."""
 
 
 class Child:
-    """A process that the supervisor runs, and what it knows of it."""
+    """A supervised process and its state."""
 
     __slots__ = (
         "address",
@@ -50,7 +50,7 @@ class Child:
         "role",
         "role_probe",
         "served",
-    )  # fmt: skip
+    )
 
     def __init__(
         self,
@@ -64,8 +64,15 @@ class Child:
         ports: Mapping[str, int] = MappingProxyType({}),
         no_clock_advance_reason: str = "",
     ) -> None:
-        """``address`` and ``page``: where clients and people find it, for the table that is shown. ``after``: it is started once that one answers. ``ports``: all of them,
-        by name. ``no_clock_advance_reason``: why tests cannot let time pass for it."""
+        """Describe a child that has not been started yet.
+
+        Args:
+            address: The client address that the status table shows.
+            page: The status page that the status table shows.
+            after: Another child that must respond before this one is started.
+            ports: All of its ports, by name.
+            no_clock_advance_reason: The reason why tests cannot advance its clock, if any.
+        """
         self.name = name
         self.address = address
         self.page = page
@@ -77,15 +84,15 @@ class Child:
         self.ports = ports
         self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False
-        """It was ended on purpose, and stays so."""
+        """True if the child was stopped deliberately and must not be restarted."""
         self.line: socket.socket | None = None
-        """On which its process hears of faults (``runtime.net.faults``)."""
+        """The socket on which its process receives injected faults (``runtime.net.faults``)."""
         self.process: subprocess.Popen[bytes] | None = None
         self.role = DOWN
         self.reported_role = STARTING
-        """The role that it told last."""
+        """The role that it last reported."""
         self.served = False
-        """This process has."""
+        """True once the current process has been serving."""
         self.heard_at = 0.0
         self.restart_at = 0.0
         self.backoff = FIRST_BACKOFF
@@ -93,7 +100,7 @@ class Child:
 
     @property
     def held(self) -> bool:
-        """Whether it is not to be started now: it waits for another one, or was ended on purpose."""
+        """True if the child must not be started now: it waits for another child, or was stopped deliberately."""
         return self.off or (self.after is not None and not self.after.heard_at)
 
     @property

@@ -1,6 +1,7 @@
-"""The other end of ``quorate fault`` and ``quorate.testing``: what a supervisor does to its children on request.
+"""The server side of ``quorate fault`` and ``quorate.testing``: it injects faults into the supervisor's children.
 
-Requests and answers are JSON objects, one a line, on a unix socket. An answer comes when the fault has struck or is over, or when what was waited for has come.
+Requests and responses are JSON objects, one per line, on a unix socket. The response is sent when the request has taken
+effect, or when the awaited condition holds.
 """
 
 import json
@@ -18,30 +19,30 @@ from quorate.errors import UsageError
 
 _LINE_MAX: Final = 1 << 16
 _TIMEOUT_S: Final = 20.0
-"""Seconds that a request waits for what it asked for."""
+"""The time that a request may wait for its condition."""
 
 _UNREAD: Final = 0.5
-"""Seconds that an answer may wait for a client that does not read."""
+"""The send timeout for a client that does not read, in seconds."""
 
 _ADVANCE_MAX: Final = 100 * 366 * 86_400
-"""Seconds that a service may be ahead of the time."""
+"""The maximum offset of a service's clock, in seconds."""
 _DELAY_MAX: Final = 3_600_000
-"""Milliseconds."""
+"""The maximum network delay, in milliseconds."""
 _CLIENTS_MAX: Final = 100
-"""With more, the newest is hung up on: the supervisor needs descriptors for its children."""
+"""Further connections are closed, because the supervisor needs descriptors for its children."""
 
 Condition = Callable[[], bool]
 
 
 class _Client:
-    """One connection. Its requests are carried out one after the other."""
+    """One control connection. Its requests are executed in order."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.received = b""
         self.waits: Condition | None = None
         self.wanted = ""
-        """What it waits for, in words."""
+        """A description of the awaited condition, for the timeout message."""
         self.until = 0.0
 
     def response(self, response: Mapping[str, Any]) -> None:
@@ -49,13 +50,15 @@ class _Client:
         try:
             self.sock.sendall(json.dumps(response).encode() + b"\n")
         except OSError:
-            # it has left, or does not read: the supervisor has others to look after
+            # The client has disconnected or does not read. The supervisor must not block on it.
             self.received = b""
             with suppress(OSError):
                 self.sock.shutdown(socket.SHUT_RDWR)
 
 
 class ControlServer:
+    """Serves the control socket on the supervisor's selector."""
+
     def __init__(
         self,
         children: Sequence[Child],
@@ -64,8 +67,13 @@ class ControlServer:
         path_file: str,
         network: bool,
     ) -> None:
-        """``folder``: where the socket is made. ``path_file``: the file that its path is written to. ``network``: whether the members' processes can have faults of the network
-        and the clock."""
+        """Start listening.
+
+        Args:
+            folder: The directory in which the socket is created.
+            path_file: The file to which the socket's path is written.
+            network: Whether the members support network and clock faults.
+        """
         self._network = network
         self._children = {child.name: child for child in children}
         self._selector = selector
@@ -76,13 +84,13 @@ class ControlServer:
         self._cut_from_clients: set[str] = set()
         """Members that are cut off from their clients."""
         self._delays: dict[str, int] = {}
-        """In milliseconds."""
+        """The network delay in milliseconds, by member."""
         self._advanced: dict[str, int] = {}
-        """By service: by how many milliseconds its members' clocks are ahead."""
+        """The clock offset in milliseconds, by service."""
         self._elapsed: dict[str, int] = {}
-        """The same, once all of them know."""
+        """The clock offset that all members have confirmed, by service."""
         self._held: dict[str, bytes] = {}
-        """By member: the state of the network and the clock that its process has confirmed."""
+        """The fault state that each member's process has confirmed, by member."""
         path = os.path.join(folder, "control")
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._listener.bind(path)
@@ -103,7 +111,7 @@ class ControlServer:
         for child in self._children.values():
             self._hang_up(child)
 
-    # ---- clients
+    # ---- Clients
 
     def _accept(self) -> None:
         with suppress(OSError):
@@ -132,7 +140,7 @@ class ControlServer:
         return min((client.until for client in self._clients if client.waits is not None), default=float("inf"))
 
     def poll(self) -> None:
-        """Carry out what came, and answer those who wait for what is so now."""
+        """Execute the received requests, and respond to those whose condition now holds."""
         for client in self._clients:
             if client.waits is not None:
                 if client.waits():
@@ -152,7 +160,7 @@ class ControlServer:
         except UsageError as error:
             client.response({"error": str(error)})
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            client.response({"error": f"a request that cannot be read: {error}"})
+            client.response({"error": f"invalid request: {error}"})
         else:
             if isinstance(found, tuple):
                 client.waits, client.wanted = found
@@ -162,10 +170,10 @@ class ControlServer:
             else:
                 client.response({"ok": found})
 
-    # ---- what may be asked for
+    # ---- Commands
 
     def _do(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[dict[str, Any]]:
-        """What is to be waited for, with its name, or what was asked. Raises UsageError."""
+        """Execute a command. Return its result, or a condition to wait for and its description. Raises UsageError."""
         if what == "members":
             return [self._describe(child) for child in self._children.values()]
         if what == "serve":
@@ -179,7 +187,7 @@ class ControlServer:
         if what == "may_reset":
             if not self._network:
                 raise UsageError(
-                    "reset deletes data, so it needs a platform that was started with `quorate up --faults`"
+                    "reset deletes data, so it needs a cluster that was started with `quorate up --faults`"
                 )
             return (lambda: True), ""
         if what == "advance":
@@ -196,7 +204,7 @@ class ControlServer:
             return (lambda: child.process is not None), f"the start of {child.name}"
         if what in ("pause", "resume"):
             if child.process is None:
-                raise UsageError(f"{child.name} does not run")
+                raise UsageError(f"{child.name} is not running")
             child.process.send_signal(signal.SIGSTOP if what == "pause" else signal.SIGCONT)
             return (lambda: True), ""
         if what == "cut":
@@ -215,7 +223,7 @@ class ControlServer:
         raise UsageError(f"there is no fault {what!r}")
 
     def _member(self, name: object) -> Child:
-        """By ``service/number`` or ``service/role``."""
+        """Return the child named ``service/number`` or ``service/role``. Raises UsageError."""
         if isinstance(name, str):
             found = self._children.get(name)
             if found is not None:
@@ -239,14 +247,14 @@ class ControlServer:
         }
 
     def _lost(self, name: str) -> int:
-        """How many members of its own service it is cut off from."""
+        """Return how many members of its own service the member is cut off from."""
         service = name.partition("/")[0] + "/"
         return sum(name in pair and all(other.startswith(service) for other in pair) for pair in self._cuts)
 
-    # ---- the network
+    # ---- Network faults
 
     def open_fault_channel(self, child: Child) -> socket.socket:
-        """The end of a new line that the child's next process is to have. The state of its network is on it already."""
+        """Return the child's end of a new fault channel for its next process, with the current state already queued."""
         self._hang_up(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         ours.setblocking(False)
@@ -268,10 +276,10 @@ class ControlServer:
             child.line = None
 
     def _require_network_faults(self, child: Child) -> None:
-        """Raises UsageError unless the child's network can have faults."""
+        """Raise UsageError unless the child supports network faults."""
         if not child.ours:
             raise UsageError(
-                f"{child.name} is a program of others, whose network cannot be cut; pause it, or cut off who talks to it"
+                f"{child.name} is an external program, so its network cannot be cut; pause it, or cut off its peers"
             )
         if not self._network:
             raise UsageError("the network can only be cut with `quorate up --faults`")
@@ -303,7 +311,7 @@ class ControlServer:
         for name, state in wanted.items():
             line = self._children[name].line
             if line is not None and self._held.get(name) != state:
-                with suppress(OSError):  # it has died, and its next process is told at its start
+                with suppress(OSError):  # the process has died, and its successor gets the state at start-up
                     line.send(state)
 
         def held() -> bool:
@@ -313,10 +321,13 @@ class ControlServer:
 
         return held, "the state of the network"
 
-    # ---- time
+    # ---- Clock faults
 
     def _advance(self, service: str, seconds: float) -> tuple[Condition, str]:
-        """In two steps: a member may ask others how old something is, so that all of them count the time before anything ends by it."""
+        """Advance a service's clock in two phases: all members apply the offset before any of them expires anything.
+
+        This is necessary because a member may query the others for the age of an entry.
+        """
         children = [child for child in self._children.values() if child.name.startswith(f"{service}/")]
         if not children:
             names = dict.fromkeys(name.partition("/")[0] for name in self._children)

@@ -1,4 +1,4 @@
-"""A running ``quorate up`` as other processes see it: asks its supervisor for faults, and for how its members do (``cluster.control`` answers)."""
+"""The client of ``cluster.control``: it injects faults into a running ``quorate up``, and queries its members."""
 
 import json
 import os
@@ -12,15 +12,15 @@ from quorate.errors import QuorateError, UsageError
 
 _QUERIES = ("members", "serve", "may_reset")
 _TIMEOUT_S = 30.0
-"""Seconds. The supervisor answers sooner, if only that something did not come about."""
+"""The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 
 
 class ClusterError(QuorateError):
-    """The platform does not do what was asked, or not in time."""
+    """The cluster rejected a request, or did not complete it in time."""
 
 
 class ControlClient:
-    """One connection, for any thread. Raises UsageError if no ``quorate up`` runs with that data folder."""
+    """A thread-safe control connection. Raises UsageError if no ``quorate up`` is running in ``data_dir``."""
 
     def __init__(self, data_dir: str) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -28,7 +28,7 @@ class ControlClient:
         self._turn = threading.Lock()
         self._received = b""
         self.faults: list[tuple[float, str]] = []
-        """What was done to the members: when (seconds since the Unix epoch), and what."""
+        """The injected faults: the time in seconds since the Unix epoch, and a description."""
         try:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self._socket.connect(file.read())
@@ -39,7 +39,7 @@ class ControlClient:
             ) from None
 
     def request(self, what: str, **details: object) -> Any:
-        """What the supervisor answers once it is so. Raises ClusterError."""
+        """Send a command, and return its result once it has taken effect. Raises ClusterError."""
         if what not in _QUERIES:
             arguments = " ".join(str(detail) for detail in details.values() if detail not in (False, []))
             self.faults.append((time.time(), f"{what} {arguments}".strip()))
@@ -52,7 +52,7 @@ class ControlClient:
                         raise ClusterError("`quorate up` has ended")
                     self._received += data
             except OSError as error:
-                raise ClusterError(f"`quorate up` does not answer: {error}") from None
+                raise ClusterError(f"`quorate up` does not respond: {error}") from None
             line, _, self._received = self._received.partition(b"\n")
         response = json.loads(line)
         if "error" in response:

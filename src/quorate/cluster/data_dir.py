@@ -1,15 +1,15 @@
-"""The data folder of ``quorate up``: whose it is, which ports its members have, and their files.
+"""The data directory of ``quorate up``: its lock, the members' ports, and their configuration files.
 
 Layout, version 3::
 
-    quorate.json              marks the folder as ours; layout version, ports of every member of every service, services that the last `cli.commands.up` started
-    cluster.key               by which members know each other
-    .quorate.lock             locked while an `cli.commands.up` or a member of it runs; holds the process id of the `cli.commands.up`
-    <service>/<n>/            a member's folder: its configuration, its data, and its log in the file `log`
+    quorate.json     the marker: the layout version, all members' ports, and the services started last
+    cluster.key      the key with which members authenticate each other
+    .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
+    <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
 
-Versions 1 and 2 named the ports differently and are taken over. A service that the folder does not know yet gets free ports.
+Versions 1 and 2 named the ports differently, and are migrated. A service that is new to the directory gets free ports.
 
-A folder that holds anything else and no marker is never touched.
+A non-empty directory without the marker is never modified.
 """
 
 import errno
@@ -32,12 +32,12 @@ LAYOUT = 3
 MARKER = "quorate.json"
 LOCK = ".quorate.lock"
 KEY = "cluster.key"
-"""The members of services that have a cluster key share this one."""
+"""The key file that all services with a cluster key share."""
 CONTROL = ".quorate.control"
-"""Names the socket where a running `quorate up` takes requests for faults."""
+"""The file that contains the path of the control socket of a running ``quorate up``."""
 MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
-"""Ports from --port-base on that one platform may take."""
+"""The number of ports, from --port-base on, that one cluster may use."""
 
 _IGNORED_ENTRIES = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
 _NAMES_OF_2 = {
@@ -50,18 +50,18 @@ _NAMES_OF_2 = {
     "registry": ("kv", "http"),
 }
 _FREE_RANGE = range(10_000, 32_000)
-"""Below the ports that Linux hands to outgoing connections (net.ipv4.ip_local_port_range starts at 32768)."""
+"""This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
 USUAL_BASE = 31_101
-"""Where a platform begins that somebody starts by hand, so that the addresses in the documentation are right."""
+"""The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
 _LOCK_WAIT_SECONDS = 12.0
 _TRIES = 200
 
 Ports = dict[str, list[dict[str, int]]]
-"""By service, of each member: its ports by name."""
+"""For each service, the ports of each member by name."""
 
 
 class DataFolder:
-    """A locked data folder. Opening it raises UsageError where the folder cannot be had or is not ours."""
+    """A locked data directory. Raises UsageError if it is in use, unusable, or was not created by Quorate."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -83,18 +83,25 @@ class DataFolder:
 
     @property
     def nodes(self) -> int:
-        """Members of each service; 0 before that is settled."""
+        """The number of members per service, or 0 until the ports have been chosen."""
         return max((len(members) for members in self.ports.values()), default=0)
 
     def member(self, service: str, number: int) -> str:
-        """A member's folder."""
+        """Return a member's directory."""
         return os.path.join(self.path, service, str(number))
 
     def choose_ports(self, nodes: int | None, base: int | None, first: int | None = None) -> list[str]:
-        """Settle ``self.ports`` for ``nodes`` members: from ``base``, else as recorded, else free ones, from ``first`` if possible.
+        """Set ``self.ports``: from ``base`` if given, otherwise as recorded, otherwise to free ports.
 
-        ``None`` nodes are as many as recorded, else three. Returns a sentence per recorded port that had to change.
-        Raises UsageError if a port of ``base`` is taken or the folder holds an ensemble of another size.
+        Args:
+            nodes: The number of members per service. None means as recorded, or three.
+            first: The preferred start of the free ports.
+
+        Returns:
+            One message for each recorded port that had to change.
+
+        Raises:
+            UsageError: A port of ``base`` is in use, or the directory holds a cluster of another size.
         """
         recorded = self.nodes
         if nodes is None:
@@ -117,7 +124,7 @@ class DataFolder:
         return self._complete(nodes)
 
     def mark(self, started: Iterable[str]) -> None:
-        """Write the marker, with the services that are started. Raises UsageError."""
+        """Write the marker file, listing the ``started`` services. Raises UsageError."""
         marker = {
             "layout": LAYOUT,
             "written_by": f"quorate {__version__}",
@@ -139,7 +146,7 @@ class DataFolder:
                 make_key(key)
             moved = self._moved()
             texts = {}
-            # all of them first, for some depend on what others have written
+            # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
                 for number in range(1, self.nodes + 1):
                     folder = self.member(name, number)
@@ -151,13 +158,13 @@ class DataFolder:
                         texts[os.path.join(folder, file)] = text
             for path, text in texts.items():
                 _replace(path, text)
-            # the files have the new ports now, and a second call must not move them again
+            # The files now have the new ports, and a second call must not remap them again.
             self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 
     def _moved(self) -> dict[int, int]:
-        """Ports that changed since the last start."""
+        """Return the ports that have changed since the last start, mapping old to new."""
         moved: dict[int, int] = {}
         for name, members in self._before.items():
             for before, now in zip(members, self.ports.get(name, []), strict=False):
@@ -184,7 +191,7 @@ class DataFolder:
                 os.close(lock)
                 by = f" by process {owner}" if owner else ""
                 raise UnavailableError(f"the data folder {self.path} is already in use{by}")
-            # its owner is gone; the members that it left behind end within moments and hold the lock until then
+            # The supervisor is gone. Its orphaned members hold the lock until they exit, which is soon.
             time.sleep(0.01)
         try:
             os.ftruncate(lock, 0)
@@ -195,7 +202,7 @@ class DataFolder:
         return lock
 
     def _complete(self, nodes: int) -> list[str]:
-        """Replace recorded ports that are taken now, and add those of services that the folder did not have."""
+        """Replace recorded ports that are now in use, and add ports for services that are new to the directory."""
         changes = []
         kept = set(_all(self.ports))
         for name, service in SERVICES.items():
@@ -210,21 +217,26 @@ class DataFolder:
                         kept.add(ports[port])
                     if reason:
                         changes.append(
-                            f"{name}/{number}: the {port} port {before} is unavailable ({reason}); it is now {ports[port]}"
+                            f"{name}/{number}: the {port} port {before} is unavailable ({reason}); it is now "
+                            f"{ports[port]}"
                         )
         return changes
 
 
 def recorded_ports(path: str) -> Ports:
-    """Of a data folder that may be in use; no members of services that were not started. Raises UsageError."""
+    """Return the ports of a data directory without locking it. Services that were not started have no members.
+
+    Raises:
+        UsageError: The directory has no valid marker.
+    """
     ports, started = _recorded(os.path.join(path, MARKER))
     if not ports:
-        raise UsageError(f"{path} is no data folder of `quorate up`; name one with --data-dir, or addresses")
+        raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir, or addresses")
     return {name: ports.get(name, []) if name in started else [] for name in SERVICES}
 
 
 def _recorded(marker: str) -> tuple[Ports, Iterable[str]]:
-    """The ports, and which services were started last. Nothing if the folder is new. Raises UsageError."""
+    """Return the marker's ports and started services, which are empty for a new directory. Raises UsageError."""
     try:
         with open(marker, "rb") as file:
             found = json.loads(file.read(1 << 20))
@@ -247,7 +259,7 @@ def _all(ports: Ports) -> Iterable[int]:
 
 
 def _checked(found: Any) -> Ports:
-    """Raises ValueError for what no marker of ours says."""
+    """Validate the ports from a marker. Raises ValueError."""
     numbers: list[Any] = [port for members in found.values() for member in members for port in member.values()]
     if not all(isinstance(port, int) and 1 <= port <= 65535 for port in numbers):
         raise ValueError(found)
@@ -258,7 +270,7 @@ def _checked(found: Any) -> Ports:
 
 
 def _renamed(members: list[dict[str, int]]) -> Ports:
-    """From the names of layouts 1 and 2."""
+    """Convert the port names of layouts 1 and 2."""
     ports: Ports = {}
     for member in members:
         added: dict[str, dict[str, int]] = {}
@@ -292,7 +304,10 @@ def _free_ports(nodes: int, first: int | None) -> Ports:
 
 
 def _reserved(base: int) -> bool:
-    """Keep other platforms that start now off the ports from ``base`` on: until our members listen, these look free. The lock ends with the process."""
+    """Try to reserve the ports from ``base`` on, with a lock that lasts until this process exits.
+
+    Until the members listen, the ports look free to other clusters that start at the same time.
+    """
     try:
         lock = os.open(
             os.path.join(tempfile.gettempdir(), f"quorate-ports-{base}"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666
@@ -317,9 +332,9 @@ def _free_port(excluded: set[int]) -> int:
 
 
 def _taken(port: int) -> str:
-    """Why a server could not listen on ``port``; empty if it could."""
+    """Return the reason why a server could not listen on ``port``, or "" if it could."""
     with socket.socket() as probe:
-        # as servers do, so that connections that are still winding down do not count
+        # Servers set this too, so that connections in TIME_WAIT do not count.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))
@@ -330,7 +345,7 @@ def _taken(port: int) -> str:
 
 
 def _owner(lock: int) -> int:
-    """The live process that holds the lock as its `cli.commands.up`; 0 if there is none."""
+    """Return the PID of the live supervisor that holds the lock, or 0."""
     text = os.pread(lock, 32, 0).strip()
     if not text.isdigit():
         return 0
@@ -344,7 +359,7 @@ def _owner(lock: int) -> int:
 
 
 def _replace(path: str, text: str) -> None:
-    """Write a file so that a crash leaves the old content or the new."""
+    """Write a file so that a crash leaves either the old or the new content."""
     new = path + ".new"
     with open(new, "w", encoding="utf-8") as file:
         file.write(text)

@@ -1,4 +1,8 @@
-"""Asks members how they do, many at once, over one selector and without threads: the questions of the service table (``cluster.services``)."""
+"""Sends the service table's status probes to many members at once.
+
+It uses one selector, and neither threads nor asyncio, so that the supervisor can share its selector and commands start
+quickly.
+"""
 
 import os
 import selectors
@@ -11,11 +15,11 @@ from quorate.cluster.services import StatusProbe
 MAX_REPLY_BYTES = 1 << 20
 
 ProbeCallback = Callable[[bytes, str], None]
-"""Called once with the answer, or with nothing and the reason why there is none."""
+"""Called once with the response and "", or with ``b""`` and the reason for the failure."""
 
 
 class PendingProbe:
-    """One question on its way: connecting, then sent, then reading until the answer is whole."""
+    """A probe in flight: it connects, sends its request, and reads until the response is complete."""
 
     __slots__ = ("addresses", "callback", "deadline", "host", "probe", "reason", "received", "sock")
 
@@ -38,10 +42,10 @@ class PendingProbe:
 
 
 class Prober:
-    """:meth:`turn` waits for the next event and handles it, for as long as something is :attr:`pending`."""
+    """Runs probes concurrently. Call :meth:`turn` repeatedly while any are :attr:`pending`."""
 
     would_block: tuple[type[OSError], ...] = (BlockingIOError,)
-    """What a socket raises that has to be read again later."""
+    """The exceptions which mean that a socket must be read again later."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
@@ -53,7 +57,7 @@ class Prober:
         return len(self._pending)
 
     def probe(self, host: str, port: int, probe: StatusProbe, timeout: float, callback: ProbeCallback) -> None:
-        """Ask the server at ``host:port``; ``callback`` may be called before this returns."""
+        """Send a probe to ``host:port``. ``callback`` may be called before this returns."""
         found = self._look_up(host)
         if isinstance(found, OSError):
             callback(b"", found.strerror or str(found))
@@ -64,7 +68,7 @@ class Prober:
         self._connect(pending_probe)
 
     def _look_up(self, host: str) -> list[tuple[int, str]] | OSError:
-        """The families and IP addresses of ``host``. Blocks, but only once for each host."""
+        """Return the address families and IP addresses of ``host``. This blocks, but only once per host."""
         if host not in self._hosts:
             began = time.monotonic()
             try:
@@ -72,30 +76,30 @@ class Prober:
                 self._hosts[host] = [(int(family), str(where[0])) for family, _, _, _, where in found]
             except OSError as error:
                 self._hosts[host] = error
-            # no socket was served meanwhile, so this time does not count against other servers
+            # No socket was served meanwhile, so this time must not count against the other servers.
             for pending_probe in self._pending:
                 pending_probe.deadline += time.monotonic() - began
         return self._hosts[host]
 
     def turn(self) -> None:
-        """Wait for the next event or deadline and handle it. Something must be pending."""
+        """Wait for the next event or deadline, and handle it. At least one probe must be pending."""
         for key, events in self._selector.select(max(0.0, self.deadline - time.monotonic())):
             key.data(events)
         self.expire()
 
     @property
     def deadline(self) -> float:
-        """When the first question is to be given up."""
+        """The earliest deadline of the pending probes."""
         return min((pending_probe.deadline for pending_probe in self._pending), default=float("inf"))
 
     def expire(self) -> None:
-        """Give up the questions that are too old. Called by whoever turns the selector itself."""
+        """Fail the probes that have timed out. A caller that polls the selector itself must call this."""
         now = time.monotonic()
         for pending_probe in [late for late in self._pending if late.deadline <= now]:
-            self.finish(pending_probe, b"", "no answer in time")
+            self.finish(pending_probe, b"", "no response in time")
 
     def close(self) -> None:
-        """Drop every question without an answer."""
+        """Drop all pending probes without calling their callbacks."""
         for pending_probe in self._pending:
             self._drop_socket(pending_probe)
         self._pending.clear()
@@ -126,7 +130,7 @@ class Prober:
         events: int,
         then: Callable[[PendingProbe, socket.socket], None],
     ) -> None:
-        """Call ``then`` at each of these events, in place of what was watched before."""
+        """Call ``then`` on each of these events, replacing the socket's previous registration."""
 
         def handle(_: int) -> None:
             if pending_probe.sock is sock:
@@ -151,12 +155,12 @@ class Prober:
         self.begin(pending_probe, sock)
 
     def begin(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
-        """The socket is connected."""
+        """Start the exchange on a connected socket."""
         self.send(pending_probe, sock)
 
     def send(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         try:
-            # a question always fits into the buffer of a new connection
+            # A request always fits into the send buffer of a new connection.
             sock.send(pending_probe.probe.request)
         except OSError as error:
             self.finish(pending_probe, b"", error.strerror or str(error))
@@ -174,9 +178,9 @@ class Prober:
                 return
             pending_probe.received += data
             if len(pending_probe.received) > MAX_REPLY_BYTES:
-                self.finish(pending_probe, b"", "the answer is too long")
+                self.finish(pending_probe, b"", "the response is too long")
             elif not data or pending_probe.probe.is_complete(pending_probe.received):
-                self.finish(pending_probe, pending_probe.received, "the connection was closed without an answer")
+                self.finish(pending_probe, pending_probe.received, "the connection was closed without a response")
 
     def _drop_socket(self, pending_probe: PendingProbe) -> None:
         sock, pending_probe.sock = pending_probe.sock, None

@@ -1,4 +1,4 @@
-"""The same questions over TLS, in a module of its own: few programs that ask need it, and it takes time to load."""
+"""Status probes over TLS. This is a separate module because ssl is slow to import and rarely needed."""
 
 import selectors
 import socket
@@ -8,6 +8,8 @@ from quorate.cluster.status import PendingProbe, Prober
 
 
 class TlsProber(Prober):
+    """A prober that performs a TLS handshake before each request."""
+
     would_block = (BlockingIOError, ssl.SSLWantReadError)
 
     def __init__(self, selector: selectors.BaseSelector, context: ssl.SSLContext) -> None:

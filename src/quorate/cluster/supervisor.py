@@ -1,10 +1,11 @@
-"""The supervisor of ``quorate up``: it starts one process for each member of a platform, its children, and ends them together.
+"""The supervisor of ``quorate up``. It starts one child process for each member, and stops them together.
 
-The supervisor starts a child again when it dies. It waits on one selector for signals (SIGCHLD as well) and for what the
-children report. Our own programs report their role on a socket (``runtime.process.sd_notify``); the supervisor asks other programs.
+A child that dies is restarted. The supervisor waits on one selector for signals, including SIGCHLD, and for the
+children's reports. Quorate's servers report their role on a socket (``runtime.process.sd_notify``); external programs
+are polled.
 
-Children cannot outlive the supervisor: on Linux the kernel kills them with it (``runtime.process.pdeathsig``). Their storage survives
-that like any other crash.
+Children cannot outlive the supervisor, because on Linux the kernel kills them when it dies
+(``runtime.process.pdeathsig``). Their storage survives that like any other crash.
 """
 
 import os
@@ -29,31 +30,37 @@ from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS = 10.0
-"""Children that have not ended so long after SIGTERM are killed."""
+"""Children that are still running this long after SIGTERM are killed."""
 SILENT_SECONDS = 3.0
-"""A healthy child reports several times within this time; a silent one hangs."""
+"""A healthy child reports several times within this period. A silent one is considered hung."""
 _LAST_BACKOFF = 10.0
 _START_TRIES = 5
-"""Deaths before the first `ready` after which it is given up."""
+"""The supervisor gives up if a child dies this many times before the cluster is first ready."""
 _SETTLE_SECONDS = 0.2
-"""Changes that come so close together are shown as one."""
+"""Role changes within this period are shown together."""
 _QUIET_START_SECONDS = 3.0
-"""A start that takes longer shows the children before all of them serve, so that the user sees which ones do not."""
+"""If start-up takes longer, the table is shown early, so that the user sees which children are not serving."""
 _RESEND_SECONDS = 0.2
-"""Redis drops the signal to end while it writes its first file, and has to be told again (findings/redis_drops_sigterm.sh). Ours end at once at the second one."""
+"""The interval for repeating SIGTERM to external programs.
+
+Redis ignores the signal while it writes its first file (findings/redis_drops_sigterm.sh). Quorate's servers get it only
+once, because a second signal makes them exit immediately.
+"""
 _PARENT_SECONDS = 0.2
-"""So often this process looks whether its parent is there."""
+"""The interval for checking whether the parent process is still alive."""
 _MESSAGE_MAX = 4096
 _PROBE_SECONDS = 1.0
 _PROBE_SOON_SECONDS = 0.05
-"""While the child does not serve yet."""
+"""The probe interval while the child is not serving yet."""
 _USAGE_ERROR = 2
 _FULL_BYTES = 1 << 16
-"""With less free, a log may lack what its member said last."""
+"""With less free space than this, a log may lack its member's last lines."""
 
 
 class Supervisor:
-    """Starts ``children`` and keeps them running until a signal to stop; ``ready`` is called once, when all serve."""
+    """Starts ``children`` and keeps them running until a stop signal. ``ready`` is called once, when all are
+    serving.
+    """
 
     def __init__(
         self,
@@ -67,8 +74,14 @@ class Supervisor:
         network: bool = False,
         with_parent: bool = False,
     ) -> None:
-        """``lock`` is a file descriptor that children inherit, so that its lock outlives this process if they do. ``control``: the file that tells where
-        requests for faults are taken; none are without it. ``network``: faults of the network, too. ``with_parent``: stop when the process that started this one has ended."""
+        """Create a supervisor.
+
+        Args:
+            lock: A file descriptor that children inherit, so that its lock is held as long as any of them runs.
+            control: The file to which the control socket's path is written. If empty, there is no control socket.
+            network: Whether to enable network and clock faults.
+            with_parent: Whether to stop when the parent process exits.
+        """
         self._title = title
         self._children = children
         self._lock = lock
@@ -76,7 +89,7 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._prober = Prober(self._selector)
         self._sockets: dict[str, tuple[socket.socket, str]] = {}
-        """By the child's name: the socket on which it reports, and its path."""
+        """The notification socket and its path, by child name."""
         self._stop_seconds = stop_seconds
         self._control_file = control
         self._network = network
@@ -88,16 +101,16 @@ class Supervisor:
         self._preexec = pdeathsig.die_with_parent()
 
     def run(self) -> int:
-        """Returns the exit status: 0 after a signal to stop. Raises QuorateError if the children cannot be started."""
+        """Run until a stop signal, and return 0. Raises QuorateError if the children cannot be started."""
         wake, waker = socket.socketpair()
         wake.setblocking(False)
         waker.setblocking(False)
         self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
         previous = {number: signal.signal(number, self._on_stop) for number in _STOP_SIGNALS}
-        # a child's end must interrupt the wait, which an ignored signal would not
+        # A child's exit must interrupt the wait, which an ignored signal would not do.
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda number, frame: None)
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
-        # a folder of the system's: the path of a unix socket has to be short
+        # Use a temporary directory, because the path of a unix socket must be short.
         folder = tempfile.TemporaryDirectory(prefix="quorate-")
         try:
             if self._control_file:
@@ -192,7 +205,7 @@ class Supervisor:
         self._selector.register(listener, selectors.EVENT_READ, lambda _: self._receive(child, listener))
 
     def _receive(self, child: Child, listener: socket.socket) -> None:
-        """What the child tells: lines of ``NAME=value``, see sd_notify(3)."""
+        """Read a report from the child: lines of ``NAME=value``, as in sd_notify(3)."""
         try:
             text = listener.recv(_MESSAGE_MAX).decode("utf-8", "replace")
         except BlockingIOError:
@@ -206,7 +219,7 @@ class Supervisor:
             self._set_role(child, child.reported_role)
 
     def _probe(self, child: Child, role_probe: RoleProbe, process: "subprocess.Popen[bytes]") -> None:
-        # for as long as the question is under way
+        # Do not probe again while this probe is in flight.
         child.probe_at = time.monotonic() + SILENT_SECONDS
 
         def on_response(response: bytes, _: str) -> None:
@@ -223,7 +236,7 @@ class Supervisor:
 
     def _start(self, child: Child) -> None:
         listener, path = self._sockets[child.name]
-        # what the process before it said last
+        # Discard the last reports of the previous process.
         _drain(listener)
         environment = {**os.environ, SOCKET: path, WATCHDOG: str(round(SILENT_SECONDS * 1_000_000))}
         child.reported_role = STARTING
@@ -245,7 +258,7 @@ class Supervisor:
                     env=environment,
                     pass_fds=inherited,
                     preexec_fn=self._preexec,
-                    # Ctrl-C is for this process alone, which then asks each child once to end
+                    # Only the supervisor gets Ctrl-C. It then signals each child once.
                     process_group=0,
                 )
             except OSError as error:
@@ -264,14 +277,14 @@ class Supervisor:
         if child.off:
             self._set_role(child, DOWN)
             _print(
-                f"{child.name} {_describe_exit(status)}, and stays so until it is started with `quorate fault start`\n"
+                f"{child.name} {_describe_exit(status)} and stays down until it is started with `quorate fault start`\n"
             )
             return
         last = _last_line(child.log)
         child.deaths += 1
         if self._ready is not None and (status == _USAGE_ERROR or child.deaths >= _START_TRIES):
             raise QuorateError(f"{child.name} does not start; its log {child.log} ends with: {last}")
-        # only a child that never gets to serve waits longer each time
+        # Back off only for a child that dies without ever serving.
         delay, child.backoff = (
             (child.role_probe.pause if child.role_probe is not None else 0.0, FIRST_BACKOFF)
             if child.served
@@ -318,7 +331,7 @@ class Supervisor:
 
 def _signal(child: Child, number: signal.Signals) -> None:
     if child.process is not None:
-        # Popen checks first that the process was not reaped, so the number cannot be another's
+        # Popen first checks that the process has not been reaped, so the PID cannot have been reused.
         child.process.send_signal(number)
 
 
@@ -332,7 +345,7 @@ def _describe_exit(status: int) -> str:
 
 
 def _last_line(path: str) -> str:
-    """The last line of a log that says anything, and whether there may be more to say."""
+    """Return the last non-empty line of a log, with a note if the disk is full."""
     try:
         full = "" if shutil.disk_usage(os.path.dirname(path)).free > _FULL_BYTES else "; its disk is full"
         with open(path, "rb") as file:
@@ -352,7 +365,7 @@ def _drain(sock: socket.socket) -> None:
 
 
 def _print(text: str) -> None:
-    """Tell the user. The children run on if standard error is closed."""
+    """Write to standard error. The children keep running if it is closed."""
     try:
         sys.stderr.write(text)
         sys.stderr.flush()

@@ -18,7 +18,7 @@ def is_host_port(value: object) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only programs on this machine reach ``host``."""
+    """Return whether only programs on this machine can reach ``host``."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -26,7 +26,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_address(host: str) -> bool:
-    """Whether ``host`` is an IP address in its text form, and not a name."""
+    """Return whether ``host`` is an IP address rather than a name."""
     try:
         ip_address(host)
     except ValueError:

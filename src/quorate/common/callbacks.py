@@ -7,10 +7,11 @@ _P = ParamSpec("_P")
 
 
 def recursive(function: Callable[Concatenate[Callable[..., None], _P], None]) -> Callable[_P, None]:
-    """A decorator that passes a nested function to itself as its first argument.
+    """Decorate a nested function so that it receives itself as its first argument.
 
-    A nested function that uses its own name forms a reference cycle with all that it refers to, such as the body of a
-    request. Servers seldom run the garbage collector (``runtime.loop``), so that memory would stay in use for long.
+    A nested function that uses its own name forms a reference cycle with everything that it refers to, such as a
+    request body. Servers rarely run the garbage collector (``runtime.loop``), so that memory would stay in use for a
+    long time.
     """
 
     def call(*arguments: _P.args, **named: _P.kwargs) -> None:

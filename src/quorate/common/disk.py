@@ -1,16 +1,18 @@
-"""The disk as storage code sees it: ordered writes whose completions come back, and reads.
+"""The disk interface of storage code: ordered asynchronous writes, and reads.
 
-``runtime.disk.file_disk`` gives it real files and a thread that syncs; ``simulation`` gives it a disk that tears, loses what was
-not synced, and fails. Paths are relative to the disk's root folder, with ``/`` between parts.
+``runtime.disk.file_disk`` implements it with real files. ``simulation`` implements it with a disk that tears writes,
+loses unsynced data and fails. Paths are relative to the disk's root directory and use ``/`` as the separator.
 
-Mutations are queued with :meth:`Disk.submit` and carried out in the order of submission. ``done(None)`` is called, on the
-loop and in order, when all operations of that submission have been carried out; a submission that holds a ``Sync`` is
-durable then. An implementation may carry out several queued submissions together and sync each file once for all of them
-(group commit). After the first failure the disk is dead: that and every later submission ends with ``done(error)`` and
-nothing more is written, because a page whose fsync failed must not be trusted again.
+:meth:`Disk.submit` queues mutations, which are executed in the order of submission. ``done(None)`` is called on the
+event loop, in order, when all operations of a submission have been executed. A submission that contains a ``Sync`` is
+durable at that point. An implementation may execute several submissions together and sync each file once (group
+commit).
 
-Reads see only what was carried out. :meth:`Disk.read` waits for the drive, so it is for recovery, before anything is served; :meth:`File.read` is for
-afterwards. A read that fails is no failure of the disk.
+The first failure is permanent: that submission and all later ones complete with ``done(error)``, and nothing more is
+written. A page whose fsync failed must not be trusted again.
+
+Reads see only executed operations. :meth:`Disk.read` blocks, so it is meant for recovery, before the server starts
+serving. Use :meth:`File.read` afterwards. A failed read does not fail the disk.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,11 +21,11 @@ from typing import Protocol
 from quorate.errors import StorageError
 
 Piece = bytes | memoryview
-"""Of what is to be written; nothing may change it before that is done."""
+"""A chunk of data to write. It must not change until the write has completed."""
 
 
 class Write:
-    """Write ``data`` at ``offset``, creating the file if need be. ``data`` is a sequence of pieces, joined when written."""
+    """Write the concatenated pieces of ``data`` at ``offset``, creating the file if necessary."""
 
     __slots__ = ("data", "offset", "path")
 
@@ -34,7 +36,7 @@ class Write:
 
 
 class Sync:
-    """Make the file's data (and size) durable; ``path`` may name a folder, whose entries become durable."""
+    """Make a file's data and size durable, or a directory's entries if ``path`` names a directory."""
 
     __slots__ = ("path",)
 
@@ -43,7 +45,7 @@ class Sync:
 
 
 class Allocate:
-    """Extend the file to ``size`` bytes of zeros without syncing, creating it if need be (pre-allocation)."""
+    """Preallocate: extend the file with zeros to ``size`` bytes without syncing, creating it if necessary."""
 
     __slots__ = ("path", "size")
 
@@ -53,7 +55,7 @@ class Allocate:
 
 
 class Truncate:
-    """Cut the file to ``size`` bytes."""
+    """Truncate the file to ``size`` bytes."""
 
     __slots__ = ("path", "size")
 
@@ -63,7 +65,7 @@ class Truncate:
 
 
 class Rename:
-    """Rename atomically, replacing ``target``. A folder can be renamed too, if there is no ``target`` yet."""
+    """Rename atomically, replacing ``target``. A directory can be renamed only if ``target`` does not exist."""
 
     __slots__ = ("source", "target")
 
@@ -73,7 +75,10 @@ class Rename:
 
 
 class MakeFolder:
-    """Create a folder in a folder that exists; it may exist already. It is durable when its parent was synced. Only for a ``LogDisk``."""
+    """Create a directory, if missing, in an existing parent. Only a ``LogDisk`` supports this.
+
+    The directory is durable once its parent has been synced.
+    """
 
     __slots__ = ("path",)
 
@@ -96,54 +101,67 @@ ReadDone = Callable[[bytes | StorageError], None]
 
 
 class File(Protocol):
-    """A file to read from, whatever becomes of its name. Let go of it after use: the disk keeps files open by itself, as many as may be."""
+    """A read handle that stays valid if the file is renamed or removed.
+
+    Drop it after use: the disk keeps its own cache of open files.
+    """
 
     def read(self, offset: int, length: int, done: ReadDone) -> None:
-        """Call ``done`` on the loop, later and not in the order of the calls, with the bytes or the error. There are less than ``length`` only at the file's end."""
+        """Read asynchronously, and call ``done`` on the event loop with the bytes or the error.
+
+        Reads may complete out of order. The result is shorter than ``length`` only at the end of the file.
+        """
 
     def peek(self, offset: int, length: int) -> Piece | None:
-        """All of these bytes at once, if the system has them in memory. Else None, also for any error: ``read`` tells more."""
+        """Return the whole range at once if it is in the page cache. Return None otherwise, and on any error."""
 
 
 class Disk(Protocol):
+    """A directory tree with an ordered write queue."""
+
     def list(self, folder: str) -> list[str]:
-        """Names in a folder, sorted; [] if there is none. Raises StorageError."""
+        """Return the sorted names in a directory, or [] if it does not exist. Raises StorageError."""
 
     def exists(self, path: str) -> bool: ...
 
     def size(self, path: str) -> int:
-        """Bytes in the file. Raises StorageError if there is none."""
+        """Return the file's size in bytes. Raises StorageError if it does not exist."""
 
     def read(self, path: str, offset: int = 0, length: int = -1) -> bytes:
-        """Up to ``length`` bytes from ``offset`` (-1: to the end). Raises StorageError."""
+        """Read up to ``length`` bytes from ``offset``; -1 reads to the end. Blocks. Raises StorageError."""
 
     def file(self, path: str) -> File:
-        """Raises StorageError."""
+        """Open a file for asynchronous reads. Raises StorageError."""
 
     def free_bytes(self) -> int:
-        """Bytes that can still be written. Raises StorageError."""
+        """Return the free space in bytes. Raises StorageError."""
 
     def make_folder(self, folder: str) -> None:
-        """Create a folder and its parents, durably, if missing. Raises StorageError."""
+        """Durably create a directory and its parents, if missing. Raises StorageError."""
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
-        """Queue operations; see the module's text."""
+        """Queue operations. The module's docstring describes ordering and failures."""
 
 
 class LogDisk(Disk, Protocol):
-    """A disk with work beside the queue, which no submission waits for: for much data of which little has to be durable at once."""
+    """A disk with background operations that bypass the write queue.
+
+    It suits large amounts of data of which little must be durable immediately. No submission waits for these
+    operations.
+    """
 
     def modified_ms(self, path: str) -> int:
-        """When the file was last written, in milliseconds since the Unix epoch. Raises StorageError."""
+        """Return the file's modification time in milliseconds since the Unix epoch. Raises StorageError."""
 
     def flush(self, path: str, done: Done) -> None:
-        """Make durable what was carried out in the file or folder, and call ``done`` on the loop, not in order with anything else.
+        """Sync the executed writes of a file or directory, and call ``done`` on the event loop, in no particular order.
 
-        A file that is not there (any more) needs no sync. A failure ends the disk, as that of a ``Sync`` does.
+        A missing file needs no sync. A failure is permanent for the disk, like that of a ``Sync``.
         """
 
     def discard(self, path: str, done: Done) -> None:
-        """Remove a file or a folder with all that is in it, sometime, and call ``done`` on the loop. Nothing may write to it any more; who reads it can go on.
+        """Remove a file or a directory tree in the background, and call ``done`` on the event loop.
 
-        The path may be used again after ``done``. A failure does not end the disk, but a dead disk discards nothing.
+        The caller must not write to it any more, but open readers may continue. The path may be reused after ``done``.
+        A failure does not fail the disk, but a failed disk removes nothing.
         """

@@ -1,10 +1,10 @@
-"""The interface of protocol and server code to the world: time, timers, randomness and connections.
+"""The interface through which protocol and server code gets time, timers, randomness and connections.
 
-``runtime`` implements these interfaces over asyncio and TCP, ``simulation`` over a virtual clock and network.
-Everything is single-threaded: a callback is never entered while another one runs, and no method blocks.
+``runtime`` implements it with asyncio and TCP, and ``simulation`` with a virtual clock and network. Everything is
+single-threaded: no callback starts while another one runs, and no method blocks.
 
-Times are integers: ``now()`` is nanoseconds on a monotonic clock with an arbitrary origin, ``wall_ms()`` milliseconds
-since the Unix epoch (only for timestamps that users see, never for timeouts).
+Times are integers. ``now()`` is in nanoseconds on a monotonic clock with an arbitrary origin. ``wall_ms()`` is in
+milliseconds since the Unix epoch; use it only for timestamps that users see, never for timeouts.
 """
 
 from collections.abc import Callable
@@ -28,58 +28,61 @@ class Connection(Protocol):
 
     @property
     def peer(self) -> tuple[str, int]:
-        """The other end's address (text form of the IP address, port)."""
+        """The remote IP address and port."""
 
     @property
     def local(self) -> tuple[str, int]:
-        """Our end's address."""
+        """The local IP address and port."""
 
     @property
     def certificate(self) -> bytes:
-        """The certificate (DER) by which the other end proved who it is; empty without one."""
+        """The DER certificate with which the peer authenticated itself, or empty if it presented none."""
 
     def write(self, data: bytes) -> None:
-        """Queue ``data``; never blocks, never fails (a dead connection reports ``closed`` to its handler)."""
+        """Queue ``data``. This never blocks or fails; a dead connection reports ``closed`` to its handler."""
 
     def send_file(self, file: File, offset: int, length: int) -> None:
-        """Queue a part of a file, in order with ``write``. Like written bytes it counts as queued until the network has taken it. A file that does not have so much
-        by then ends the connection: the peer may have been told to expect it."""
+        """Queue a range of a file, in order with ``write``. It counts as queued until the network has taken it.
+
+        If the file turns out to be too short, the connection is closed, because the peer may already expect the data.
+        """
 
     def close(self) -> None:
-        """Send what is queued, then close and report ``closed``. A peer that takes nothing for 30 s is dropped."""
+        """Send the queued data, then close and report ``closed``. A peer that reads nothing for 30 s is dropped."""
 
     def abort(self) -> None:
-        """Close at once; queued data is lost. ``closed`` is still reported."""
+        """Close immediately and discard queued data. ``closed`` is still reported."""
 
     def pause_reading(self) -> None: ...
 
     def resume_reading(self) -> None: ...
 
     def queued(self) -> int:
-        """Bytes written but not yet taken by the network."""
+        """Return the number of bytes written but not yet taken by the network."""
 
 
 class Handler(Protocol):
-    """What receives the events of one connection, in order: ``connected`` once, any of the rest, ``closed`` once.
+    """The receiver of one connection's events: ``connected`` once, then any other events, then ``closed`` once.
 
-    For a connection that could not be made, ``closed`` alone.
+    If the connection cannot be established, only ``closed`` is called.
     """
 
     def connected(self, connection: Connection) -> None: ...
 
     def received(self, data: bytes) -> None:
-        """Whatever bytes have come; frame boundaries mean nothing to the stream."""
+        """Handle received bytes, which need not be aligned with frame boundaries."""
 
     def writing_paused(self) -> None:
-        """The peer reads slowly: the connection's queue passed its high-water mark.
+        """Handle backpressure: the write queue has passed its high-water mark.
 
-        This is the one event that comes within a call: within the ``write`` or ``send_file`` that passed the mark.
+        This is the only event that is delivered re-entrantly, inside the ``write`` or ``send_file`` that passed the
+        mark.
         """
 
     def writing_resumed(self) -> None: ...
 
     def closed(self, reason: str) -> None:
-        """The connection is gone; ``reason`` is one phrase for the log."""
+        """Handle the end of the connection. ``reason`` is a short phrase for the log."""
 
 
 class BaseHandler:
@@ -95,6 +98,8 @@ class BaseHandler:
 
 
 class Listener(Protocol):
+    """A listening port."""
+
     @property
     def address(self) -> tuple[str, int]: ...
 
@@ -102,7 +107,7 @@ class Listener(Protocol):
 
 
 class Environment(Protocol):
-    """The world as one process of the system sees it."""
+    """The clock, timers, randomness and network of one process."""
 
     random: Random
 
@@ -111,21 +116,29 @@ class Environment(Protocol):
     def wall_ms(self) -> int: ...
 
     def secret(self, size: int) -> bytes:
-        """Random bytes that nobody can guess, whatever ``random`` has given before."""
+        """Return cryptographically secure random bytes, independent of ``random``."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Call after the events that are already there have been handled (used to drain cores once per batch)."""
+        """Call ``callback`` after the events that are already pending. Drivers use this to drain a core once per
+        batch.
+        """
 
     def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
-        """Call when ``now()`` has reached ``when``."""
+        """Call ``callback`` when ``now()`` has reached ``when``."""
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
-        """Accept connections, each served by a fresh handler. Raises UsageError if the address is unavailable.
+        """Accept connections, and serve each with a new handler from ``accept``.
 
-        ``backlog``: connections that may wait to be accepted; 0 for as many as the implementation sees fit. ``members``: other members
-        connect here, and not clients, who are refused when the process can hardly open anything more."""
+        Args:
+            backlog: The length of the accept queue; 0 selects the implementation's default.
+            members: True if other members connect to this port. Clients are rejected earlier than members when the
+                process runs out of file descriptors.
+
+        Raises:
+            UsageError: The address is unavailable.
+        """
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        """Open a connection; the handler is told ``connected`` or ``closed``."""
+        """Open a connection. The handler gets ``connected`` or ``closed``."""

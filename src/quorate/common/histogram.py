@@ -8,9 +8,9 @@ _RECENT_MAX: Final = 256
 
 
 class Histogram:
-    """How a value is spread: sum, extremes, and counts in buckets that are a quarter of a power of two wide.
+    """A distribution: the sum, the extremes, and counts in buckets that are a quarter of a power of two wide.
 
-    Values are non-negative integers below 2**63. A quantile is off by an eighth of its value at most.
+    Values are non-negative integers below 2**63. A quantile is off by at most an eighth of its value.
     """
 
     __slots__ = ("_buckets", "_least", "_maximum", "_recent", "_total")
@@ -24,11 +24,14 @@ class Histogram:
         self._maximum = 0
         self._buckets = [0] * 256
         self._recent: list[int] = []
-        """Single events that are not in the fields above yet. A write that comes alone is recorded nine times: to sort some
-        hundred values at once takes a third of the time."""
+        """Single values that are not in the fields above yet.
+
+        A lone write records nine values, and sorting a few hundred at once takes a third of the time of adding them one
+        by one.
+        """
 
     def record(self, value: int, count: int = 1) -> None:
-        """``count`` events of ``value`` each."""
+        """Record ``value``, ``count`` times."""
         if count == 1:
             recent = self._recent
             recent.append(value)
@@ -38,14 +41,14 @@ class Histogram:
             self._add(value, value, value * count, count)
 
     def _add(self, least: int, greatest: int, total: int, count: int) -> None:
-        """``count`` events of one bucket."""
+        """Add ``count`` values that fall into the same bucket."""
         if least < self._least:
             self._least = least
         if greatest > self._maximum:
             self._maximum = greatest
         self._total += total
         shift = least.bit_length() - 3
-        # the two bits after the leading one tell the quarter
+        # The two bits after the leading one select the quarter.
         self._buckets[(shift << 2) + (least >> shift) if shift > 0 else least] += count
 
     def _settle(self) -> None:
@@ -76,7 +79,7 @@ class Histogram:
 
     @property
     def minimum(self) -> int:
-        """0 if there are no events."""
+        """The smallest value, or 0 if the histogram is empty."""
         self._settle()
         return 0 if self._least == _NONE_YET else self._least
 
@@ -86,7 +89,7 @@ class Histogram:
         return self._maximum
 
     def merged(self, other: "Histogram") -> "Histogram":
-        """The events of both."""
+        """Return a new histogram with the values of both."""
         both = Histogram()
         both._buckets = [mine + theirs for mine, theirs in zip(self.buckets, other.buckets, strict=True)]
         both._total = self._total + other._total
@@ -98,7 +101,7 @@ class Histogram:
         return self.total / (self.count or 1)
 
     def quantile(self, share: float) -> float:
-        """The value that ``share`` (0 to 1) of all events do not exceed; 0 if there are none."""
+        """Return the value that ``share`` (0 to 1) of all values do not exceed, or 0 if the histogram is empty."""
         count = self.count
         if not count:
             return 0.0

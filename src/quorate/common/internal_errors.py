@@ -1,7 +1,7 @@
-"""Internal errors: exceptions that no code expected, and which therefore are bugs.
+"""Internal errors: unexpected exceptions, which indicate bugs.
 
 Code reports one by logging it at level ERROR with its traceback (``log.exception``); the simulator relies on the same
-rule. In a server process this module counts these records for ``quorate status`` and the metrics, and tells every
+rule. In a server process, this module counts these records for ``quorate status`` and the metrics, and alerts every
 :class:`Watchdog`.
 """
 
@@ -31,12 +31,15 @@ _watchdogs: "WeakSet[Watchdog]" = WeakSet()
 
 
 def total() -> int:
-    """Internal errors since the process started."""
+    """Return the number of internal errors since the process started."""
     return _total
 
 
 def repeated() -> int:
-    """Internal errors of the last ``WINDOW_S`` seconds, up to 10,000; 0 if there are fewer than ``REPEATED``."""
+    """Return the number of internal errors in the last ``WINDOW_S`` seconds, up to 10,000.
+
+    Fewer than ``REPEATED`` are reported as 0.
+    """
     if len(_times) < REPEATED:
         return 0
     since = time.monotonic() - WINDOW_S
@@ -55,13 +58,14 @@ def exposition() -> bytes:
 
 
 class Watchdog:
-    """Ends the requests that an internal error may have left without a response.
+    """Fails the requests that an internal error may have left without a response.
 
-    An exception in a timer or a completion does not say which request waited for it. So every request that was under
-    way at that moment, and still is ``GRACE`` later, gets an error. Without internal errors a watchdog does nothing.
+    An exception in a timer or a completion callback does not identify the request that waited for it. So every request
+    that was in flight at that moment, and still is ``GRACE`` later, gets an error. Without internal errors, a watchdog
+    does nothing.
 
     Args:
-        pending: Returns a function for each request under way, which fails that request unless it has its response.
+        pending: Returns one function per in-flight request, which fails that request unless it has been completed.
     """
 
     __slots__ = ("__weakref__", "_again", "_env", "_pending", "_suspects")
@@ -74,7 +78,7 @@ class Watchdog:
         _watchdogs.add(self)
 
     def alert(self) -> None:
-        """An internal error has happened."""
+        """Handle an internal error."""
         self._again = bool(self._suspects)
         if not self._suspects:
             self._suspects = list(self._pending())
@@ -112,12 +116,14 @@ def _alert_watchdogs() -> None:
         try:
             watchdog.alert()
         except Exception:
-            _log.exception("the requests under way could not be listed")
+            _log.exception("the in-flight requests could not be listed")
 
 
 @contextmanager
 def counted(post: Callable[[Callable[[], None]], object]) -> Iterator[None]:
-    """Count internal errors meanwhile. ``post`` schedules a call on the event loop, from any thread."""
+    """Count internal errors while the context is active. ``post`` schedules a call on the event loop from any
+    thread.
+    """
     logger, handler = logging.getLogger("quorate"), _Counter(post)
     logger.addHandler(handler)
     try:

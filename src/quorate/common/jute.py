@@ -4,7 +4,8 @@
 ``vector<T>`` is an int32 count and items, -1 for null. Records are concatenated fields without tags.
 
 Decoding is bounded: every length is checked against the bytes that are there before anything is taken. Hot paths use
-the precompiled structs or librt's functions directly (docs/decisions/0034); everything else goes through :class:`Reader`.
+the precompiled structs or librt's functions directly (docs/decisions/0034); everything else goes through
+:class:`Reader`.
 """
 
 from struct import Struct
@@ -55,7 +56,7 @@ class Reader:
         return self.data[self._take(1)] != 0
 
     def buffer(self) -> bytes | None:
-        """A length-prefixed byte string, None for null."""
+        """Read a length-prefixed byte string, or None for null."""
         size = self.int32()
         if size < 0:
             if size != -1:
@@ -65,7 +66,7 @@ class Reader:
         return self.data[start : start + size]
 
     def string(self) -> str | None:
-        """A length-prefixed UTF-8 string, None for null."""
+        """Read a length-prefixed UTF-8 string, or None for null."""
         raw = self.buffer()
         if raw is None:
             return None
@@ -75,11 +76,13 @@ class Reader:
             raise RemoteProtocolError(f"string ending at byte {self.offset} is not UTF-8") from None
 
     def text(self) -> str:
-        """A string that may not be null; null reads as empty, as Java servers treat it."""
+        """Read a string, and treat null as empty, as the Java servers do."""
         return self.string() or ""
 
     def count(self, item_size: int) -> int:
-        """A vector's count, 0 for null; each item takes ``item_size`` bytes at least, which bounds it."""
+        """Read a vector's length, or 0 for null. Each item takes at least ``item_size`` bytes, which bounds the
+        length.
+        """
         count = self.int32()
         if count == -1:
             return 0

@@ -1,6 +1,7 @@
-"""Compiled modules: what their compiler (mypyc, ``setup.py``) is told about a class, and how to do without them.
+"""Support for modules that are compiled with mypyc (see ``setup.py``): class attributes, and bypassing compiled code.
 
-Calls of compiled objects cannot be replaced, most of them cannot be pickled, and only marked classes can be extended by classes that are not compiled.
+Methods of compiled classes cannot be patched, and most of their objects cannot be pickled. Interpreted code can
+subclass only the classes that are marked for it.
 """
 
 import sys
@@ -21,7 +22,7 @@ else:
 
 
 class _Sources:
-    """An importer."""
+    """A meta path finder that loads source files and ignores compiled extensions."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
@@ -33,9 +34,9 @@ class _Sources:
 
 
 def prefer_sources(prefix: str) -> None:
-    """From now on, import modules whose names begin so from their sources, even if they are compiled, too.
+    """Import modules whose names start with ``prefix`` from source from now on, even if they are also compiled.
 
-    A compiled module of exactly that name is imported anew. Modules that have imported it before keep the compiled one.
+    A compiled module with exactly that name is imported again. Modules that imported it earlier keep the compiled one.
     """
     sys.meta_path.insert(0, _Sources(prefix))
     if isinstance(getattr(sys.modules.get(prefix), "__loader__", None), ExtensionFileLoader):

@@ -1,8 +1,8 @@
-"""Java's properties syntax, in which zoo.cfg and server.properties are written (java.util.Properties.load, "Properties File Format").
+"""A parser for Java properties files, such as zoo.cfg and server.properties (java.util.Properties.load).
 
-Promises to split a file into the same keys and values as Java does: ``#`` and ``!`` comments, ``=``, ``:`` or blanks as
-separators, backslash continuations and escapes. It differs in one point: a file that is valid UTF-8 is read as UTF-8
-(Java reads Latin-1 and makes two letters of an ``é``); anything else is read as Latin-1.
+It yields the same keys and values as Java: ``#`` and ``!`` start comments; ``=``, ``:`` or whitespace separate;
+backslashes continue lines and escape characters. There is one difference: a file that is valid UTF-8 is read as UTF-8,
+whereas Java reads Latin-1 and turns ``é`` into two letters. Any other file is read as Latin-1.
 """
 
 from typing import NamedTuple
@@ -10,14 +10,14 @@ from typing import NamedTuple
 from quorate.errors import ConfigError
 
 MAX_FILE_BYTES = 1 << 20
-"""No configuration file is longer; what is was named by mistake."""
+"""The maximum size of a configuration file. A larger file was probably named by mistake."""
 
 _BLANKS = " \t\f"
 _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
 class Property(NamedTuple):
-    """One setting; ``line`` counts from 1 and is where its key stands. Key and value are trimmed, as Apache does."""
+    """One setting, with key and value trimmed as Apache does. ``line`` is the key's line number, starting at 1."""
 
     key: str
     value: str
@@ -25,9 +25,9 @@ class Property(NamedTuple):
 
 
 def decode(data: bytes, file: str) -> str:
-    """The text of a properties file. Raises ConfigError if it is too long or binary."""
+    """Decode a properties file. Raises ConfigError if it is too large or binary."""
     if len(data) > MAX_FILE_BYTES:
-        raise ConfigError(f"the file is larger than {MAX_FILE_BYTES} bytes, which no configuration is", file)
+        raise ConfigError(f"the file is larger than {MAX_FILE_BYTES} bytes, expected a configuration file", file)
     if b"\0" in data:
         raise ConfigError("the file holds binary data, not a configuration", file)
     try:
@@ -37,7 +37,7 @@ def decode(data: bytes, file: str) -> str:
 
 
 def parse(text: str, file: str) -> list[Property]:
-    """The settings of ``text`` in the order of the file, repeated keys included. Raises ConfigError."""
+    """Return the settings in file order, including repeated keys. Raises ConfigError."""
     found = []
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     index = 0
@@ -60,7 +60,7 @@ def parse(text: str, file: str) -> list[Property]:
 
 
 def escape(value: str) -> str:
-    """``value`` written so that Java and this module both read it back, whatever its characters."""
+    """Escape ``value`` so that both Java and this module read it back unchanged."""
     out = []
     for char in value:
         if char == "\\":
@@ -109,5 +109,5 @@ def _unescape(text: str, file: str, line: int) -> str:
             at += 4
         else:
             out.append(_ESCAPES.get(char, char))
-    # Java strings are UTF-16: two \u escapes may make one character
+    # Java strings are UTF-16, so two \u escapes may form one character.
     return "".join(out).encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")

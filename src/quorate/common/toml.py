@@ -1,4 +1,4 @@
-"""Configuration files in TOML, read key by key: every mistake is told with the file and the key, and so is a key that nobody asked for."""
+"""Typed access to TOML configuration files. Errors name the file and the key, and unknown keys are rejected."""
 
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
@@ -8,23 +8,25 @@ from quorate.common.address import is_host_port
 from quorate.errors import ConfigError
 
 _SECRETS = ("password", "secret", "tokens", "credentials", "conninfo")
-"""Words in the keys of secrets."""
+"""Words that mark a key as secret, so that its value is left out of error messages."""
 
 
 def read(file: str) -> "Table":
-    """The whole document. Raises ConfigError, which names the file."""
+    """Read a TOML file and return its top-level table. Raises ConfigError, which names the file."""
     try:
         with open(file, "rb") as source:
             document = tomllib.load(source)
     except OSError as error:
         raise ConfigError(f"cannot be read: {(error.strerror or str(error)).lower()}", file) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"is no TOML: {error}", file) from None
+        raise ConfigError(f"invalid TOML: {error}", file) from None
     return Table(document, "", file)
 
 
 class Table:
-    """A table of the document; remembers which keys were asked for."""
+    """A TOML table that tracks which keys have been read. Its getters raise ConfigError for missing or invalid
+    values.
+    """
 
     def __init__(self, values: Mapping[str, Any], name: str, file: str) -> None:
         self.file = file
@@ -33,7 +35,7 @@ class Table:
         self._known_keys: set[str] = set()
 
     def key(self, key: str) -> str:
-        """As a message names it."""
+        """Return the dotted name of ``key``, for error messages."""
         return f"{self._name}.{key}" if self._name else key
 
     def _get(self, key: str, default: Any, expected: str, is_valid: Callable[[Any], bool]) -> Any:
@@ -52,7 +54,7 @@ class Table:
         return key in self._values
 
     def names(self) -> list[str]:
-        """All keys, for a table whose keys are free."""
+        """Return all keys, for a table whose keys are chosen by the user."""
         return list(self._values)
 
     def table(self, key: str) -> "Table":
@@ -85,14 +87,14 @@ class Table:
         return str(self._get(key, default, expected, lambda value: value in choices))
 
     def text(self, key: str, default: str | None = None) -> str:
-        return str(self._get(key, default, "a text", lambda value: isinstance(value, str) and value != ""))
+        return str(self._get(key, default, "a non-empty string", lambda value: isinstance(value, str) and value != ""))
 
     def texts(self, key: str, default: list[str]) -> list[str]:
         return list(
             self._get(
                 key,
                 default,
-                "a list of texts",
+                "a list of strings",
                 lambda value: isinstance(value, list) and all(isinstance(item, str) for item in value),
             )
         )
@@ -101,6 +103,7 @@ class Table:
         return str(self._get(key, None, '"host:port"', is_host_port))
 
     def reject_unknown_keys(self) -> None:
+        """Raise ConfigError if the table has a key that has not been read."""
         unknown = sorted(set(self._values) - self._known_keys)
         if unknown:
             raise ConfigError(

@@ -1,11 +1,13 @@
-"""The page for people at a node's HTTP address: the registry's services, and the members of every part of the platform.
+"""The web dashboard on a node's HTTP port. It shows the registry's services and the members of every service.
 
+``endpoints``
+    routes the dashboard's requests;
 ``members``
-    asks all members how they do, with the questions of the service table;
+    probes all members, with the service table's probes;
 ``progress``
-    finds each member's epoch and lag in the answers;
+    computes each member's epoch and lag from the responses;
 ``services``
-    the registry's catalogue, in short, for a reader that waits for changes;
+    summarizes the registry's catalog, with blocking queries;
 ``page.html``
-    draws both. It loads nothing else, so that it works without any network but this node's.
+    renders both. It loads no other resources, so it needs no network access beyond this node.
 """

@@ -1,4 +1,4 @@
-"""What the page's addresses answer."""
+"""The dashboard's HTTP endpoints."""
 
 from collections.abc import Mapping, Sequence
 from functools import cache
@@ -14,25 +14,29 @@ from quorate.dashboard.services import Services
 from quorate.net.http.message import Pending, Request, Response, method_not_allowed
 
 _PAGES: Final = ("/", "/ui", "/ui/")
-"""Consul's users look at the latter."""
+"""The paths of the HTML page. Consul's users expect it at ``/ui``."""
 _MEMBERS: Final = "/quorate/page/members"
 _SERVICES: Final = "/quorate/page/services"
 _HEADERS: Final = (
-    ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; frame-ancestors 'none'"),
+    (
+        "Content-Security-Policy",
+        "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; "
+        "connect-src 'self'; frame-ancestors 'none'",
+    ),
     ("X-Content-Type-Options", "nosniff"),
     ("Referrer-Policy", "no-referrer"),
-)  # fmt: skip
+)
 
 
 class Page:
-    """``members``: as ``Members`` takes them."""
+    """The dashboard's router. ``members`` has the addresses to probe, by service name."""
 
     def __init__(self, env: Environment, backend: CatalogBackend, members: Mapping[str, Sequence[Address]]) -> None:
         self._members = Members(env, members)
         self._services = Services(backend)
 
     def route(self, request: Request) -> Response | Pending | None:
-        """None for what is none of the page's."""
+        """Handle a request, or return None if its path does not belong to the dashboard."""
         path = request.path
         if path not in _PAGES and not path.startswith((_MEMBERS, _SERVICES)):
             return None

@@ -1,6 +1,6 @@
-"""How all members of the platform do, by what each of them tells: the same questions as ``quorate status`` asks, and those of ``progress``.
+"""The status of all members, from the probes of ``quorate status`` and those that ``progress`` needs.
 
-However many browsers look, the members are asked once for each ``FRESH``.
+The members are probed at most once per ``FRESH``, however many browsers have the dashboard open.
 """
 
 import json
@@ -17,19 +17,19 @@ from quorate.net.oneshot import OneShot
 
 FRESH: Final = 1000 * MILLISECOND
 TIMEOUT_MS: Final = 2000
-"""For a connection, and again for the answer."""
+"""The timeout for connecting. The same time again is allowed for the response."""
 JSON: Final = "application/json"
 
 
 class Members:
-    """``addresses``: where the members of each service answer, by the service's name."""
+    """Probes the members at ``addresses``, which are grouped by service name, and caches the result."""
 
     def __init__(self, env: Environment, addresses: Mapping[str, Sequence[Address]]) -> None:
         self._env = env
         self._members = [(SERVICES[name], address) for name, found in addresses.items() for address in found]
         self._responses: list[list[bytes]] = []
         self._left = 0
-        """Questions without an answer so far."""
+        """The number of probes in flight."""
         self._waiting: list[Pending] = []
         self._body = b""
         self._made_at = 0
@@ -46,14 +46,14 @@ class Members:
     def _probe_all(self) -> None:
         self._responses = [[b""] * len(_probes(service)) for service, _ in self._members]
         self._left = 1 + sum(len(responses) for responses in self._responses)
-        for layout, (service, (host, port)) in enumerate(self._members):
+        for index, (service, (host, port)) in enumerate(self._members):
             for number, probe in enumerate(_probes(service)):
-                callback = partial(self._on_response, layout, number)
+                callback = partial(self._on_response, index, number)
                 OneShot(self._env, (host, port), probe.request, probe.is_complete, TIMEOUT_MS, callback)
         self._one_less()
 
-    def _on_response(self, layout: int, number: int, response: bytes) -> None:
-        self._responses[layout][number] = response
+    def _on_response(self, index: int, number: int, response: bytes) -> None:
+        self._responses[index][number] = response
         self._one_less()
 
     def _one_less(self) -> None:
@@ -84,7 +84,7 @@ def _probes(service: Service) -> tuple[StatusProbe, ...]:
 
 
 def _state(service: Service, responses: list[bytes], first: dict[str, str]) -> dict[str, Any]:
-    """``first``: the values of the first columns, by their heads."""
+    """Return a member's row. ``first`` has the values of the leading columns, by column name."""
     status = service.status(responses[: len(service.probes)])
     if status is None or not status[0]:
         return {"role": "", "state": "unreachable" if status is None else "not serving", "values": []}

@@ -1,4 +1,4 @@
-"""The epoch and the lag of members. Each service has its own meaning of both: see "The page" in docs/registry.md."""
+"""The epoch and lag of members. Each service defines them differently: see "The page" in docs/registry.md."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -10,7 +10,7 @@ UNKNOWN: Final = "-"
 
 
 def progress_of(service: Service, address: Address, responses: Sequence[bytes]) -> Progress:
-    """An empty one if the answers do not tell it."""
+    """Parse a member's progress, or return an empty one if the responses do not contain it."""
     try:
         return service.measure.read(address, responses)
     except (ValueError, LookupError, TypeError, OverflowError, RemoteProtocolError):
@@ -18,7 +18,7 @@ def progress_of(service: Service, address: Address, responses: Sequence[bytes]) 
 
 
 def epoch(own: Progress, everyone: Sequence[Progress]) -> str:
-    """A range if the member has several. Redis has no epochs itself: the sentinels give one to each master."""
+    """Format the member's epoch, or a range if it has several. A Redis server gets its master's from the sentinels."""
     given = [other.masters[own.master] for other in everyone if own.master in other.masters]
     epochs = [max(given)] if given else own.epochs
     if not epochs:
@@ -27,7 +27,7 @@ def epoch(own: Progress, everyone: Sequence[Progress]) -> str:
 
 
 def lag(own: Progress, peers: Sequence[Progress]) -> str:
-    """The distance to the most advanced of ``peers``, summed over the member's logs. The member is one of ``peers``."""
+    """Format the distance to the most advanced of ``peers``, summed over all logs. ``peers`` includes the member."""
     if not own.positions or any(peer.era > own.era for peer in peers):
         return UNKNOWN
     known = [own.ends, *(peer.positions for peer in peers if peer.era == own.era)]

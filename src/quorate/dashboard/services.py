@@ -1,6 +1,6 @@
-"""The registry's catalogue as the page shows it: services with how many instances are well, and one service's instances.
+"""The dashboard's view of the catalog: all services with their health counts, and the instances of one service.
 
-Both are blocking reads like Consul's: with ``?index=`` they are answered when something has changed.
+Both are blocking queries, as in Consul: with ``?index=``, the response is sent when something has changed.
 """
 
 from collections import Counter
@@ -14,11 +14,13 @@ from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instanc
 
 
 class Services:
+    """The dashboard's catalog endpoints."""
+
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def all(self, request: Request) -> Pending:
-        """Raises Refusal."""
+        """Respond with a summary of all services. Raises Consul's HTTP error for invalid parameters."""
         catalog = self._backend.catalog
 
         def reader() -> tuple[int, Any]:
@@ -28,7 +30,7 @@ class Services:
         return read_list(self._backend, request, None, reader, None)
 
     def one(self, request: Request, name: str) -> Pending:
-        """Raises Refusal."""
+        """Respond with the instances of one service. Raises Consul's HTTP error for invalid parameters."""
         catalog = self._backend.catalog
 
         def reader() -> tuple[int, Any]:

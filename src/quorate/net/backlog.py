@@ -1,8 +1,10 @@
-"""Reads with much work or large answers, for many clients at once.
+"""Scheduling of expensive reads and large responses for many clients at once.
 
-The work is done in slices of time, so that the member handles its own messages in between. A large answer is made only
-while little output waits for slow clients. Meanwhile, clients that take none of their output are disconnected, so that
-the others need not wait for them.
+The work runs in time slices, so that the member can handle its own messages in between. A large response is built only
+while little output is buffered for slow clients. When the buffers are full, clients that read nothing are disconnected,
+so that they do not block the others.
+
+``time_slicing`` is the simpler mechanism for incoming requests; it has no memory budget.
 """
 
 from collections import deque
@@ -13,27 +15,29 @@ from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Environment
 
 UNREAD_MAX = 128 << 20
-"""Bytes that may wait for all clients together before no large answer is made."""
+"""No large response is built while this many bytes are buffered for all clients together."""
 _SLICE = 5 * MILLISECOND
 _LONG = 4 * _SLICE
 _REST = _SLICE
-"""After work that took long nothing of it is done for a while: a write needs several turns of the loop."""
+"""The pause after a long slice. A write needs several event loop iterations, and gets them meanwhile."""
 
 
 _STALL_TIMEOUT = 5000 * MILLISECOND
-"""While others wait for room, a client that takes nothing for so long is dropped."""
+"""A client that reads nothing for this long is dropped if other clients are waiting for buffer space."""
 
 
 class Client(Protocol):
+    """A connection whose unsent output counts against the budget."""
+
     def queued(self) -> int:
-        """Bytes that it has not taken."""
+        """Return the number of bytes that the client has not read yet."""
 
     def drop(self, why: str) -> None:
-        """Hang up. ``unread`` is told so."""
+        """Close the connection, and report 0 bytes to ``Backlog.unread``."""
 
 
 class Backlog:
-    """One for all that serve clients in a process."""
+    """The queue of expensive work, shared by all client ports of a process."""
 
     __slots__ = ("_check_scheduled", "_env", "_scheduled", "_total", "_unread", "_work")
 
@@ -44,22 +48,22 @@ class Backlog:
         self._total = 0
         self._scheduled = False
         self._check_scheduled = False
-        """Soon it is seen which clients take nothing."""
+        """True while a check for stalled clients is scheduled."""
 
     def unread(self, client: Client, size: int) -> None:
-        """So many bytes wait for a client that takes no more; 0 if it does again, or is gone."""
+        """Record that ``size`` bytes are buffered for a stalled client. Pass 0 when it reads again or disconnects."""
         self._total += size - self._unread.pop(client, 0)
         if size:
             self._unread[client] = size
         self._schedule()
 
     def run(self, work: Callable[[], None]) -> None:
-        """Have ``work``, which must not raise, called when it is its turn and there is room for its answer."""
+        """Queue ``work``, which must not raise. It is called in order, once there is buffer space for its response."""
         self._work.append(work)
         self._schedule()
 
     def run_parts(self, parts: Iterator[None], done: Callable[[], None] = lambda: None) -> None:
-        """The same for work in many parts, with others' between them. ``done`` is called after the last one."""
+        """Queue work that has many steps, interleaved with other work. ``done`` is called after the last step."""
 
         @recursive
         def step(itself: Callable[[], None]) -> None:
@@ -88,7 +92,7 @@ class Backlog:
             if self._total < UNREAD_MAX or not self._work:
                 break
             if client in self._unread and client.queued() >= queued:
-                client.drop("it takes nothing, and others wait for the memory that its answers need")
+                client.drop("it does not read its responses, and other clients are waiting for the memory")
         self._schedule()
 
     def _run_slice(self) -> None:

@@ -1,17 +1,17 @@
-"""Who may connect while a process can hardly open anything more.
+"""A per-address connection limit that keeps one address from using up all connections.
 
-Clients must not use up the descriptors that files and the other members need (``runtime.process.file_limits``). No single address may
-use up those that other addresses need: it always leaves some.
+The limit is relative to the remaining capacity. The fixed limits of the originals (``maxClientCnxns``,
+``max.connections.per.ip``) are in their own packages.
 """
 
 from typing import Final
 
 _SHARE: Final = 7
-"""An address may have so many connections for each one that is left to others."""
+"""An address may hold this many connections for each one that remains available."""
 
 
 class AddressLimiter:
-    """Connections by address."""
+    """Counts connections by address."""
 
     __slots__ = ("_counts",)
 
@@ -19,7 +19,7 @@ class AddressLimiter:
         self._counts: dict[str, int] = {}
 
     def enter(self, host: str, left: int) -> bool:
-        """Count one more of ``host``, unless it has too many already where only ``left`` can still be made."""
+        """Count a new connection and return True, unless ``host`` has too many while only ``left`` remain."""
         count = self._counts.get(host, 0)
         if count >= _SHARE * left:
             return False
@@ -27,7 +27,7 @@ class AddressLimiter:
         return True
 
     def leave(self, host: str) -> None:
-        """One that had entered is gone."""
+        """Stop counting a connection that ``enter`` accepted."""
         count = self._counts[host] - 1
         if count:
             self._counts[host] = count

@@ -1,10 +1,11 @@
-"""Requests that arrive together, of thousands of clients or of one, are handled in slices of time. All ports share this rule.
+"""Time slicing for bursts of requests, from one client or from thousands. All ports use it.
 
-One turn of the loop reads every socket that has something. If it handled 10,000 requests at once, or a few that are dear, the process would send no
-heartbeat meanwhile. On a busy machine that takes seconds, and the members of an ensemble give up a client that is silent for so long.
+One event loop iteration reads every socket that has data. If it handled 10,000 requests at once, or a few expensive
+ones, the process would send no heartbeats meanwhile. On a busy machine that takes seconds, and an ensemble expires a
+client that is silent for so long.
 
-A server asks ``full`` before each request that may be dear. Requests that are always cheap need no look at the clock: of those, no more are
-handled at once than one read from a socket brings.
+A server calls ``full`` before each request that may be expensive. Requests that are always cheap need no clock check:
+the size of one socket read bounds how many are handled at once.
 """
 
 from collections import deque
@@ -15,11 +16,11 @@ from quorate.common.environment import MILLISECOND, Environment
 
 _SLICE: Final = 10 * MILLISECOND
 _FREE: Final = MILLISECOND
-"""So often, at most, a slice begins: most turns of the loop are over sooner, and need none."""
+"""The minimum interval between the starts of two slices. Most loop iterations are shorter and need no slice."""
 
 
 class TimeSlicer:
-    """One for each server."""
+    """The current time slice and the deferred work of one server."""
 
     __slots__ = ("_env", "_free_until", "_until", "_waiting")
 
@@ -28,10 +29,10 @@ class TimeSlicer:
         self._waiting: deque[Callable[[], None]] = deque()
         self._free_until = 0
         self._until = 0
-        """When the slice ends, in nanoseconds; 0 while there is none."""
+        """The end of the current slice in nanoseconds, or 0 if there is none."""
 
     def full(self) -> bool:
-        """Whether a request that is there now has to ``wait``."""
+        """Return whether a request that arrives now must be deferred with ``wait``."""
         if self._waiting:
             return True
         now = self._env.now()
@@ -42,7 +43,7 @@ class TimeSlicer:
         return False
 
     def wait(self, work: Callable[[], None]) -> None:
-        """Have ``work``, which must not raise, called in one of the next turns of the loop, in the order of the calls."""
+        """Defer ``work``, which must not raise, to a later event loop iteration. Calls keep their order."""
         self._waiting.append(work)
         if not self._until:
             self._begin(self._env.now())

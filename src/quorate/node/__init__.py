@@ -1,1 +1,1 @@
-"""The composition root: what one process is made of, by its configuration."""
+"""The server processes. Each module wires a service's core to real disks and ports, according to its configuration."""

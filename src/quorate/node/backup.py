@@ -30,7 +30,7 @@ from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _TIMEOUT_S: Final = 30.0
-"""Seconds in which a member has to answer, and to log what it has answered."""
+"""The time that a member has to respond, and to log the transactions that it has reported."""
 _PAUSE: Final = 0.05
 
 
@@ -47,12 +47,12 @@ def create(service: str, source: str, target: str) -> str:
     """
     folder = os.path.abspath(target)
     if os.path.lexists(folder):
-        raise UsageError(f"{target} is there already, expected the name of a new folder")
+        raise UsageError(f"{target} already exists, expected the name of a new folder")
     restrict_umask()
     above, name = os.path.split(folder)
     try:
         os.makedirs(above, exist_ok=True)
-        # its own: another backup to the same folder may be under way
+        # The name is unique, because another backup to the same directory may be in progress.
         unfinished = tempfile.mkdtemp(".unfinished", f"{name}.", above)
     except OSError as error:
         raise UsageError(f"{target}: {describe_access_error(folder, error)}") from None
@@ -70,7 +70,7 @@ def create(service: str, source: str, target: str) -> str:
 
 
 def write(folder: str, tree: DataTree) -> None:
-    """The tree as a snapshot below ``folder``, on disk when this returns."""
+    """Durably write the tree as a snapshot under ``folder``."""
     path = os.path.join(folder, snapshot_paths(tree.last_zxid)[1])
     above = os.path.dirname(path)
     os.makedirs(above)
@@ -84,6 +84,7 @@ def write(folder: str, tree: DataTree) -> None:
 
 
 def sync(folder: str) -> None:
+    """Sync a directory's entries to disk."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -91,13 +92,13 @@ def sync(folder: str) -> None:
         os.close(descriptor)
 
 
-# ---- the ensemble
+# ---- ZooKeeper
 
 
 async def _zookeeper(config: MemberConfig, folder: str) -> str:
     address = config.client_address
     if address is None:
-        raise UsageError(f"{config.file}: a backup asks the member at its clientPort, which is missing")
+        raise UsageError(f"{config.file}: a backup connects to the member's clientPort, which is missing")
     host = "localhost" if address.host in (WILDCARD, "::") else address.host
     tree = await _tree(config, f"{host}:{address.port}")
     write(folder, tree)
@@ -105,7 +106,7 @@ async def _zookeeper(config: MemberConfig, folder: str) -> str:
 
 
 async def _tree(config: MemberConfig, address: str) -> DataTree:
-    """Of the member's files, as they are once the member has been asked."""
+    """Load the tree from the member's files, at least up to the zxid that the running member reports."""
     loop = asyncio.get_running_loop()
     until = loop.time() + _TIMEOUT_S
     log_disk, data_disk = (FileDisk(folder, loop) for folder in (config.data_log_dir, config.data_dir))
@@ -117,14 +118,15 @@ async def _tree(config: MemberConfig, address: str) -> DataTree:
                 while (tree := files.tree(zxid)) is None:
                     if loop.time() > until:
                         raise UsageError(
-                            f"{config.data_log_dir}: the log does not reach {zxid:#x}, as the member at {address} does: expected the folder of that member"
+                            f"{config.data_log_dir}: the log does not reach {zxid:#x}, as the member at {address} "
+                            "does: expected the folder of that member"
                         )
                     await asyncio.sleep(_PAUSE)
                 return tree
             except UsageError:
                 raise
             except QuorateError:
-                # the member writes and removes files while they are read
+                # The member may write and remove files while they are being read.
                 if loop.time() > until:
                     raise
                 await asyncio.sleep(_PAUSE)
@@ -134,12 +136,12 @@ async def _tree(config: MemberConfig, address: str) -> DataTree:
 
 
 def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
-    """What the member asks of every client before it answers. Raises UsageError."""
+    """Return the credentials that the member requires of every client. Raises UsageError."""
     logins = config.logins
     if not logins.required or "ip" in logins.required:
         return []
     if "digest" in logins.required:
-        return [("digest", b"backup:backup")]  # any name will do
+        return [("digest", b"backup:backup")]  # any user name is accepted
     if "sasl" in logins.required and logins.clients is not None and logins.clients.users:
         user, password = next(iter(logins.clients.users.items()))
         return [("sasl", f"{user}:{password}".encode())]
@@ -147,10 +149,13 @@ def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
 
 
 async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
-    """A zxid with everything acknowledged by now, which the member has reached: a session begins there after all writes before it."""
+    """Return a zxid that the member has applied and that covers all writes acknowledged so far.
+
+    Creating a session is a write, so it is ordered after all of them.
+    """
     unreachable = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
     try:
-        # a session would be tried for again and again, until the time is up
+        # Check the port first, because the session would keep retrying until the timeout.
         async with asyncio.timeout(_TIMEOUT_S):
             _, writer = await asyncio.open_connection(*split_host_port(address))
         writer.close()
@@ -161,7 +166,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
         async with asyncio.timeout(_TIMEOUT_S), session(environment, address, credentials=credentials) as client:
             (reply,) = await send_all(client, [requests.exists("/")])
             if reply.code:
-                raise QuorateError(f"the member at {address} answers error {reply.code}")
+                raise QuorateError(f"the member at {address} responded with error {reply.code}")
             return reply.zxid
     except TimeoutError:
         raise unreachable from None
@@ -169,7 +174,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
         environment.close()
 
 
-# ---- the store
+# ---- The key-value store
 
 
 def _kv(source: str, folder: str) -> str:
@@ -194,7 +199,7 @@ class _Member:
         self._connection = UnixHttpConnection(path, _TIMEOUT_S)
 
     def request(self, method: str, path: str) -> bytes:
-        """Raises QuorateError, OSError, HTTPException."""
+        """Send a request and return the response body. Raises QuorateError, OSError or HTTPException."""
         self._connection.request(method, PREFIX + path)
         response = self._connection.getresponse()
         body = response.read()
@@ -207,7 +212,7 @@ class _Member:
 
 
 def _group(member: _Member, group: int, folder: str) -> int:
-    """The size of the group's snapshot, which is in ``folder`` then."""
+    """Download the group's snapshot into ``folder``, verify it, and return its size."""
     unfinished = os.path.join(folder, f"{group}.unfinished")
     path = f"groups/{group}/{SNAPSHOT}"
     try:
@@ -219,7 +224,7 @@ def _group(member: _Member, group: int, folder: str) -> int:
                 if not found:
                     raise QuorateError("it has no snapshot")
                 if found != index:
-                    # a newer one has taken its place
+                    # A newer snapshot has replaced it, so start over.
                     index = found
                     file.seek(0)
                     os.ftruncate(file.fileno(), 0)
@@ -239,12 +244,12 @@ def _group(member: _Member, group: int, folder: str) -> int:
         sync(above)
     with opened(folder) as disk:
         for _ in snapshots.Reader(disk, snapshots.path_of(group, index), group, f"{folder}/").feed(_Checked()):
-            """Only the checksums matter."""
+            """Reading verifies the checksums."""
     return int(size)
 
 
 class _Checked:
-    """A restorer that keeps nothing."""
+    """A restorer that discards its input."""
 
     def feed(self, piece: bytes) -> None: ...
 
@@ -252,14 +257,14 @@ class _Checked:
 
 
 class _Backup(FileDisk):
-    """Changes nothing: a member's log is repaired when it is read, and a backup has to stay as it is."""
+    """A disk that ignores writes. Reading a member's log repairs it, but a backup must stay unchanged."""
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None: ...
 
 
 @contextmanager
 def opened(folder: str) -> Iterator[FileDisk]:
-    """To be read only."""
+    """Open ``folder`` as a read-only disk."""
     loop = asyncio.new_event_loop()
     disk = _Backup(folder, loop)
     try:

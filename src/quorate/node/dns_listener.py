@@ -1,4 +1,4 @@
-"""The registry's DNS port, UDP and TCP."""
+"""The registry's DNS port, on UDP and TCP."""
 
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
@@ -10,7 +10,7 @@ from quorate.runtime.net.udp import DatagramListener
 
 
 class DnsListener:
-    """Raises UsageError."""
+    """Listens for DNS queries. Raises UsageError if the port is unavailable or dnspython is missing."""
 
     def __init__(
         self,
@@ -22,7 +22,7 @@ class DnsListener:
         port: int,
     ) -> None:
         try:
-            # a library that only this needs
+            # Imported here, because only DNS needs dnspython.
             from quorate.consul.dns.server import DnsServer
         except ImportError:
             raise UsageError("registry.dns needs dnspython: pip install dnspython") from None

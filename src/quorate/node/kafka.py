@@ -1,4 +1,4 @@
-"""One Kafka node as a process: its folders, and a ``KafkaNode`` on them."""
+"""A Kafka node as a process: it locks the log directories and runs a ``KafkaNode`` on them."""
 
 import errno
 import fcntl
@@ -28,23 +28,23 @@ from quorate.runtime.process.sd_notify import ELECTING
 log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT_S = 80.0
-"""Thousands of logs take their time to be synced. Service managers have 90 seconds of patience."""
+"""Syncing thousands of logs takes time. Service managers wait 90 seconds by default."""
 _KEPT_BYTES = 32 << 20
-"""Of freed memory. A follower's fetch brings up to 10 MiB by default, in pieces that are then joined."""
+"""The freed memory to keep for reuse. A follower's fetch returns up to 10 MiB by default, in pieces that are joined."""
 _SCRAPERS = 32
-"""Connections for metrics."""
+"""The connection limit of the metrics port."""
 _LOCK = ".lock"
-"""Kafka's own: neither program starts on a folder that the other one uses."""
+"""Apache Kafka's lock file, so that neither program starts on a directory that the other is using."""
 
 
 def run(config: ServerConfig) -> int:
-    """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
+    """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
     allocator.keep_freed(_KEPT_BYTES)
     return loop.run(lambda env: KafkaProcess(env, config).stop, _STOP_TIMEOUT_S)
 
 
 class KafkaProcess:
-    """Everything the process owns. Started by its construction."""
+    """The resources of a Kafka process. The constructor starts it."""
 
     def __init__(self, env: AsyncioEnvironment, config: ServerConfig) -> None:
         self._env = env
@@ -71,7 +71,7 @@ class KafkaProcess:
             raise
 
     def _lock_folders(self) -> list[int]:
-        """Raises UsageError if a folder is named twice, is in use, or is unusable and the node needs it."""
+        """Lock all directories. Raises UsageError if one is listed twice, is in use, or is required but unusable."""
         config = self._config
         names: dict[str, str] = {}
         for folder in config.log_dirs:
@@ -102,15 +102,15 @@ class KafkaProcess:
         return disk
 
     def _keys(self, url: str, refresh_ms: int) -> KeySource:
-        """Of those who issue tokens. Raises UsageError."""
-        # most nodes do without, and start sooner then
+        """Return the signing keys of an OAuth token issuer. Raises UsageError."""
+        # Imported on demand, to keep start-up fast.
         from quorate.runtime.net.url_cache import UrlCache
 
         return UrlCache(self._env, url, refresh_ms)
 
     def _serve_metrics(self, host: str, port: int) -> None:
-        """Raises UsageError if the port is unavailable."""
-        # imported here because many nodes do without, and start sooner then
+        """Open the metrics port. Raises UsageError if it is unavailable."""
+        # Imported on demand, to keep start-up fast.
         from quorate.kafka.metrics.endpoint import MetricsEndpoint
         from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
@@ -121,7 +121,7 @@ class KafkaProcess:
         self._metrics = self._env.listen(host, port, server.accept)
 
     def _age(self, _: int) -> None:
-        """Time has passed by the wall clock, which decides what is kept: look now instead of at the next interval."""
+        """Apply retention now instead of at the next interval, because a test has advanced the wall clock."""
         for directory in self.node.broker.directories if self.node.broker is not None else ():
             self._env.ending.add(token := object())
             directory.delete_old(partial(self._env.ending.discard, token))
@@ -155,7 +155,7 @@ class KafkaProcess:
 
 
 def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
-    """Those that ask nobody who they are."""
+    """Yield the ports that do not require authentication."""
     brokers, controllers = config.listeners, config.controller_listeners
     for listener, may in (
         *((listener, "read and write all topics") for listener in brokers),
@@ -175,14 +175,14 @@ def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
     protocols = {config.controller_protocol, *(listener.protocol for listener in config.listeners)}
     if protocols.isdisjoint(("SSL", "SASL_SSL")):
         return Transports(env)
-    # most nodes do without, and start sooner then
+    # Imported on demand, to keep start-up fast.
     from quorate.node.kafka_tls import SecureWorlds
 
     return SecureWorlds(env, config)
 
 
 def lock(folder: str) -> int:
-    """Keep other processes, Kafka's or ours, off a folder: the descriptor that holds the lock. Raises UsageError."""
+    """Lock a directory against Quorate and Apache Kafka, and return the lock's descriptor. Raises UsageError."""
     path = os.path.join(folder, _LOCK)
     try:
         os.makedirs(folder, exist_ok=True)
@@ -190,11 +190,11 @@ def lock(folder: str) -> int:
     except OSError as error:
         raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None
     try:
-        # Java locks files in this way
+        # Java uses the same kind of lock.
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(descriptor)
         if error.errno in (errno.EACCES, errno.EAGAIN):
-            raise UnavailableError(f"{folder} is in use by another process, Kafka's or ours") from None
+            raise UnavailableError(f"{folder} is in use by another process (Apache Kafka or Quorate)") from None
         raise UsageError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     return descriptor

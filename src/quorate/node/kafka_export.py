@@ -1,7 +1,8 @@
-"""The way back: what a stopped controller of ours knows, as a folder on which Apache Kafka starts.
+"""Migration back to Apache Kafka: exports a stopped controller's metadata as a snapshot that Apache Kafka can load.
 
-Apache's log of the metadata and ours lie in the same folder, ``__cluster_metadata-0``, ours below ``quorate``. An export puts a snapshot in Apache's place, and then takes ours away. Both kinds of node start on what is left.
-If it is cut short, our log is still there, and the next export begins anew.
+Both metadata logs live in ``__cluster_metadata-0``, Quorate's in the subdirectory ``quorate``. The export installs a
+snapshot in Apache's location, and then moves Quorate's log aside. Either kind of node can start on the result. If the
+export is interrupted, Quorate's log is still there, and the next export starts over.
 
 All controllers export the same snapshot (``kafka_export_offers``).
 """
@@ -35,11 +36,16 @@ _OURS = FOLDER.removeprefix(f"{kraft_import.FOLDER}/")
 
 
 def export(config: ServerConfig) -> str:
-    """Returns the path of the snapshot. Raises UsageError if there is nothing to export, an offer is missing, or the node runs; StorageError, CorruptionError."""
+    """Export the metadata, and return the path of the snapshot.
+
+    Raises:
+        UsageError: There is nothing to export, an offer is missing, or the node is running.
+        StorageError: A file is damaged, or cannot be read or written.
+    """
     root = config.metadata_dir
     if not config.controller or not os.path.isdir(f"{root}/{FOLDER}"):
         raise UsageError(
-            f"{root}: no metadata of ours is there to export; Apache Kafka can start on this node's folders as they are"
+            f"{root}: there is no Quorate metadata to export; Apache Kafka can start on this node's folders as they are"
         )
     switch_to_owner(root)
     locks = [lock(folder) for folder in dict.fromkeys((*config.log_dirs, root))]
@@ -54,14 +60,15 @@ def export(config: ServerConfig) -> str:
         chosen, snapshot = _agree(top, loop, config, image, epoch)
         name = name_of(chosen.end, chosen.epoch)
         if read_meta_properties(top) is None:
-            # a folder for the metadata alone, which ours does not mark
+            # This is a dedicated metadata directory, in which Quorate writes no meta.properties.
             identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
             _carry_out(
                 top, loop, [Write(PROPERTIES, 0, [pack_meta_properties(identity, now_ms)]), Sync(PROPERTIES), Sync("")]
             )
         part = f"{_OURS}/export"
         _carry_out(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
-        # what Apache had before would be in the way: it goes, with our log, where neither looks
+        # Apache's old files would interfere. They move aside together with Quorate's log, where neither program reads
+        # them.
         old = [each for each in theirs.list("") if not os.path.isdir(f"{theirs.root}/{each}")]
         moves = [Rename(each, f"{_OURS}/before-{each}") for each in old]
         _carry_out(
@@ -81,9 +88,11 @@ def export(config: ServerConfig) -> str:
 def _agree(
     disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: MetadataImage, epoch: int
 ) -> tuple[kafka_export_offers.Offer, bytes]:
-    """Write this controller's offer. Returns the chosen offer and its snapshot. Raises UsageError, StorageError."""
+    """Write this controller's offer, and return the chosen offer and its snapshot. Raises UsageError or
+    StorageError.
+    """
     folder = kafka_export_offers.FOLDER
-    # without a time, so that each run writes the same offer
+    # The timestamp is 0, so that each run writes the same offer.
     snapshot = b"".join(checkpoint(image, epoch, 0))
     own = kafka_export_offers.Offer(
         epoch, image.offset + 1, config.node_id, kafka_export_offers.checksum(image.cluster_id, snapshot)
@@ -96,7 +105,8 @@ def _agree(
     snapshot = disk.read(path, 0, disk.size(path))
     if kafka_export_offers.checksum(image.cluster_id, snapshot) != chosen.checksum:
         raise UsageError(
-            f"{config.metadata_dir}/{path}: wrong checksum, expected a complete copy of an offer of cluster {image.cluster_id}"
+            f"{config.metadata_dir}/{path}: wrong checksum, expected a complete copy of an offer of cluster "
+            f"{image.cluster_id}"
         )
     return chosen, snapshot
 
@@ -111,7 +121,7 @@ def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[M
 
 
 def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[MetadataImage, int]:
-    """What this controller has accepted, and the epoch that stands for it."""
+    """Return the image of everything that this controller has accepted, and the corresponding epoch."""
     logs, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
     found = logs.get(GROUP, GroupLog())
     restorer = SnapshotLoader(cluster_id)
@@ -124,7 +134,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
     sids = sorted([member.sid for member in members] or map(sid_of, config.voters))
     nodes = [node_of(sid) for sid in sids]
     if 2 * len(config.voters.keys() & nodes) <= len(nodes):
-        # a minority may lack committed entries
+        # A minority may lack committed entries.
         raise UsageError(
             f"controller.quorum.voters must name a majority of the controllers {', '.join(map(str, nodes))}"
         )
@@ -132,7 +142,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
 
 
 def _carry_out(disk: FileDisk, loop: asyncio.AbstractEventLoop, operations: Sequence[Operation]) -> None:
-    """Raises StorageError."""
+    """Execute disk operations and wait for them. Raises StorageError."""
     ended: asyncio.Future[StorageError | None] = loop.create_future()
     disk.submit(operations, ended.set_result)
     error = loop.run_until_complete(ended)

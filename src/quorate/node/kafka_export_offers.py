@@ -1,8 +1,8 @@
-"""How stopped controllers agree on one snapshot for Apache Kafka.
+"""The agreement of stopped controllers on one snapshot for Apache Kafka.
 
-A controller's log may end with entries that were never committed, but a snapshot counts as committed. So all
-controllers must start from the same one. Each writes its own as an *offer*, and the operator copies all offers to all
-controllers. Each then chooses by the same rule: the log that ours would have adopted (``checkpoint.epoch_of``).
+A controller's log may end with uncommitted entries, but a snapshot counts as committed. So all controllers must start
+from the same snapshot. Each writes its own as an *offer*, and the operator copies all offers to all controllers. Each
+then chooses by the same rule: the log that a new Paxos leader would have adopted (``epoch_of``).
 """
 
 import re
@@ -14,12 +14,12 @@ from quorate.errors import UsageError
 from quorate.kafka.quorum import member
 
 FOLDER = f"{member.FOLDER}/offers"
-"""Within the folder of the metadata. A node that starts removes it, because the offers are outdated then."""
+"""The offers' directory inside the metadata directory. A starting node removes it, because the offers become stale."""
 _NAME = re.compile(r"controller-(\d+)-(\d+)-(\d+)-([0-9a-f]{8})\.offer")
 
 
 class Offer(NamedTuple):
-    """The greatest one is chosen. ``end``: the offset behind its last record."""
+    """One controller's snapshot. The greatest offer is chosen. ``end`` is the offset after its last record."""
 
     epoch: int
     end: int
@@ -32,12 +32,12 @@ class Offer(NamedTuple):
 
 
 def checksum(cluster_id: str, snapshot: bytes) -> int:
-    """Detects an incomplete copy, and an offer of another cluster."""
+    """Return a checksum that detects an incomplete copy, and an offer from another cluster."""
     return crc32(snapshot, crc32(cluster_id.encode()))
 
 
 def choose(names: Iterable[str], voters: Collection[int], folder: str) -> Offer:
-    """``names``: the files in ``folder``. Raises UsageError unless every voter's offer is there."""
+    """Choose among the files ``names`` in ``folder``. Raises UsageError unless every voter's offer is present."""
     offers = [
         Offer(int(found[2]), int(found[3]), int(found[1]), int(found[4], 16))
         for found in map(_NAME.fullmatch, names)

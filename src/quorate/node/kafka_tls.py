@@ -15,7 +15,7 @@ _SECURE = ("SSL", "SASL_SSL")
 
 
 class SecureWorlds(Transports):
-    """Certificates are taken up anew when their files change. Raises UsageError."""
+    """Transports with TLS, whose certificates are reloaded when the files change. Raises UsageError."""
 
     def __init__(self, env: AsyncioEnvironment, config: ServerConfig) -> None:
         super().__init__(env)
@@ -31,7 +31,7 @@ class SecureWorlds(Transports):
             self.controllers = self._secured(config.controller_listener)
 
     def _secured(self, listener: str) -> Environment:
-        """Listens and connects as that listener's settings say."""
+        """Return an environment that listens and connects with the listener's TLS settings."""
         keys = self._store(listener, "ssl.keystore")
         if keys is None:
             raise ConfigError(

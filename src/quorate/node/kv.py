@@ -1,4 +1,4 @@
-"""One member of the key-value store as a process: its disks, its groups, and its ports for members, clients and HTTP."""
+"""A member of the key-value store as a process: its disks, its Paxos groups, and its peer, client and HTTP ports."""
 
 import logging
 import os
@@ -50,12 +50,12 @@ def run(
     access: AclResolver = ACLS_DISABLED,
     hosts: Sequence[str] = (),
 ) -> int:
-    """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
+    """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
     return loop.run(lambda env: KvProcess(env, config, registry, access, hosts).stop)
 
 
 class KvProcess:
-    """Everything the process owns. Started by its construction."""
+    """The resources of a key-value store process. The constructor starts it."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class KvProcess:
         access: AclResolver = ACLS_DISABLED,
         hosts: Sequence[str] = (),
     ) -> None:
-        """``hosts``: names by which clients reach the member's HTTP port, besides those in ``config``."""
+        """Start the member. ``hosts`` are the host names of its HTTP port, besides those in ``config``."""
         self._env = env
         self._config = config
         self._listeners: list[Listener] = []
@@ -98,7 +98,7 @@ class KvProcess:
             raise UsageError(
                 f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
             ) from None
-        # two on one folder, so that snapshots do not delay the journal
+        # Two disks share the directory, so that snapshots do not delay the journal.
         self._disks = [FileDisk(config.data_dir, env.loop), FileDisk(config.data_dir, env.loop)]
         self._disks[0].lock()
         journal, snapshots = self._disks
@@ -146,7 +146,7 @@ class KvProcess:
         try:
             self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, administration).accept))
         except UsageError as error:
-            # a file system without sockets, say: whoever only reads and writes does not need it
+            # The file system may not support sockets, for example. Reads and writes work without this one.
             log.warning("members cannot be changed here with `quorate member`: %s", error)
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
@@ -162,7 +162,7 @@ class KvProcess:
         return service
 
     def _role_changed(self) -> None:
-        """The member serves while every group has a leader."""
+        """Report the role. The member is serving while every group has a leader."""
         assert self.host is not None
         groups = self.host.groups.values()
         if all(group.leader for group in groups):
@@ -211,9 +211,9 @@ class KvProcess:
 
 
 def open_ports(config: KvConfig) -> Iterator[OpenPort]:
-    """Of the store's own, those that ask nobody who they are."""
+    """Yield the store's own ports that do not require authentication."""
     if not config.cluster_key and config.tls is None:
-        yield OpenPort(*config.address("peer"), "pass for a member", "kv.cluster_key")
+        yield OpenPort(*config.address("peer"), "impersonate a member", "kv.cluster_key")
     if config.tls is None or config.tls.client_certificates != REQUIRED:
         closed_by = 'client_certificates = "required" in [tls]'
         yield OpenPort(*config.address("client"), "read and write all keys", closed_by)

@@ -1,4 +1,4 @@
-"""One line at a server's start about the ports that others on the network may use without proving who they are."""
+"""The start-up warning about ports that are reachable from the network without authentication."""
 
 import logging
 from collections.abc import Iterable
@@ -10,7 +10,9 @@ log = logging.getLogger(__name__)
 
 
 class OpenPort(NamedTuple):
-    """``may``: what everybody who reaches it can do; ``closed_by``: the setting that asks for a login or a certificate."""
+    """A port without authentication. ``may`` says what any client can do, and ``closed_by`` which setting prevents
+    it.
+    """
 
     host: str
     port: int
@@ -19,9 +21,9 @@ class OpenPort(NamedTuple):
 
 
 def warn(ports: Iterable[OpenPort]) -> None:
-    """Say it in the log, unless only this machine reaches them."""
+    """Log one warning for all ports that are not bound to loopback."""
     found = [
         f"{may} at port {port} (closed by {closed_by})" for host, port, may, closed_by in ports if not is_loopback(host)
     ]
     if found:
-        log.warning("open to the network without authentication: everybody may %s", "; ".join(found))
+        log.warning("open to the network without authentication: any client may %s", "; ".join(found))

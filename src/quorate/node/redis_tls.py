@@ -1,4 +1,4 @@
-"""TLS as the tls-* directives of Redis describe it: for a sentinel's port, and for its links to Redis and to other sentinels."""
+"""TLS from Redis's tls-* directives, for a sentinel's port and for its links to Redis and other sentinels."""
 
 import ssl
 
@@ -11,13 +11,15 @@ _CLIENTS = {"yes": REQUIRED, "no": NONE, "optional": OPTIONAL}
 
 
 class RedisTls:
-    """Contexts for the ports and the links. Both follow their files when these change."""
+    """The contexts for the ports and the links. Both are reloaded when their files change."""
 
     def __init__(self, config: SentinelConfig, file: str) -> None:
-        """Raises UsageError."""
+        """Build the contexts. Raises UsageError."""
         tls = config.tls
         if not tls.ca_cert_file and not tls.ca_cert_dir and (tls.replication or tls.auth_clients != "no"):
-            raise ConfigError("TLS needs tls-ca-cert-file or tls-ca-cert-dir, unless nobody shows a certificate", file)
+            raise ConfigError(
+                "TLS needs tls-ca-cert-file or tls-ca-cert-dir, unless no peer certificate is verified", file
+            )
         if tls.port and not (tls.cert_file and tls.key_file):
             raise ConfigError("tls-port needs tls-cert-file and tls-key-file", file)
         ports = ContextBuilder(_settings(config, file, outgoing=False))

@@ -1,4 +1,4 @@
-"""The service registry as a part of a node's process, and as a process of its own where the node has no store."""
+"""The service registry: as part of a key-value store process, or as its own process on a node without a store."""
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
@@ -39,7 +39,7 @@ _ROLE = "member"
 
 
 class RegistryPart:
-    """The registry's member, and what it answers over HTTP."""
+    """A registry member with its Consul, Eureka, DNS and dashboard endpoints."""
 
     def __init__(
         self,
@@ -76,14 +76,14 @@ class RegistryPart:
         self._names = (
             DnsListener(env, backend, queries, access.anonymous, *split_host_port(config.dns)) if config.dns else None
         )
-        # so that the router lets its bodies pass; ``route`` answers before
+        # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
         self.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._lease(request), BODY_MAX)
         self.registry.start()
         env.advancing.append(self.registry.health.unheard)
         env.advanced.append(self.registry.health.age)
 
     def route(self, request: Request) -> Response | Pending:
-        """What does not belong to Consul's API."""
+        """Handle a request that is not part of Consul's API."""
         if request.path.startswith(EUREKA):
             return self._lease(request)
         return self._hear(request) if request.path in PATHS else self._show(request)
@@ -98,13 +98,13 @@ class RegistryPart:
 def open_http(
     address: tuple[str, int], tls: TlsConfig | None, access: AclResolver, registry: RegistryConfig | None
 ) -> Iterator[OpenPort]:
-    """Of a node's HTTP and DNS, those that ask nobody who they are."""
+    """Yield the node's HTTP and DNS ports if they do not require authentication."""
     if access.enabled:
         return
     if tls is None or tls.client_certificates != REQUIRED:
         yield OpenPort(*address, "use the HTTP API", 'a table [acl], or client_certificates = "required" in [tls]')
     if registry is not None and registry.dns:
-        yield OpenPort(*split_host_port(registry.dns), "ask for services over DNS", "a table [acl]")
+        yield OpenPort(*split_host_port(registry.dns), "look up services over DNS", "a table [acl]")
 
 
 def _sees_all(authorizer: Authorizer) -> bool:
@@ -114,12 +114,12 @@ def _sees_all(authorizer: Authorizer) -> bool:
 def run(
     config: RegistryConfig, tls: TlsConfig | None, access: AclResolver = ACLS_DISABLED, hosts: Sequence[str] = ()
 ) -> int:
-    """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError."""
+    """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError."""
     return loop.run(lambda env: RegistryProcess(env, config, tls, access, hosts).stop)
 
 
 class RegistryProcess:
-    """Everything the process owns. Started by its construction. ``hosts``: names by which clients reach it."""
+    """The resources of a registry process. The constructor starts it. ``hosts`` are its HTTP host names."""
 
     def __init__(
         self,

@@ -43,13 +43,13 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
         QuorateError: The backup cannot be read or the data cannot be written.
     """
     if not os.path.isdir(backup):
-        raise UsageError(f"{backup} is no folder, expected a backup")
+        raise UsageError(f"{backup} is not a folder, expected a backup")
     restrict_umask()
     return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
 
 
 def _empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
-    """Raises UsageError."""
+    """Raise UsageError if ``folder`` contains anything other than ``but``."""
     try:
         there = sorted(set(os.listdir(folder)) - set(but))
     except FileNotFoundError:
@@ -59,20 +59,27 @@ def _empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
 
 
 def _stopped(members: Sequence[tuple[str, int]]) -> None:
-    """A member that runs and one that is restored would take each other for members of one cluster, and one of them would lose its data. Raises UsageError."""
+    """Raise UsageError if any of the members is running.
+
+    A running member and a restored one would form one cluster, and one of them would lose its data.
+    """
     for host, port in members:
         try:
             socket.create_connection((host, port), _PROBE_SECONDS).close()
         except OSError:
             continue
         raise UsageError(
-            f"a member runs at {host}:{port}: stop all members of the old cluster, and restore all of the new one before the first of them starts"
+            f"a member runs at {host}:{port}: stop all members of the old cluster, and restore all of the new one "
+            "before the first of them starts"
         )
 
 
 @contextmanager
 def _whole(data_dir: str, name: str) -> Iterator[str]:
-    """The folder ``name`` that is made in the folder given here comes to the data folder as a whole or not at all. It belongs to the data folder's owner, also if root restores it."""
+    """Yield a temporary directory, then atomically move its subdirectory ``name`` into ``data_dir``.
+
+    The files belong to the owner of ``data_dir``, even if root restores them.
+    """
     switch_to_owner(data_dir)
     os.makedirs(data_dir, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="restoring.", dir=data_dir) as folder:
@@ -82,7 +89,7 @@ def _whole(data_dir: str, name: str) -> Iterator[str]:
 
 
 def _zookeeper(file: str, backup: str, times: int) -> str:
-    """``times``: how often the numbers that clients compare go on far beyond, so that no other restore gives out the same."""
+    """Restore a ZooKeeper member. Zxids and versions are bumped ``times`` times, so that no two restores share any."""
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
         _empty(os.path.join(folder, FOLDER), ())
@@ -92,7 +99,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     with opened(backup) as disk:
         files = BackupReader(disk, disk, f"{backup}/", f"{backup}/")
         if files.empty:
-            raise UsageError(f"{backup}/{FOLDER} has no whole snapshot, expected one")
+            raise UsageError(f"{backup}/{FOLDER} has no complete snapshot, expected one")
         files.check_complete()
         tree = files.tree()
     assert tree is not None
@@ -100,11 +107,11 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
         tree.renew()
     with _whole(config.data_dir, FOLDER) as folder:
         write(folder, tree)
-    return f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble goes on after zxid {tree.last_zxid:#x}"
+    return f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
 
 
 def _kv(file: str, backup: str, times: int) -> str:
-    """As ``_zookeeper``."""
+    """Restore a member of the key-value store. ``times`` is as in ``_zookeeper``."""
     config = nodeconfig.load(file).kv
     if config is None:
         raise UsageError(f"{file}: there is no table kv, whose data could be restored")
@@ -116,9 +123,10 @@ def _kv(file: str, backup: str, times: int) -> str:
         there = disk.list("groups")
         if sorted(there) != sorted(groups):
             raise UsageError(
-                f"{backup}/groups has {', '.join(there) or 'nothing'}, expected a backup with a folder for each of kv.shards in {file}: {', '.join(groups)}"
+                f"{backup}/groups has {', '.join(there) or 'nothing'}, expected a backup with a folder for each of "
+                f"kv.shards in {file}: {', '.join(groups)}"
             )
-        # a copy of a member's folder has what came after the snapshot in its journal
+        # A copy of a member's directory has the entries after the snapshot in its journal.
         durable = watermark.read(disk, 0, f"{backup}/")
         has_journal = durable or disk.list(journal.FOLDER)
         logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
@@ -139,16 +147,19 @@ def _kv(file: str, backup: str, times: int) -> str:
     with _whole(config.data_dir, "groups") as folder:
         asyncio.run(_write(folder, config, found))
     keys = sum(len(machine.store.current) for _, _, machine in found)
-    return f"{config.data_dir}: {keys} keys; revisions go on after {max(machine.store.revision for _, _, machine in found)}"
+    return (
+        f"{config.data_dir}: {keys} keys; revisions continue after "
+        f"{max(machine.store.revision for _, _, machine in found)}"
+    )
 
 
 def _belongs(machine: KvStateMachine, config: KvConfig, number: int) -> None:
-    """Raises UsageError if the shard's keys are others than the configuration says."""
+    """Raise UsageError if the shard has a key outside its configured range."""
     start, end = config.shards[number - 1], (*config.shards, b"")[number]
     for key in machine.store.current:
         if key < start or (end and key >= end):
             raise UsageError(
-                f"the backup has the key {key!r} in shard {number}, and kv.shards in {config.file} elsewhere"
+                f"the backup has the key {key!r} in shard {number}, but kv.shards in {config.file} puts it elsewhere"
             )
 
 

@@ -1,4 +1,4 @@
-"""One sentinel as a process: its state on disk, its ports for clients and other sentinels, its scripts, and metrics."""
+"""A sentinel as a process: its state file, its ports, its scripts and its metrics."""
 
 import asyncio
 import errno
@@ -42,12 +42,12 @@ _SIMULATED_FAILURE = 99
 
 
 def run(file: ConfigFile) -> int:
-    """Serve until SIGTERM, SIGINT or SHUTDOWN; the exit status. Raises UsageError."""
+    """Serve until SIGTERM, SIGINT or SHUTDOWN, and return the exit status. Raises UsageError."""
     return loop.run(lambda env: SentinelProcess(env, file).stop)
 
 
 class SentinelProcess:
-    """Everything the process owns. Started by its construction."""
+    """The resources of a sentinel process. The constructor starts it."""
 
     def __init__(self, env: AsyncioEnvironment, file: ConfigFile) -> None:
         self._env = env
@@ -74,7 +74,7 @@ class SentinelProcess:
         self._process = _Process(env, file, self._worker, self._scripts)
         self._clients = SentinelServer(env, config, self._monitor, self._channels, self._process, dispatch.run)
         self._events: dict[str, int] = {}
-        """How often each was published, for metrics."""
+        """The number of times that each event was published, for metrics."""
         try:
             self._start(file)
         except BaseException:
@@ -114,7 +114,7 @@ class SentinelProcess:
         self._listeners += _bound(self._config.bind, lambda host: env.listen(host, port, self._clients.accept, backlog))
 
     def _serve_metrics(self, port: int) -> None:
-        # imported here because most sentinels do without, and start sooner then
+        # Imported on demand, to keep start-up fast.
         from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
         from quorate.runtime.process.usage import usage
@@ -139,12 +139,12 @@ class SentinelProcess:
         self._scripts.schedule(path, arguments)
 
     def _save(self, done: Callable[[str], None]) -> None:
-        # SENTINEL CONFIG SET may have changed it
+        # SENTINEL CONFIG SET may have changed the log level.
         logging.getLogger().setLevel(LOG_LEVELS[self._config.loglevel])
         self._state.save(done)
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        """Once what the monitor has learned is on disk."""
+        """Stop serving, and call ``stopped`` once the monitor's state is durable."""
         for listener in self._listeners:
             listener.close()
         self._clients.close()
@@ -161,7 +161,7 @@ class SentinelProcess:
 
 
 def open_ports(config: SentinelConfig, without_login: bool) -> Iterator[OpenPort]:
-    """Those that ask nobody who they are."""
+    """Yield the ports that do not require authentication."""
     tls = config.tls
     outside = [host for host in config.bind if not is_loopback(host.removeprefix("-"))]
     for port in (config.port, tls.port if tls.auth_clients != "yes" else 0):
@@ -172,7 +172,7 @@ def open_ports(config: SentinelConfig, without_login: bool) -> Iterator[OpenPort
 
 
 def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[Listener]:
-    """Listeners on all ``addresses`` of a ``bind`` directive. One that begins with ``-`` may be missing from this machine. Raises UsageError."""
+    """Listen on all addresses of a ``bind`` directive. One that starts with ``-`` is optional. Raises UsageError."""
     hosts = [address.removeprefix("-") for address in addresses]
     if "*" in hosts and "::*" in hosts:
         return [listen("")]
@@ -189,7 +189,7 @@ def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[
 
 
 class _Resolver:
-    """The monitor's ``Resolver``, over ``runtime.net.resolver``."""
+    """The monitor's ``Resolver``, implemented with ``runtime.net.resolver``."""
 
     def __init__(self, loop_: asyncio.AbstractEventLoop) -> None:
         self._loop = loop_
@@ -210,7 +210,7 @@ class _Resolver:
 
 
 class _Process(ServerProcess):
-    """What commands see of the process."""
+    """The process information and operations that commands use."""
 
     def __init__(self, env: AsyncioEnvironment, file: ConfigFile, worker: Worker, scripts: ScriptQueue) -> None:
         self._env = env

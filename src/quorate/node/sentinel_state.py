@@ -1,4 +1,4 @@
-"""Keeps a sentinel's state on disk: writes its configuration file whenever the monitor asks for that, off the event loop."""
+"""Persists a sentinel's state by rewriting its configuration file on a worker thread."""
 
 import contextlib
 import logging
@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 class StateFile:
-    """Writes one version after the other."""
+    """Writes the versions of the file in order."""
 
     def __init__(self, worker: Worker, file: ConfigFile) -> None:
         self._worker = worker
@@ -25,10 +25,12 @@ class StateFile:
         self.writes = 0
         self.failures = 0
         self.seconds = 0.0
-        """That all writes together took."""
+        """The total duration of all writes."""
 
     def save(self, done: Callable[[str], None]) -> None:
-        """``done("")`` once the configuration as it is now is durable, else ``done(why not)``."""
+        """Write the current configuration. Call ``done`` with "" once it is durable, or with the reason for a
+        failure.
+        """
         text = self._text()
 
         def written(result: tuple[str, float]) -> None:
@@ -38,12 +40,12 @@ class StateFile:
         self._worker.do(lambda: self._replaced(text), written)
 
     def save_now(self) -> None:
-        """The same, and wait for it. What goes wrong is logged."""
+        """Write the current configuration and wait. Failures are logged."""
         self._note(*self._replaced(self._text()))
 
     def _text(self) -> bytes:
         if _fingerprint(self._file.path) != self._seen:
-            # where it cannot be read it is written as it was
+            # If the edited file cannot be read, its previous version is used.
             with contextlib.suppress(ConfigError):
                 self._file.reload()
         return self._file.render(self._file.config).encode("utf-8", "surrogateescape")
@@ -64,7 +66,8 @@ class StateFile:
             self.failures += 1
             if not self._failed:
                 _log.warning(
-                    "%s cannot be replaced: %s. This sentinel cannot vote or remember a failover until it can; `sentinel state-config-file` may name a file elsewhere",
+                    "%s cannot be replaced: %s. This sentinel cannot vote or remember a failover until it can; "
+                    "`sentinel state-config-file` may name a file elsewhere",
                     self._file.path,
                     error,
                 )
@@ -74,7 +77,7 @@ class StateFile:
 
 
 def _fingerprint(path: str) -> tuple[int, int, int]:
-    """Changes when somebody writes the file."""
+    """Return a value that changes when the file is written."""
     try:
         status = os.stat(path)
     except OSError:

@@ -1,7 +1,7 @@
-"""Sessions of the store that end with a service's check, as in Consul: who holds a lock for a service loses it when the service fails.
+"""Invalidates sessions whose service checks fail, as Consul does, so that a failing service loses its locks.
 
-One member looks after them, the one that the registry's members choose; and another one when it is gone. It looks whenever the catalogue changes, and now and
-then for sessions that were made while a check failed.
+The registry's members choose one member for this task, and another one when it is gone. That member checks whenever the
+catalog changes, and also periodically, for sessions that were created while a check was failing.
 """
 
 import logging
@@ -20,10 +20,12 @@ log = logging.getLogger(__name__)
 _EVERY: Final = 2_000 * MILLISECOND
 _TASK: Final = "checks of sessions"
 _USUAL: Final = b'"NodeChecks":["serfHealth"],"ServiceChecks":null'
-"""In the meta of a session that ends with no service."""
+"""Marks the metadata of a session that depends on no service check."""
 
 
 class SessionChecks:
+    """Revokes the leases of sessions whose checks are critical or deregistered."""
+
     def __init__(self, env: Environment, store: Store, services: Services) -> None:
         self._env = env
         self._store = store
@@ -40,7 +42,7 @@ class SessionChecks:
         self._poll()
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        """Once for all changes of a batch; and only if there is less health than before."""
+        """Schedule one check per batch of changes, if an instance is now critical or removed."""
         if before is not None and (after is None or after.health == CRITICAL) and not self._soon:
             self._soon = True
             self._env.call_soon(self._poll)

@@ -1,7 +1,7 @@
-"""Prepared queries that end with a session of the store, as in Consul.
+"""Deletes prepared queries whose session has ended, as Consul does.
 
-One member removes them, the one that the registry's members choose; and another one when it is gone. It looks whenever a session ends, and now and then for
-queries that were made just then.
+The registry's members choose one member for this task, and another one when it is gone. That member checks whenever a
+session ends, and also periodically, for queries that were created at that moment.
 """
 
 from collections.abc import Mapping
@@ -20,6 +20,8 @@ _TASK: Final = "queries of sessions"
 
 
 class SessionQueries:
+    """Validates the sessions of new prepared queries, and deletes the queries of ended sessions."""
+
     def __init__(self, env: Environment, store: Store, registry: Registry, queries: QueryEndpoints) -> None:
         self._env = env
         self._sessions = store.front.shards.services[0]
@@ -55,11 +57,11 @@ class SessionQueries:
             return
         bound = self._queries.bound()
         if not all(map(self._is_there, bound.values())):
-            # this member may not have heard yet of a session that is new
+            # This member may not have applied a new session yet.
             self._sessions.read(partial(self._end, bound))
 
     def _end(self, bound: Mapping[str, str], fresh: bool) -> None:
-        """``bound``: queries whose sessions all were there before."""
+        """Delete the queries in ``bound`` whose sessions no longer exist. All of those sessions existed earlier."""
         over = {id_: session for id_, session in bound.items() if not self._is_there(session)}
         if fresh and over:
             self._queries.end(over)

@@ -1,4 +1,4 @@
-"""The ``[tls]`` table of a node's file at work: the environments of its ports."""
+"""TLS for the ports of a node, from the ``[tls]`` table of node.toml, and for health checks."""
 
 import ssl
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ from quorate.security.tls_settings import (
 
 
 class NodeTls:
-    """``clients`` listens to clients, ``members`` to other members, to which it also connects. Both are the plain environment without a table."""
+    """The environments for ``clients`` and for other ``members``. Without a ``[tls]`` table, both use plain TCP."""
 
     def __init__(self, env: AsyncioEnvironment, config: TlsConfig | None) -> None:
         self._tls: ContextBuilder | None = None
@@ -35,7 +35,7 @@ class NodeTls:
 
 
 class _Named(ssl.SSLContext):
-    """Expects a certificate for ``name``, whatever host it connects to."""
+    """A context that verifies the certificate against ``name``, whatever host it connects to."""
 
     name = ""
 
@@ -51,9 +51,9 @@ class _Named(ssl.SSLContext):
 
 
 def health_check_context(definition: Mapping[str, Any], alpn: str) -> ssl.SSLContext:
-    """The TLS context for a health check with this ``definition``. It trusts the system's authorities.
+    """Return the TLS context for a health check with this ``definition``. It trusts the system's CAs.
 
-    ``alpn``: the application protocol to offer in the handshake; empty for none.
+    ``alpn`` is the application protocol to offer in the handshake, or empty for none.
     """
     return _checking(bool(definition.get("skip_verify")), str(definition.get("server_name") or ""), alpn)
 

@@ -1,8 +1,8 @@
-"""Somebody who looks after transactions in doubt, whether or not a coordinator runs: a process that sweeps again and again, and shows over HTTP what it
-finds (``/metrics`` for Prometheus) and whether it can do its work (``/health``).
+"""The recovery daemon of ``quorate txn serve``. It resolves in-doubt transactions even if no coordinator is running.
 
-It sweeps at its own pace, whoever else has swept, so that its numbers are never older than one round. Several may run: a round that finds nothing to do
-changes nothing.
+It sweeps periodically, and serves ``/metrics`` for Prometheus and ``/health``. It ignores the sweeps of other
+processes, so that its numbers are never older than one round. Several daemons may run, because a sweep that finds
+nothing to do changes nothing.
 """
 
 import asyncio
@@ -28,23 +28,23 @@ from quorate.transactions.config import Config
 log = logging.getLogger(__name__)
 METRICS, HEALTH = "/metrics", "/health"
 LATE_ROUNDS = 3
-"""So many rounds without a success, and this process is not healthy."""
+"""The process is unhealthy after this many rounds without a successful sweep."""
 
 
 def run(config: Config, http: tuple[str, int] | None) -> int:
-    """Until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
+    """Run until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
     return loop.run(lambda env: RecoveryDaemon(env, config, http).stop)
 
 
 class RecoveryDaemon:
-    """Started by its construction. ``http``: where to serve, None for nowhere."""
+    """The sweep loop and its HTTP port. The constructor starts it. With ``http=None``, no port is opened."""
 
     def __init__(self, env: AsyncioEnvironment, config: Config, http: tuple[str, int] | None) -> None:
         self._env = env
         self._every = config.sweep_every
         self._began = time.monotonic()
         self._succeeded: float | None = None
-        """When a round last did, on the monotonic clock."""
+        """The time of the last successful sweep, on the monotonic clock."""
         self._error = ""
         self._coordinator = Coordinator(**config.options({"sweep_every": None}))
         self._listener: Listener | None = None
@@ -55,7 +55,7 @@ class RecoveryDaemon:
             )
             open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         names = ", ".join(self._coordinator.engine.participants)
-        log.info("looks after transactions of %s every %g s, at %s", config.space, self._every, names)
+        log.info("recovering transactions of %s every %g s, at %s", config.space, self._every, names)
         self._task = env.loop.create_task(self._sweep_always())
 
     def stop(self, stopped: Callable[[], None]) -> None:
@@ -78,15 +78,15 @@ class RecoveryDaemon:
                 await self._coordinator.sweep()
             except QuorateError as error:
                 self._error = str(error)
-                log.warning("no recovery this time: %s", error)
+                log.warning("the recovery sweep failed: %s", error)
             except Exception as error:
-                # a bug of ours: the next round may go well, and the health page tells
+                # This is a bug. The next round may succeed, and /health reports the error.
                 self._error = f"{type(error).__name__}: {error}"
-                log.exception("no recovery this time")
+                log.exception("the recovery sweep failed")
             else:
                 self._error = ""
                 self._succeeded = time.monotonic()
-            # a failed connection leaves few objects, which start no collection, but their TLS context holds a megabyte
+            # A failed connection leaves too few objects to trigger a collection, but its TLS context holds a megabyte.
             gc.collect()
             await asyncio.sleep(self._every)
 
@@ -121,4 +121,4 @@ class RecoveryDaemon:
 
 def _seen(task: "asyncio.Task[None]") -> None:
     if not task.cancelled() and task.exception() is not None:
-        log.error("the end was not clean", exc_info=task.exception())
+        log.error("shutdown failed", exc_info=task.exception())

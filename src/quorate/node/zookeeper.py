@@ -1,4 +1,4 @@
-"""One ZooKeeper member as a process: its disks, the member, and its ports for clients, peers, reports and metrics."""
+"""A ZooKeeper member as a process: its disks, and its client, quorum, admin and metrics ports."""
 
 import contextlib
 import logging
@@ -44,16 +44,16 @@ log = logging.getLogger(__name__)
 _PAUSE_SLEEP = 500 * MILLISECOND
 _FOR_EVER_MS = 1 << 40
 _PASSWORD = re.compile(r"^([ \t\f]*[^\s=:#!]*password[ \t\f]*[ \t\f=:])(?:.*\\\r?\n)*.*$", re.IGNORECASE | re.MULTILINE)
-"""A key that ends so, and its value, which goes on in the next line after a backslash."""
+"""Matches a key that ends in "password" and its value, including continuation lines."""
 
 
 def run(config: MemberConfig) -> int:
-    """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
+    """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
     return loop.run(lambda env: MemberProcess(env, config).stop)
 
 
 class MemberProcess:
-    """Everything the process owns. Started by its construction."""
+    """The resources of a ZooKeeper process. The constructor starts it."""
 
     def __init__(self, env: AsyncioEnvironment, config: MemberConfig) -> None:
         self._env = env
@@ -90,7 +90,7 @@ class MemberProcess:
         )
         report.attach(self.member)
         env.advancing.append(self.member.age)
-        # once more: the leader may have been the last to hear of it, and what it was told before is forgotten then
+        # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
         env.advanced.append(lambda _: self.member.server.touch_connected())
         self._purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
         log_disk.syncs = _SyncTimes(self.member.server.stats)
@@ -114,7 +114,7 @@ class MemberProcess:
             raise
 
     def _secure(self) -> Ports:
-        """The world as the ports see it, those with TLS among them."""
+        """Return the environment of each port, with TLS where it is configured."""
         env, config = self._env, self._config
         clients = members = env
         secured = None
@@ -147,7 +147,10 @@ class MemberProcess:
         stats.auth_failed_count += 1
 
     def _open_disks(self) -> list[FileDisk]:
-        """The disk of dataDir, and that of dataLogDir: two even if the folder is one, so that snapshots do not delay the log."""
+        """Open the disks of dataDir and dataLogDir.
+
+        They are separate even for the same directory, so that snapshots do not delay the log.
+        """
         config, loop_ = self._config, self._env.loop
         slow = config.fsync_warning_threshold
         disks: list[FileDisk] = []
@@ -165,7 +168,7 @@ class MemberProcess:
                 disk.close()
             raise
         if not config.force_sync:
-            log.warning("forceSync is off: what is acknowledged may be lost when the machine stops")
+            log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
         return disks
 
     def _serve_http(self, env: AsyncioEnvironment, host: str, port: int, router: Router) -> None:
@@ -191,7 +194,7 @@ class MemberProcess:
 
 
 def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
-    """Those that ask nobody who they are."""
+    """Yield the ports that do not require authentication."""
     logins, myself = config.logins, config.myself
     for address in (config.client_address, None if _needs_certificate(config.secure) else config.secure_address):
         if address is not None and not logins.required.difference({"ip"}):
@@ -202,7 +205,7 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
     if not config.standalone and myself is not None and not certified and not logged_in:
         for host, port in (myself.quorum, myself.election):
             host = WILDCARD if config.quorum_listen_on_all_ips else host
-            yield OpenPort(host, port, "pass for a member", f"quorum.auth.serverRequireSasl or {by_tls}")
+            yield OpenPort(host, port, "impersonate a member", f"quorum.auth.serverRequireSasl or {by_tls}")
     if config.admin_enabled and not (config.admin_https and config.admin_client_auth):
         host, port = config.admin_address
         yield OpenPort(host, port, "see settings and sessions", "admin.serverAddress=127.0.0.1")
@@ -216,7 +219,7 @@ def _needs_certificate(how: TlsSettings | None) -> bool:
 
 
 def _warn_of_passwords(config: MemberConfig) -> None:
-    """Say in the log which files show passwords to everybody on this machine."""
+    """Log a warning for each world-readable file that contains passwords."""
     logins = config.logins
     secret = [logins.file] if logins.file else []
     if _PASSWORD.search(_text(config.file)):
@@ -228,7 +231,7 @@ def _warn_of_passwords(config: MemberConfig) -> None:
 
 
 class _SyncTimes(SyncStatistics):
-    """Also fills the metrics that Apache calls fsynctime and fsync_threshold_exceed_count."""
+    """Sync statistics that also feed Apache's metrics fsynctime and fsync_threshold_exceed_count."""
 
     __slots__ = ("_stats",)
 
@@ -243,7 +246,7 @@ class _SyncTimes(SyncStatistics):
 
 
 class _Pauses:
-    """Measures how late the event loop is, as Apache's JvmPauseMonitor does: by a sleep that should take half a second."""
+    """Measures event loop pauses as Apache's JvmPauseMonitor does: by how late a half-second timer fires."""
 
     def __init__(self, env: AsyncioEnvironment, pauses: Histogram) -> None:
         self._env = env
@@ -263,7 +266,7 @@ class _Pauses:
 
 
 def _initial(file: str) -> str:
-    """The configuration file's text, for reports: without passwords, for the admin server shows it to everybody."""
+    """Return the configuration file's text with passwords masked, because the admin server shows it to any client."""
     return _PASSWORD.sub(r"\1***", _text(file))
 
 
@@ -276,7 +279,7 @@ def _text(file: str) -> str:
 
 
 def _properties(text: str, file: str) -> dict[str, str]:
-    """The file's settings under the names that Java properties have for them."""
+    """Return the file's settings under the names of the corresponding Java system properties."""
     return {
         key if key.startswith("zookeeper.") else f"zookeeper.{key}": value
         for key, value, _ in properties.parse(text, file)

@@ -1,5 +1,4 @@
-"""The real shell: asyncio on uvloop, TCP, fsync threads, the monotonic clock.
+"""The production implementation of ``common.environment`` and ``common.disk``: uvloop, TCP, TLS, files and clocks.
 
-``common.environment`` says what the code above may see of the world; the other modules give it the real one. The simulator
-gives it another. Nothing above this floor imports asyncio, sockets, files or clocks.
+All real I/O of a server happens here. The protocol packages do not import this one, so the simulator can replace it.
 """

@@ -1,4 +1,4 @@
-"""Runs one process: a uvloop loop, signals, a clean end, an exit status."""
+"""The main loop of a server process: uvloop, signal handling, graceful shutdown and the exit status."""
 
 import asyncio
 import gc
@@ -19,21 +19,26 @@ _log = logging.getLogger(__name__)
 
 Stopped = Callable[[], None]
 Stopper = Callable[[Stopped], None]
-"""Begins a clean stop and calls back once everything is stopped."""
+"""Starts a graceful shutdown, and calls its argument when everything has stopped."""
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 STOP_TIMEOUT_S = 10.0
 
 _COLLECT = (200_000, 50, 1_000_000)
-"""The collector's thresholds. What we keep by the million (nodes, sessions) forms no cycles, but a full collection has to walk
-it all: a second of silence per million nodes. So young garbage is collected now and then, and old practically never."""
+"""The garbage collector's thresholds.
+
+The objects that exist by the million (znodes, sessions) form no cycles, but a full collection must visit them all,
+which pauses the process for a second per million znodes. So young objects are collected occasionally, and old ones
+practically never.
+"""
 
 
 def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = STOP_TIMEOUT_S) -> int:
-    """Call ``main``, serve until SIGTERM, SIGINT or ``environment.end``, stop cleanly and return the exit status.
+    """Run a server until SIGTERM, SIGINT or ``environment.end``, shut it down, and return the exit status.
 
-    ``main`` starts everything and returns how to stop it; what it raises comes out of here, after the loop is closed. A
-    second signal, or a stop that takes longer than ``stop_timeout_s``, ends at once with status 1.
+    Args:
+        main: Starts the server and returns its stop function. Its exceptions propagate after the loop is closed.
+        stop_timeout_s: If shutdown takes longer, or a second signal arrives, the process exits at once with status 1.
     """
     file_limits.raise_limit()
     if missing := syscalls.missing():
@@ -88,7 +93,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         for number in early:
             signalled(number)
 
-    # the loop loses what comes before it runs
+    # The loop would lose signals that arrive before it runs.
     early: list[signal.Signals] = []
     before: dict[signal.Signals, Any] = {}
     environment.ended = end
@@ -96,7 +101,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         for number in SIGNALS:
             before[number] = signal.signal(number, lambda number, _: early.append(signal.Signals(number)))
         loop.call_soon(listen)
-        gc.disable()  # recovery makes nothing but what stays
+        gc.disable()  # recovery creates only long-lived objects
         try:
             stop = main(environment)
         finally:
@@ -107,7 +112,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
     finally:
         manager.close()
         environment.close()
-        # one more turn, so that cancelled tasks end and what is queued for closing sockets leaves
+        # Run one more iteration, so that cancelled tasks finish and closing sockets send their queued data.
         loop.call_soon(loop.stop)
         loop.run_forever()
         asyncio.set_event_loop(None)

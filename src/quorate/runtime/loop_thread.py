@@ -1,4 +1,4 @@
-"""An event loop on a thread of its own: how functions that block use clients that are written for asyncio."""
+"""An event loop on its own thread, through which blocking code uses asyncio clients."""
 
 import asyncio
 import threading
@@ -11,10 +11,10 @@ Value = TypeVar("Value")
 
 
 class LoopThread:
-    """The thread starts with the first call. Any thread may call. The child of a fork has none of its parent's threads and starts its own."""
+    """A thread-safe runner for coroutines. The thread starts on first use, and a forked child starts its own."""
 
     def __init__(self, name: str, closed: Callable[[], Exception]) -> None:
-        """``closed`` makes the error for calls that come after ``close``."""
+        """Create a runner. ``closed`` creates the exception for calls after ``close``."""
         self.closed = False
         self._name = name
         self._error = closed
@@ -29,7 +29,7 @@ class LoopThread:
         self._guard = threading.Lock()
 
     def run(self, work: Coroutine[Any, Any, Value]) -> Value:
-        """The result of ``work``, which runs on the thread. Ctrl-C ends the wait, and the work with it."""
+        """Run ``work`` on the thread and return its result. Ctrl-C interrupts the wait and cancels the work."""
         with self._guard:
             if self.closed:
                 work.close()
@@ -46,7 +46,7 @@ class LoopThread:
             raise
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
-        """End the thread, after the work that ``last`` makes. Nothing happens if no call came before."""
+        """Run the coroutine that ``last`` returns, then stop the thread. Do nothing if the thread never started."""
         with self._guard:
             self.closed = True
             loop, thread, self._loop = self._loop, self._thread, None

@@ -1,4 +1,4 @@
-"""DER, the encoding of certificates and keys: enough of it to walk through one."""
+"""A minimal DER parser, sufficient to walk through certificates and keys."""
 
 from typing import NamedTuple
 
@@ -7,14 +7,16 @@ OCTET_STRING = 0x04
 
 
 class Element(NamedTuple):
+    """One tag-length-value element."""
+
     tag: int
     content: bytes
     whole: bytes
-    """With its tag and length."""
+    """The complete encoding, including tag and length."""
 
 
 def elements(data: bytes) -> list[Element]:
-    """The elements that ``data`` consists of, one after the other. Raises ValueError."""
+    """Split ``data`` into consecutive elements. Raises ValueError."""
     found: list[Element] = []
     start = 0
     while start < len(data):
@@ -36,7 +38,7 @@ def elements(data: bytes) -> list[Element]:
 
 
 def identifier(content: bytes) -> str:
-    """An object identifier as people write it: ``2.5.4.3``."""
+    """Decode an object identifier to dotted form, such as ``2.5.4.3``."""
     numbers: list[int] = []
     number = 0
     for byte in content:

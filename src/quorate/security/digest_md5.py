@@ -1,9 +1,10 @@
-"""SASL's mechanism DIGEST-MD5 (RFC 2831), both sides, as ZooKeeper's clients and servers use it: without integrity or encryption of what follows.
+"""The SASL mechanism DIGEST-MD5 (RFC 2831), client and server, as ZooKeeper uses it: for authentication only.
 
-The server sends a challenge with a fresh nonce; the client answers with a digest over its password and the nonces of both sides, and the
-server proves in turn that it knows the password. MD5 is weak and the passwords are kept as they are: use it together with TLS.
+The server sends a challenge with a fresh nonce. The client responds with a digest of its password and both nonces, and
+the server then proves that it knows the password too. MD5 is weak and passwords are stored in plain text, so use this
+together with TLS.
 
-Whatever is wrong raises PermissionError, whose text is for our own log. The other side is not told what it was.
+Every failure raises PermissionError. Its message is for the local log and is not sent to the peer.
 """
 
 import hmac
@@ -15,17 +16,17 @@ from random import Random
 from typing import Final, NamedTuple
 
 MAX_TOKEN: Final = 4096
-"""Bytes of a challenge or response (RFC 2831, 2.1.1 and 2.1.2: less than 2048 and 4096)."""
+"""The maximum size of a challenge or response in bytes (RFC 2831, 2.1.1 and 2.1.2: below 2048 and 4096)."""
 _FIRST: Final = "00000001"
-"""The count of a nonce's uses: each nonce is used once."""
+"""The nonce count. Each nonce is used only once."""
 _DIRECTIVE = re.compile(r'[\s,]*+([a-zA-Z-]++)\s*+=\s*+(?:"((?:[^"\\]|\\.)*+)"|([^\s",]*+))\s*+(?=,|\Z)', re.DOTALL)
-"""Without backtracking, so that no token takes longer than its length."""
+"""One directive. The pattern does not backtrack, so matching takes linear time."""
 _ESCAPED = re.compile(r"\\(.)", re.DOTALL)
 _QUOTED = re.compile(r'(["\\])')
 
 
 class Service(NamedTuple):
-    """What a login is for: the protocol and the server's name, which is the realm of its users as well."""
+    """The target of an authentication: the protocol and the server's name, which is also the realm."""
 
     protocol: str
     name: str
@@ -36,26 +37,30 @@ class Service(NamedTuple):
 
 
 class DigestServer:
-    """The server's side of one login. ``user`` is None until the client has proved who it is."""
+    """The server side of one authentication. ``user`` is None until the client is authenticated."""
 
     __slots__ = ("_nonce", "_service", "_step", "_users", "user")
 
     def __init__(self, service: Service, users: Mapping[str, str], random: Random) -> None:
-        """``users``: their passwords."""
+        """Start an authentication. ``users`` maps user names to passwords."""
         self._service = service
         self._users = users
-        # hashed, so that nonces tell nothing of the generator's next ones
+        # Hashed, so that a nonce reveals nothing about the generator's later output.
         self._nonce = b64encode(sha256(random.randbytes(32)).digest()).decode()
         self._step = 0
         self.user: str | None = None
 
     def evaluate(self, token: bytes) -> bytes:
-        """The answer to the client's next token: the first one asks for the challenge, the second one answers it. Raises PermissionError."""
+        """Return the reply to the client's next token: first the challenge, then the server's proof.
+
+        Raises:
+            PermissionError: Authentication failed.
+        """
         self._step += 1
         if self._step == 1:
             return f'realm="{self._service.name}",nonce="{self._nonce}",charset=utf-8,algorithm=md5-sess'.encode()
         if self._step > 2:
-            raise PermissionError("the login was over already")
+            raise PermissionError("received a token after the end of the authentication")
         return self._check(token)
 
     def _check(self, token: bytes) -> bytes:
@@ -72,7 +77,7 @@ class DigestServer:
             raise PermissionError("the client's nonce is missing")
         if directives.get("authzid", user) != user:
             raise PermissionError(f"user {user!r} asks to act as {directives['authzid']!r}")
-        # an unknown user takes as long as a known one
+        # An unknown user takes as long to check as a known one.
         secret = _secret(directives, self._users.get(user, ""))
         proven = hmac.compare_digest(
             _digest(secret, directives, "AUTHENTICATE").encode(), directives.get("response", "").encode()
@@ -80,13 +85,13 @@ class DigestServer:
         if user not in self._users:
             raise PermissionError(f"user {user!r} is unknown")
         if not proven:
-            raise PermissionError(f"user {user!r} has another password")
+            raise PermissionError(f"wrong password for user {user!r}")
         self.user = user
         return f"rspauth={_digest(secret, directives, '')}".encode()
 
 
 class DigestClient:
-    """The client's side of one login."""
+    """The client side of one authentication."""
 
     __slots__ = ("_cnonce", "_expected", "_password", "_service", "_user", "done")
 
@@ -97,10 +102,10 @@ class DigestClient:
         self._cnonce = b64encode(sha256(random.randbytes(32)).digest()).decode()
         self._expected = b""
         self.done = False
-        """The server has proved that it knows the password, too."""
+        """True once the server has proved that it knows the password."""
 
     def evaluate(self, token: bytes) -> bytes:
-        """The response to the server's challenge; empty for its last word. Raises PermissionError."""
+        """Return the response to the server's challenge, or ``b""`` for its final token. Raises PermissionError."""
         if self._expected:
             if not hmac.compare_digest(token, self._expected):
                 raise PermissionError("the server does not know the user's password")
@@ -136,7 +141,7 @@ def _quoted(text: str) -> str:
 
 
 def _directives(token: bytes, repeated: str = "") -> dict[str, str]:
-    """``name=value`` pairs. Of ``repeated``, which may stand there several times, the first counts."""
+    """Parse ``name=value`` pairs. Only the directive ``repeated`` may occur more than once; its first value counts."""
     if len(token) > MAX_TOKEN:
         raise PermissionError(f"token of {len(token)} bytes, expected at most {MAX_TOKEN}")
     text = token.decode("latin-1")
@@ -166,7 +171,7 @@ def _expect(directives: Mapping[str, str], name: str, expected: str, default: st
 
 
 def _bytes(text: str) -> bytes:
-    """ISO 8859-1 where that can write the text, whatever the token's own encoding (RFC 2831, 2.1.2.1)."""
+    """Encode as ISO 8859-1 if possible, whatever the token's own encoding (RFC 2831, 2.1.2.1)."""
     try:
         return text.encode("latin-1")
     except UnicodeEncodeError:
@@ -174,7 +179,7 @@ def _bytes(text: str) -> bytes:
 
 
 def _secret(directives: Mapping[str, str], password: str) -> str:
-    """H(A1) in hexadecimal."""
+    """Return H(A1) in hexadecimal."""
     user = md5(
         b":".join([_bytes(directives.get("username", "")), _bytes(directives.get("realm", "")), _bytes(password)])
     ).digest()
@@ -185,7 +190,7 @@ def _secret(directives: Mapping[str, str], password: str) -> str:
 
 
 def _digest(secret: str, directives: Mapping[str, str], method: str) -> str:
-    """The client's proof, or, without a method, the server's."""
+    """Return the client's proof, or the server's if ``method`` is empty."""
     what = md5(f"{method}:{directives['digest-uri']}".encode()).hexdigest()
     return md5(
         f"{secret}:{directives['nonce']}:{directives['nc']}:{directives['cnonce']}:auth:{what}".encode()

@@ -1,12 +1,12 @@
-"""Java's configuration of logins (JAAS), from which Apache ZooKeeper takes users and passwords for SASL.
+"""A parser for JAAS login configuration files, from which Apache ZooKeeper takes SASL users and passwords.
 
     Server {
         org.apache.zookeeper.server.auth.DigestLoginModule required
         user_bob="secret";
     };
 
-The syntax is that of Java's own files (sun.security.provider.ConfigFile): names and values with or without quotes, and comments as
-in Java. Java's properties in values, ``${user.home}``, are refused: there is no Java to ask.
+The syntax is that of sun.security.provider.ConfigFile: names and values with or without quotes, and Java comments.
+References to Java system properties, such as ``${user.home}``, are rejected because there is no JVM to resolve them.
 """
 
 import re
@@ -31,7 +31,7 @@ _USER: Final = "user_"
 
 
 class LoginModule(NamedTuple):
-    """One login module of a section, and where it stands."""
+    """One login module of a section, with its line number."""
 
     name: str
     options: dict[str, str]
@@ -39,12 +39,12 @@ class LoginModule(NamedTuple):
 
     @property
     def users(self) -> dict[str, str]:
-        """The passwords of those that may log in."""
+        """The passwords of the users that may log in, by user name."""
         return {name.removeprefix(_USER): value for name, value in self.options.items() if name.startswith(_USER)}
 
 
 def parse(data: bytes, file: str) -> dict[str, list[LoginModule]]:
-    """The modules of each section. Raises ConfigError."""
+    """Return the login modules by section name. Raises ConfigError."""
     return _Parser(properties.decode(data, file), file).parse()
 
 
@@ -54,10 +54,10 @@ class _Parser:
         self.file = file
         self.at = 0
         self.line = 1
-        """Where the next token stands."""
+        """The line number of the next token."""
         self.counted = 0
         self.mark = ""
-        """The next token if it is one of the marks, else empty."""
+        """The next token if it is punctuation, otherwise empty."""
         self.word = ""
         self.advance()
 
@@ -68,7 +68,9 @@ class _Parser:
         while self.at < len(self.text):
             match = _TOKEN.match(self.text, self.at)
             if match is None:
-                raise self.fail(f"{self.text[self.at]!r} is not possible here; a value with signs needs double quotes")
+                raise self.fail(
+                    f"unexpected {self.text[self.at]!r}; a value with special characters needs double quotes"
+                )
             self.at = match.end()
             self.line += self.text.count("\n", self.counted, match.start())
             self.counted = match.start()
@@ -79,7 +81,7 @@ class _Parser:
         self.mark, self.word = "end", ""
 
     def take(self, what: str) -> str:
-        """A name or a value."""
+        """Consume a name or a value. ``what`` describes it for the error message."""
         if self.mark:
             raise self.fail(f"{self.shown()}, expected {what}")
         word = self.word
@@ -92,7 +94,7 @@ class _Parser:
         self.advance()
 
     def shown(self) -> str:
-        # a word may be a password
+        # The word is not shown, because it may be a password.
         return "the file ends" if self.mark == "end" else f"found {self.mark!r}" if self.mark else "found a word"
 
     def parse(self) -> dict[str, list[LoginModule]]:
@@ -100,7 +102,7 @@ class _Parser:
         while self.mark != "end":
             name = self.take("a section's name")
             if name in sections:
-                raise self.fail(f"section {name} stands there twice")
+                raise self.fail(f"section {name} is defined twice")
             self.expect("{")
             modules = sections[name] = []
             while self.mark != "}":
@@ -121,7 +123,7 @@ class _Parser:
             self.expect("=")
             value = self.take(f"the value of {key}")
             if _PROPERTY.search(value):
-                raise self.fail(f"{key} has a property of Java's (${{…}}), expected the value itself")
+                raise self.fail(f"{key} refers to a Java system property (${{…}}), expected the value itself")
             options[key] = value
         self.expect(";")
         return LoginModule(name, options, line)

@@ -1,7 +1,7 @@
-"""The names of certificates' owners, as Java writes them: ZooKeeper's scheme ``x509`` and Kafka's listeners with TLS identify clients by them.
+"""Certificate subject names in Java's format, which identify TLS clients in ZooKeeper (scheme ``x509``) and Kafka.
 
-Access lists hold these names as text and are compared as text. So a name must be exactly the text that Apache ZooKeeper
-writes (X509AuthenticationProvider: ``X500Principal.getName()``, RFC 2253).
+ACLs store and compare these names as text. A name must therefore match exactly what Apache ZooKeeper produces
+(X509AuthenticationProvider: ``X500Principal.getName()``, RFC 2253).
 """
 
 import re
@@ -20,22 +20,25 @@ _KEYWORDS = {
     "0.9.2342.19200300.100.1.25": "DC",
 }
 _TEXTS = (0x0C, 0x13, 0x14, 0x16, 0x1B, 0x1C, 0x1E)
-"""Tags of the strings that are written as text; all else is written in hexadecimal digits."""
+"""The tags of string types that are written as text. All other values are written in hexadecimal."""
 _ESCAPED = re.compile(r'[,=+<>#;"\\]')
 _VERSION = 0xA0
 
-_KNOWN = "CN|C|L|S|ST|O|OU|T|IP|STREET|DC|DNQUALIFIER|DNQ|SURNAME|GIVENNAME|INITIALS|GENERATION|EMAIL|EMAILADDRESS|UID|SERIALNUMBER"
+_KNOWN = (
+    "CN|C|L|S|ST|O|OU|T|IP|STREET|DC|DNQUALIFIER|DNQ|SURNAME|GIVENNAME|INITIALS|GENERATION|"
+    "EMAIL|EMAILADDRESS|UID|SERIALNUMBER"
+)
 _ESCAPE = r'\\(?:[0-9a-f]{2}|[,=+<>#;"\\ \n])'
 _PAIR = (
     rf"\s*+(?:{_KNOWN}|(?:OID\.)?[0-2](?:\.\d++)++)\s*+="
     rf'\s*+(?:"(?:[^"\\]|{_ESCAPE})*+"\s*+|#(?:[0-9a-f]{{2}})++\s*+|(?!#)(?:[^,;+"\\<>]|{_ESCAPE})*+)'
 )
 _NAME = re.compile(rf"(?:{_PAIR}(?:[,;+]{_PAIR})*+)?", re.IGNORECASE | re.DOTALL)
-"""Possessive throughout: a client sends the text, and the time that it takes must not grow faster than its length."""
+"""A distinguished name. Clients supply the text, so all quantifiers are possessive to keep matching linear."""
 
 
 def subject(certificate: bytes) -> str:
-    """The owner's name in a certificate (DER). Raises ValueError or IndexError."""
+    """Return the subject name of a DER certificate. Raises ValueError or IndexError."""
     fields = elements(elements(elements(certificate)[0].content)[0].content)
     position = 5 if fields[0].tag == _VERSION else 4
     if len(fields) <= position:
@@ -66,5 +69,5 @@ def _escaped(spaces: str) -> str:
 
 
 def is_name(text: str) -> bool:
-    """Whether Java takes ``text`` as a name (``new X500Principal(text)``)."""
+    """Return whether Java accepts ``text`` as a distinguished name (``new X500Principal(text)``)."""
     return _NAME.fullmatch(text) is not None

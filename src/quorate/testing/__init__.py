@@ -1,4 +1,4 @@
-"""Real clusters for tests: started in a second, broken on purpose, and gone with the test.
+"""Real clusters for tests. They start in about a second, support fault injection, and end with the test.
 
     from quorate.testing import Cluster
 
@@ -6,7 +6,8 @@
         client = KazooClient(cluster.zookeeper.hosts)
         cluster.zookeeper.leader.kill()
 
-pytest finds its fixtures by itself (``quorate.fixtures``): a test that takes ``zookeeper`` gets an ensemble, empty and whole.
+pytest discovers the fixtures in ``quorate.fixtures`` automatically: a test with the parameter ``zookeeper`` gets an
+empty, healthy ensemble.
 """
 
 from quorate.cluster.control_client import ClusterError

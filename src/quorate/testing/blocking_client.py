@@ -1,4 +1,4 @@
-"""Speaks the services' protocols for functions that block: a thread with an event loop, where our own clients run."""
+"""Runs Quorate's asynchronous protocol clients for blocking code, on an event loop thread."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -14,13 +14,13 @@ _TIMEOUT_S: Final = 20.0
 
 
 class BlockingClient:
-    """The thread starts with the first call."""
+    """Runs client coroutines on a thread that starts with the first call."""
 
     def __init__(self) -> None:
         self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster has ended"))
 
     def do(self, work: Callable[[AsyncioEnvironment], Coroutine[Any, Any, Value]]) -> Value:
-        """The result of ``work``, which runs on the thread. Raises TimeoutError after 20 s, and whatever it raises."""
+        """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError after 20 s."""
 
         async def run() -> Value:
             environment = AsyncioEnvironment(asyncio.get_running_loop())
@@ -28,7 +28,7 @@ class BlockingClient:
                 async with asyncio.timeout(_TIMEOUT_S):
                     return await work(environment)
             except TimeoutError:
-                raise TimeoutError(f"the members do not answer within {_TIMEOUT_S:g} s") from None
+                raise TimeoutError(f"the members did not respond within {_TIMEOUT_S:g} s") from None
             finally:
                 environment.close()
 

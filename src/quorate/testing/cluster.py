@@ -1,4 +1,4 @@
-"""A cluster for as long as a test or a session of tests needs it."""
+"""A local cluster that lives as long as a test or a test session needs it."""
 
 import asyncio
 import os
@@ -23,10 +23,10 @@ _STOP_SECONDS = 20.0
 
 
 class Cluster:
-    """Real processes on this machine, with ports and a folder of their own.
+    """A cluster of real processes on this machine, with its own ports and data directory.
 
-    Only what is asked for is started; the numbers are members, 1, 3 or 5, and equal. It runs from ``start`` to ``close``, or inside ``with`` or ``async with``, and ends with this
-    process, however that ends. Calls wait until what they ask for is so; a coroutine makes them by ``asyncio.to_thread``.
+    It runs from ``start`` to ``close``, or inside ``with`` or ``async with``. It also ends when this process exits for
+    any reason. Methods block until they have taken effect; call them through ``asyncio.to_thread`` from a coroutine.
     """
 
     def __init__(
@@ -39,14 +39,27 @@ class Cluster:
         kafka: int = 0,
         data_dir: str | os.PathLike[str] | None = None,
     ) -> None:
-        """``sentinel`` watches as many real Redis or Valkey servers, a master and its replicas. ``data_dir`` is kept; without it a temporary folder is used.
+        """Choose the services to start. Each count is 1, 3 or 5, and all non-zero counts must be equal.
 
-        Raises UsageError."""
+        Args:
+            zookeeper: The number of ZooKeeper servers.
+            kv: The number of key-value store members.
+            registry: The number of registry members. This also starts the store and ZooKeeper.
+            sentinel: The number of sentinels. As many real Redis or Valkey servers are started: a master and its
+                replicas.
+            kafka: The number of Kafka nodes.
+            data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
+
+        Raises:
+            UsageError: No service was chosen, or the counts are invalid.
+        """
         wanted = {"zookeeper": zookeeper, "kv": kv, "registry": registry, "sentinel": sentinel, "kafka": kafka}
         request = {name: count for name, count in wanted.items() if count}
         sizes = set(request.values())
         if not request:
-            raise UsageError(f"a cluster of nothing; ask for one of {', '.join(wanted)}, such as Cluster(zookeeper=3)")
+            raise UsageError(
+                f"the cluster has no service; expected one of {', '.join(wanted)}, such as Cluster(zookeeper=3)"
+            )
         if len(sizes) > 1 or not sizes <= {1, 3, 5}:
             raise UsageError(f"members of a cluster are 1, 3 or 5, the same for each service, found {request}")
         self._nodes = sizes.pop()
@@ -59,7 +72,12 @@ class Cluster:
         self.data_dir = ""
 
     def start(self) -> "Cluster":
-        """Returns when everything serves. Raises ClusterError if it cannot start, UsageError if this system is not Linux."""
+        """Start the cluster, and return it once all members are serving.
+
+        Raises:
+            ClusterError: The cluster could not start.
+            UsageError: This system is not Linux.
+        """
         require_linux()
         self.data_dir = self._kept or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
@@ -72,7 +90,7 @@ class Cluster:
                     self._process.wait()
                     output.seek(0)
                     lines = output.read().decode("utf-8", "replace").splitlines()
-                    raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'it says nothing'}")
+                    raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'no output'}")
                 self._parts = ServiceSet(self.data_dir)
             except BaseException:
                 self.close()
@@ -81,41 +99,45 @@ class Cluster:
 
     def _running(self) -> ServiceSet:
         if self._parts is None:
-            raise ClusterError("the cluster does not run; use it inside `with`, or call start()")
+            raise ClusterError("the cluster is not running; use it inside `with`, or call start()")
         return self._parts
 
     @property
     def zookeeper(self) -> ZooKeeper:
+        """The ZooKeeper ensemble."""
         return self._running().get(ZooKeeper)
 
     @property
     def kv(self) -> Kv:
+        """The key-value store."""
         return self._running().get(Kv)
 
     @property
     def registry(self) -> Registry:
-        """Consul's and Eureka's address, and Curator's ensemble."""
+        """The service registry, with its Consul and Eureka addresses."""
         return self._running().get(Registry)
 
     @property
     def sentinel(self) -> Sentinel:
+        """The sentinels."""
         return self._running().get(Sentinel)
 
     @property
     def redis(self) -> Redis:
-        """What the sentinels watch."""
+        """The Redis servers that the sentinels monitor."""
         return self._running().get(Redis)
 
     @property
     def kafka(self) -> Kafka:
+        """The Kafka brokers."""
         return self._running().get(Kafka)
 
     def reset(self) -> None:
-        """Empty every service, without a restart."""
+        """Delete the data of every service, without a restart."""
         self._running().reset()
 
     def heal(self) -> None:
-        """End all faults: cuts and delays, and members that were killed, stopped or paused. Returns when everything serves."""
+        """Undo all cuts and delays, and restart or resume all members. Return once all of them are serving."""
         control = self._running().control
         control.request("heal")
         for row in control.request("members"):
@@ -124,15 +146,15 @@ class Cluster:
 
     @property
     def faults(self) -> Sequence[tuple[float, str]]:
-        """What was done to the members: when (seconds since the Unix epoch), and what."""
+        """The injected faults: the time in seconds since the Unix epoch, and a description."""
         return self._running().control.faults
 
     def logs(self) -> dict[str, Path]:
-        """Of each member, by name."""
+        """Return the path of each member's log, by member name."""
         return {row["name"]: Path(row["log"]) for row in self._running().control.request("members")}
 
     def close(self) -> None:
-        """End all processes and remove the temporary folder."""
+        """Stop all processes, and remove the temporary directory."""
         if self._parts is not None:
             self._parts.close()
             self._parts = None

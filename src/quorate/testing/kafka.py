@@ -1,4 +1,4 @@
-"""The brokers of a cluster for tests."""
+"""The Kafka brokers of a test cluster."""
 
 import asyncio
 from typing import Any, Final
@@ -17,7 +17,7 @@ _INTERNAL: Final = ("__consumer_offsets", "__transaction_state")
 
 
 class Kafka(Service):
-    """``hosts`` is what clients call ``bootstrap.servers``. ``leader`` is the controller that leads."""
+    """The Kafka brokers. ``hosts`` is the value for ``bootstrap.servers``, and ``leader`` is the active controller."""
 
     name = "kafka"
     leader_role = "controller"
@@ -33,7 +33,7 @@ class Kafka(Service):
         finally:
             connection.abort()
         if response is None:
-            raise ClusterError(f"the broker {address} does not answer")
+            raise ClusterError(f"the broker {address} does not respond")
         return response
 
     async def _topics(self, env: AsyncioEnvironment) -> Any:
@@ -42,15 +42,15 @@ class Kafka(Service):
         return (await self._request(env, address, Api.METADATA, _METADATA, request))["topics"]
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
-        """The broker that leads a partition. Raises ClusterError if there is none."""
+        """Return the broker that leads a partition. Raises ClusterError if there is none."""
         for found in self._client.do(self._topics):
             for led in found["partitions"]:
                 if (found["name"], led["partition_index"]) == (topic, partition) and led["leader_id"] > 0:
                     return self[led["leader_id"]]
-        raise ClusterError(f"nobody leads partition {partition} of {topic}")
+        raise ClusterError(f"partition {partition} of {topic} has no leader")
 
     def reset(self) -> None:
-        """Delete all topics but Kafka's own, and all consumer groups, which must have no members."""
+        """Delete all topics except Kafka's internal ones, and all consumer groups, which must be empty."""
 
         async def work(env: AsyncioEnvironment) -> None:
             names = [topic["name"] for topic in await self._topics(env) if topic["name"] not in _INTERNAL]

@@ -1,4 +1,4 @@
-"""A service of a cluster and its members: where they are, who leads, and what can be done to them."""
+"""The services and members of a test cluster: their addresses, roles and faults."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -12,12 +12,12 @@ _PAUSE: Final = 0.002
 
 
 class Member:
-    """One process. Two objects for the same member are equal."""
+    """One server process. Two objects for the same member compare equal."""
 
     def __init__(self, control: ControlClient, name: str) -> None:
         self._control = control
         self.name = name
-        """``service/number``."""
+        """The member's name, as ``service/number``."""
 
     def __repr__(self) -> str:
         return f"<{self.name}>"
@@ -34,59 +34,67 @@ class Member:
 
     @property
     def address(self) -> str:
-        """``host:port`` for clients."""
+        """The client address, as ``host:port``."""
         return str(self._about()["address"])
 
     @property
     def ports(self) -> dict[str, int]:
-        """All its ports, by name."""
+        """All of the member's ports, by name."""
         return dict(self._about()["ports"])
 
     @property
     def role(self) -> str:
+        """The current role, as ``quorate up`` shows it."""
         return str(self._about()["role"])
 
     @property
     def pid(self) -> int:
-        """0 while it does not run."""
+        """The process ID, or 0 while the member is not running."""
         return int(self._about()["pid"])
 
     @property
     def log(self) -> str:
-        """The path of its log."""
+        """The path of the log file."""
         return str(self._about()["log"])
 
     def kill(self) -> None:
-        """SIGKILL. It stays dead until ``start``."""
+        """Kill the member with SIGKILL. It stays down until ``start``."""
         self._control.request("kill", member=self.name)
 
     def stop(self) -> None:
-        """SIGTERM: it ends cleanly, and stays so until ``start``."""
+        """Stop the member gracefully with SIGTERM. It stays down until ``start``."""
         self._control.request("stop", member=self.name)
 
     def start(self) -> None:
-        """Start it again; returns when it serves."""
+        """Start the member again, and return once it is serving."""
         self._control.request("start", member=self.name)
         self._control.request("serve", members=[self.name])
 
     def pause(self) -> None:
-        """SIGSTOP: it is there, and does nothing."""
+        """Freeze the process with SIGSTOP."""
         self._control.request("pause", member=self.name)
 
     def resume(self) -> None:
-        """After ``pause``; returns when it serves. After a long pause it may then find that the others have dropped it, and join them again."""
+        """Undo ``pause``, and return once the member is serving.
+
+        After a long pause, it may then find that the others have dropped it, and rejoin them.
+        """
         self._control.request("resume", member=self.name)
         self._control.request("serve", members=[self.name])
 
     def cut(self, *others: "Member", clients: bool = False) -> None:
-        """Cut its network to ``others``, or to all other members of all services. ``clients``: to its clients as well.
+        """Partition the member from other members. Connections stay open, and their data arrives after ``heal``.
 
-        Connections stay, and what is said arrives after ``heal``.
+        Args:
+            others: The members to cut it off from. The default is all other members of all services.
+            clients: Whether to cut it off from its clients too.
         """
         self._control.request("cut", member=self.name, others=[other.name for other in others], clients=clients)
 
     def delay(self, ms: int) -> None:
-        """Everything that it hears, and what it says to clients, takes so long from now on."""
+        """Delay everything that the member receives, and everything that it sends to clients, by ``ms``
+        milliseconds.
+        """
         self._control.request("delay", member=self.name, ms=ms)
 
 
@@ -94,11 +102,11 @@ class Service:
     """All members of one service."""
 
     name: ClassVar[str]
-    """The row of the service table whose members these are."""
+    """The service's name in the service table."""
     needs: ClassVar[tuple[str, ...]] = ()
-    """Other rows that must run with it."""
+    """The other services that must run with it."""
     leader_role: ClassVar[str] = "leader"
-    """What ``quorate status`` calls the member that leads."""
+    """The role that ``quorate status`` shows for the leader."""
 
     def __init__(self, control: ControlClient, client: BlockingClient, name: str) -> None:
         self._control = control
@@ -107,10 +115,10 @@ class Service:
         rows = [row for row in control.request("members") if row["name"].startswith(prefix)]
         self.members: Sequence[Member] = [Member(control, row["name"]) for row in rows]
         self.hosts = ",".join(row["address"] for row in rows)
-        """``host:port,host:port,…`` as clients take it."""
+        """The client addresses, as ``host:port,host:port,…``."""
 
     def __getitem__(self, number: int) -> Member:
-        """From 1, as in ``service/number``. Raises IndexError."""
+        """Return a member by its number, which starts at 1 as in ``service/number``. Raises IndexError."""
         if not 1 <= number <= len(self.members):
             raise IndexError(f"there is no member {number}, expected 1 to {len(self.members)}")
         return self.members[number - 1]
@@ -128,7 +136,10 @@ class Service:
 
     @property
     def leader(self) -> Member:
-        """Who leads now, waited for if nobody does. A member that is cut off from most others leads nobody. Raises ClusterError."""
+        """The current leader. A member that is cut off from the majority does not count.
+
+        This waits for an election, and raises ClusterError if there is no leader after 20 seconds.
+        """
         until = time.monotonic() + _TIMEOUT_S
         while time.monotonic() < until:
             leading = self._leading()
@@ -139,32 +150,36 @@ class Service:
 
     @property
     def followers(self) -> Sequence[Member]:
+        """All members other than ``leader``."""
         leader = self.leader
         return [member for member in self.members if member != leader]
 
     def cut(self, member: Member, *, clients: bool = False) -> None:
-        """Cut a member off from the other members of this service."""
+        """Partition a member from the other members of this service, and with ``clients`` from its clients too."""
         others = [other for other in self.members if other != member]
         member.cut(*others, clients=clients)
 
     def delay(self, ms: int) -> None:
-        """Slow down the network of all members."""
+        """Add a network delay of ``ms`` milliseconds to all members."""
         for member in self.members:
             member.delay(ms)
 
     def heal(self) -> None:
-        """End every cut and delay, of all services; returns when this one's running members serve."""
+        """Undo the cuts and delays of all services. Return once this service's running members are serving."""
         self._control.request("heal")
         running = [member.name for member in self.members if member.pid]
         self._control.request("serve", members=running)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass for what the service keeps for a while; returns when what is over has ended. Raises ClusterError where there is nothing of the kind.
+        """Advance the service's clock, and return once everything that is due has expired.
 
-        The members' clocks stay ahead. Their timeouts among each other do not notice.
+        The clocks stay ahead afterwards. Timeouts between members are not affected.
+
+        Raises:
+            ClusterError: The service's clock cannot be advanced.
         """
         self._control.request("advance", service=self.name, seconds=seconds)
 
     def reset(self) -> None:
-        """Remove everything that clients have stored."""
+        """Delete everything that clients have stored."""
         raise NotImplementedError

@@ -1,4 +1,4 @@
-"""The services of a running platform as tests see them, for ``Cluster`` and for ``quorate fault``."""
+"""The services of a running cluster, for ``Cluster`` and ``quorate fault``."""
 
 from typing import Final, TypeVar
 
@@ -20,11 +20,11 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "redis": Redis,
     "kafka": Kafka,
 }
-"""One for each row of the service table, and the registry. They are emptied in this order: the registry writes to the ensemble."""
+"""The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""
 
 
 class ServiceSet:
-    """Raises UsageError if no ``quorate up`` runs with that data folder."""
+    """The services of the cluster in ``data_dir``. Raises UsageError if no ``quorate up`` is running there."""
 
     def __init__(self, data_dir: str) -> None:
         self.control = ControlClient(data_dir)
@@ -36,7 +36,7 @@ class ServiceSet:
         return [name for name in (kind.name, *kind.needs) if name not in self._services]
 
     def get(self, kind: type[Part]) -> Part:
-        """Raises ClusterError if the platform does not run it."""
+        """Return the service of this type. Raises ClusterError if the cluster does not run it."""
         if missing := self._missing(kind):
             raise ClusterError(f"this cluster has no {missing[0]}; it has {', '.join(self._services)}")
         part = self._made.get(kind)
@@ -46,7 +46,11 @@ class ServiceSet:
         return part
 
     def reset(self, name: str | None = None) -> None:
-        """Empty one of ``SERVICE_TYPES``, or all that run. Raises ClusterError, also if the platform was started without ``--faults``."""
+        """Delete the data of the service ``name``, or of all running services.
+
+        Raises:
+            ClusterError: The reset failed, or the cluster was started without ``--faults``.
+        """
         self.control.request("may_reset")
         for kind in (
             [SERVICE_TYPES[name]] if name else [kind for kind in SERVICE_TYPES.values() if not self._missing(kind)]

@@ -1,4 +1,4 @@
-"""Real Redis or Valkey servers of a cluster for tests, and the sentinels that watch them."""
+"""The real Redis or Valkey servers of a test cluster, and the sentinels that monitor them."""
 
 import socket
 from typing import Final
@@ -11,25 +11,27 @@ _TIMEOUT_S: Final = 20.0
 
 
 class Redis(Service):
+    """The Redis servers. ``leader`` is the master."""
+
     name = "redis"
     leader_role = "master"
 
     def reset(self) -> None:
-        """FLUSHALL at the master."""
+        """Send FLUSHALL to the master."""
         host, port = split_host_port(self.leader.address)
         with socket.create_connection((host, port), _TIMEOUT_S) as connection:
             connection.sendall(b"FLUSHALL\r\n")
             response = connection.recv(1024)
         if response != b"+OK\r\n":
-            raise ClusterError(f"{host}:{port} answers to FLUSHALL: {response.decode('utf-8', 'replace').strip()}")
+            raise ClusterError(f"{host}:{port} rejected FLUSHALL: {response.decode('utf-8', 'replace').strip()}")
 
 
 class Sentinel(Service):
-    """``hosts`` are the sentinels'; the master that they watch is called ``master_name``."""
+    """The sentinels. ``hosts`` are their addresses, and ``master_name`` names the master that they monitor."""
 
     name = "sentinel"
     needs = ("redis",)
     master_name: Final = "mymaster"
 
     def reset(self) -> None:
-        """There is nothing that clients store here."""
+        """Do nothing, because clients store no data in sentinels."""

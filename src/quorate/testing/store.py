@@ -1,4 +1,4 @@
-"""The key-value store and the registry of a cluster for tests, over Consul's API, which both have."""
+"""The key-value store and the registry of a test cluster. Both are managed through Consul's API."""
 
 import json
 from collections import Counter
@@ -13,7 +13,7 @@ from quorate.testing.members import Service
 
 _TIMEOUT_S: Final = 20.0
 _AT_ONCE: Final = 32
-"""Deregistrations under way, so that they share the ensemble's syncs."""
+"""The number of concurrent deregistrations, which share the ensemble's syncs."""
 
 
 class _Consul(Service):
@@ -21,18 +21,20 @@ class _Consul(Service):
 
     @property
     def consul(self) -> str:
-        """Consul's API: ``host:port,host:port,…``, any of which will do."""
+        """The addresses of Consul's API, as ``host:port,host:port,…``. A client may use any of them."""
         return ",".join(f"127.0.0.1:{member.ports['http']}" for member in self.members)
 
     def advance(self, seconds: float) -> None:
-        """End the store's leases and Consul's sessions that were last renewed so long ago, or whose time to live is shorter. The registry's TTL checks, too: it turns them critical as soon as
-        its members have asked each other."""
+        """Advance the clock, expiring the store's leases and Consul's sessions whose TTL has passed.
+
+        The registry's TTL checks turn critical too, as soon as its members have consulted each other.
+        """
         super().advance(seconds)
-        # what has ended comes before this in the log
+        # This write is ordered after the expiries in the log.
         self._request("DELETE", "/v1/kv/quorate/advance")
 
     def _request(self, method: str, path: str, body: Any = None, port: int = 0) -> Any:
-        """At ``port``, or at the leader, which needs nobody else to answer. Raises ClusterError."""
+        """Send a request to ``port``, or to the leader, which need not forward it. Raises ClusterError."""
         connection = HTTPConnection("127.0.0.1", port or self.leader.ports["http"], timeout=_TIMEOUT_S)
         try:
             connection.request(method, path, None if body is None else json.dumps(body))
@@ -46,30 +48,30 @@ class _Consul(Service):
 
 
 class Kv(_Consul):
-    """``hosts`` are for ``quorate.kv.client``."""
+    """The key-value store. ``hosts`` are the addresses for ``quorate.kv.client``."""
 
     def reset(self) -> None:
-        """Remove all keys and Consul's sessions."""
+        """Delete all keys and Consul sessions."""
         for session in self._request("GET", "/v1/session/list"):
             self._request("PUT", f"/v1/session/destroy/{session['ID']}")
         self._request("DELETE", "/v1/kv/?recurse=true")
 
 
 class Registry(_Consul):
-    """``consul`` is its address for Consul's clients. Curator's find it in the ensemble."""
+    """The service registry. Consul clients connect to ``consul``, and Curator clients to the ZooKeeper ensemble."""
 
     needs = ("zookeeper",)
 
     @property
     def eureka(self) -> Sequence[str]:
-        """Service URLs for Eureka's clients."""
+        """The service URLs for Eureka clients."""
         return [f"http://127.0.0.1:{member.ports['http']}/eureka/" for member in self.members]
 
     def reset(self) -> None:
         """Deregister all instances."""
-        # the members list themselves, and cannot be deregistered: each attempt would wait for the ensemble
+        # The members list themselves and cannot be deregistered. Each attempt would wait for the ensemble.
         own = {("consul", "quorate", f"consul-node-{number}") for number in range(1, len(self.members) + 1)}
-        # instances of Eureka's in several services may share an id, and one request removes one of them
+        # Eureka instances in different services may share an ID, and each request removes only one of them.
         instances = Counter(
             (found["Node"], found["ServiceID"])
             for service in self._request("GET", "/v1/catalog/services")

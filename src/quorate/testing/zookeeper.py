@@ -1,4 +1,4 @@
-"""The ensemble of a cluster for tests."""
+"""The ZooKeeper ensemble of a test cluster."""
 
 from typing import Any, Final
 
@@ -10,16 +10,22 @@ from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.protocol.constants import Code
 
 _KEPT: Final = ("zookeeper", "quorate")
-"""Nodes at the root that are the servers' own, or the registry's."""
+"""The top-level znodes that belong to the servers or the registry."""
 
 
 class ZooKeeper(Service):
+    """The ZooKeeper ensemble. ``hosts`` is the connection string."""
+
     name = "zookeeper"
 
     def expire(self, client: Any) -> None:
-        """End a client's session now, as if it had been silent for too long.
+        """Expire a client's session now, as if it had timed out.
 
-        ``client``: kazoo's, or its session as (id, password). Raises QuorateError if it has none.
+        Args:
+            client: A kazoo client, or a session as (id, password).
+
+        Raises:
+            QuorateError: The client has no session.
         """
         found = getattr(client, "client_id", client)
         if not found or not found[0]:
@@ -27,15 +33,18 @@ class ZooKeeper(Service):
         id, password = found
 
         async def work(env: AsyncioEnvironment) -> None:
-            # the session moves to our connection, and ends with it
+            # The session moves to this connection, and is closed with it.
             async with session(env, self.hosts, id, password):
-                """Nothing else is asked."""
+                """No request is needed."""
 
         self._client.do(work)
 
     def advance(self, seconds: float) -> None:
-        """Remove TTL nodes whose time is over, and containers that are empty. Sessions end whose clients are gone: of several members, once all have named those that are connected, after
-        six ticks (three seconds)."""
+        """Advance the clock, removing expired TTL nodes and empty containers, and expiring sessions without a client.
+
+        With several members, sessions expire after six ticks (three seconds), once all members have reported their
+        connected clients.
+        """
         super().advance(seconds)
         reached = [
             row["address"]
@@ -44,26 +53,30 @@ class ZooKeeper(Service):
         ]
 
         async def work(env: AsyncioEnvironment) -> None:
-            # a session begins at a member after everything that was decided before
+            # A member opens a session only after it has applied everything that was committed earlier.
             for address in reached:
                 async with session(env, address):
-                    """Nothing is asked."""
+                    """No request is needed."""
 
         self._client.do(work)
 
     def reset(self) -> None:
+        """Delete all znodes except those of the servers and the registry."""
+
         async def work(env: AsyncioEnvironment) -> None:
             async with session(env, self.hosts) as client:
                 while found := await self._found(client):
                     replies = await send_all(client, [requests.delete(path) for path in reversed(found)])
                     codes = {reply.code for reply in replies} - {0, Code.NO_NODE, Code.NOT_EMPTY}
                     if codes:
-                        raise ClusterError(f"the ensemble cannot be emptied: it answers {sorted(codes)}")
+                        raise ClusterError(
+                            f"the ensemble cannot be emptied: it returned the error codes {sorted(codes)}"
+                        )
 
         self._client.do(work)
 
     async def _found(self, client: Client) -> list[str]:
-        """All nodes, parents first."""
+        """Return the paths of all znodes to delete, parents first."""
         found: list[str] = []
         level = [""]
         while level:

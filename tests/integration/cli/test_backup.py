@@ -86,7 +86,7 @@ def test_an_ensemble(tmp_path: Path) -> None:
             before = load.done
             follower = next(member for member in old.members if member.mode == "follower")
             assert "znodes as of zxid" in quorate("backup", "zookeeper", follower.config, backup)
-            assert "is there already" in quorate("backup", "zookeeper", follower.config, backup, status=2)
+            assert "already exists" in quorate("backup", "zookeeper", follower.config, backup, status=2)
         # what happens after the backup is lost, and must not come back with another meaning
         seen = client.set("/left", b"lost")
         sequence = client.create("/locks/n-", sequence=True)
@@ -163,7 +163,7 @@ def test_a_store(tmp_path: Path) -> None:
     for sid in range(1, 4):
         file = folders[1] / f"{sid}.toml"
         file.write_text(new.configuration(sid, False))
-        assert "keys; revisions go on after" in quorate("restore", "kv", file, backup)
+        assert "keys; revisions continue after" in quorate("restore", "kv", file, backup)
         assert "is restored to an empty data folder" in quorate("restore", "kv", file, backup, status=2)
     with new:
         for sid in range(1, 4):
@@ -204,9 +204,9 @@ def test_a_backup_that_is_not_whole_is_no_empty_ensemble(tmp_path: Path) -> None
     assert [path.stat().st_mode & 0o077 for path in (backup, snapshot)] == [0, 0], "it has everybody's data"
     new = Ensemble(["quorate"], tmp_path / "new").members[0].config
     snapshot.write_bytes(snapshot.read_bytes()[: snapshot.stat().st_size // 2])
-    assert "has no whole snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
+    assert "has no complete snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
     snapshot.unlink()
-    assert "has no whole snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
+    assert "has no complete snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
 
 
 def test_a_backup_that_is_not_whole_is_no_empty_store(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def test_help_names_every_command() -> None:
         (["txn", "list"], "no configuration: name a file with --config or in $QUORATE_TXN"),
         (["txn", "list", "--config", "/nowhere.toml"], "/nowhere.toml: cannot be read: no such file or directory"),
         (["txn", "resolve", "x", "--config", "x"], "one of the arguments --abort --commit --acknowledge is required"),
-        (["status", "--data-dir", "/usr"], "/usr is no data folder of `quorate up`"),
+        (["status", "--data-dir", "/usr"], "/usr is not a data folder of `quorate up`"),
         (["status", "localhost:x"], "'localhost:x' is not an address, expected HOST:PORT"),
         (["status", "localhost:1:2"], "is not an address"),
         (["status", "localhost:1", "--timeout", "0"], "the timeout must be"),

@@ -104,15 +104,15 @@ def test_members_that_do_not_serve_or_answer(capsys: pytest.CaptureFixture[str])
     assert lines[0].split()[:2] == [good, "follower"]
     assert lines[1].startswith(electing)
     assert "not serving" in lines[1]
-    assert "unreachable (the connection was closed without an answer)" in lines[2]
-    assert "unreachable (the answer is too long)" in lines[3]
+    assert "unreachable (the connection was closed without a response)" in lines[2]
+    assert "unreachable (the response is too long)" in lines[3]
     assert "unreachable (Connection refused)" in lines[4]
 
 
 def test_a_silent_member_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: None) as address:
         assert status.run(argparse.Namespace(**PLAIN, members=[address], wait=0.0, timeout=0.05)) == 1
-    assert "unreachable (no answer in time)" in capsys.readouterr().out
+    assert "unreachable (no response in time)" in capsys.readouterr().out
 
 
 def test_ipv6_and_unknown_hosts(capsys: pytest.CaptureFixture[str]) -> None:

@@ -53,7 +53,7 @@ def test_the_list() -> None:
         f"{TEXT}  2m05s  undecided  -          -           orders, stock (connected)  undecided, its time is up\n"
         f"{TEXT}  2m05s  commit     2m04s ago  web1:17:ab  -                          heuristic: orders rolled back\n"
         "\n"
-        "foreign branch  participant  age    owner  left alone, for it is\n"
+        "foreign branch  participant  age    owner  why it is left alone\n"
         "theirs          orders       1m01s  bob    not ours\n"
         "\n"
         "unreachable  why\n"
@@ -126,7 +126,7 @@ def test_one_in_full() -> None:
     assert "heuristic    stock rolled back, against the decision\n" in text
     assert "orders     prepared" in text
     assert "741    2m00s ago       app\n" in text
-    assert "gone       cannot be asked: there is no such participant in the configuration" in text
+    assert "gone       cannot be queried: there is no such participant in the configuration" in text
     assert "locks at orders (mostly): accounts RowExclusiveLock\n" in text
     assert "waiting session  for    on     statement\n99 (bob)         1m05s  a row  update accounts\n" in text
     assert "unreachable  why\nother        refused\n" in text

@@ -469,7 +469,7 @@ def test_the_command_line(cluster: KvCluster, kv: Client) -> None:
         ),
         (
             '{"if": [{"key": "k", "version": "1"}]}',
-            "standard input: if[0]: version: '1' is no version, revision, truth or text that it could be",
+            "standard input: if[0]: version: invalid condition or value '1'",
         ),
     ):
         assert quorate(cluster, "kv", "txn", "-", text=text) == (2, "", f"quorate: {message}\n")
@@ -511,7 +511,7 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         assert status == 1
         assert "member 99 did not catch up in 1 s: there is no connection with it; see that it runs" in err
         assert cluster.options(5)[1] in err
-        assert "then the same command may be given again" in err
+        assert "then run the same command again" in err
 
 
 def test_no_removal_ends_the_majority(tmp_path: Path) -> None:
@@ -601,11 +601,11 @@ def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "quorate", "serve", str(tmp_path / "1.toml")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert done.returncode == 2
-    assert "others than its owner may read or change the cluster's key (mode 644): chmod 600" in done.stderr
+    assert "users other than its owner may read or change the cluster's key (mode 644): chmod 600" in done.stderr
     (tmp_path / "1.key").unlink()
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert done.returncode == 2
-    assert "1.key is missing: make the cluster's key with `quorate member key" in done.stderr
+    assert "1.key is missing: create the cluster's key with `quorate member key" in done.stderr
 
 
 # ---- processes that are forked off

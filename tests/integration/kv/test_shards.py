@@ -514,7 +514,7 @@ def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
         file.write_text(KEY)
     found = [proof_from("", str(file), b"challenge") for file in (named, other, open_, tmp_path / "no.key")]
     assert found == [coordinator_auth.proof(KEY.encode(), b"challenge"), b"", b"", b""]
-    with pytest.raises(UsageError, match="others than its owner may read"):
+    with pytest.raises(UsageError, match="users other than its owner may read"):
         Client("127.0.0.1:1", key=open_)
 
 

@@ -124,10 +124,10 @@ def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> No
             return shown["serialNumber"]
 
     before = serial()
-    # a certificate without its key is not taken up
+    # a certificate without its key is could not be reloaded
     kept = (secured.folder / "node.key").read_bytes()
     (secured.folder / "node.key").write_bytes(Path(secured.client_files[1]).read_bytes())
-    wait_until(lambda: "not taken up" in secured.cluster.log(1), PATIENCE, "the member sees the wrong key")
+    wait_until(lambda: "could not be reloaded" in secured.cluster.log(1), PATIENCE, "the member sees the wrong key")
     assert serial() == before
     (secured.folder / "node.key").write_bytes(kept)
     issue(secured.authority, secured.folder, "node")

@@ -325,7 +325,7 @@ def test_what_the_kernel_does_not_take_the_thread_does(tmp_path: Path, caplog: p
     os.mkfifo(tmp_path / "pipe")
     (error,) = bench.run([Sync("pipe")])
     assert "pipe: invalid argument" in str(error)
-    assert "a thread does them from now on" in caplog.text
+    assert "falling back to a thread" in caplog.text
     bench.close()
 
 
@@ -498,9 +498,9 @@ def test_a_folder_that_cannot_be_locked(tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
     file = tmp_path / "file"
     file.write_bytes(b"")
-    with pytest.raises(UsageError, match=f"data folder {file}/data cannot be made: {file}: it is a file"):
+    with pytest.raises(UsageError, match=f"data folder {file}/data cannot be created: {file}: it is a file"):
         FileDisk(f"{file}/data", loop).lock()
-    with pytest.raises(UsageError, match=f"data folder {file} cannot be made: {file}: it is a file"):
+    with pytest.raises(UsageError, match=f"data folder {file} cannot be created: {file}: it is a file"):
         FileDisk(str(file), loop).lock()
     loop.close()
 

@@ -245,7 +245,7 @@ def test_failures_at_the_edges(bench: Bench, caplog: pytest.LogCaptureFixture) -
     bench.pair(last, peer)
     peer.connection.close()
     bench.until(lambda: last.reason)
-    assert "its handler failed at the end" in caplog.text
+    assert "its handler failed while closing" in caplog.text
 
 
 def test_connections_that_cannot_be_made(bench: Bench) -> None:

@@ -317,9 +317,9 @@ def test_the_first_example_of_the_docs() -> None:
 
 def test_time_that_cannot_pass() -> None:
     with Cluster(sentinel=1) as cluster:
-        with pytest.raises(ClusterError, match="time cannot be moved for redis: the servers are programs of others"):
+        with pytest.raises(ClusterError, match="time cannot be moved for redis: the servers are external programs"):
             cluster.redis.advance(1)
-        with pytest.raises(ClusterError, match="time cannot be moved for sentinel: sentinels keep nothing"):
+        with pytest.raises(ClusterError, match="time cannot be moved for sentinel: sentinels keep no client data"):
             cluster.sentinel.advance(1)
 
 
@@ -350,11 +350,11 @@ def test_it_ends_with_the_process_that_started_it(tmp_path: Path) -> None:
 
 
 def test_what_cannot_be() -> None:
-    with pytest.raises(UsageError, match="a cluster of nothing"):
+    with pytest.raises(UsageError, match="the cluster has no service"):
         Cluster()
     with pytest.raises(UsageError, match="members of a cluster are 1, 3 or 5, the same for each service"):
         Cluster(zookeeper=3, kafka=1)
-    with pytest.raises(ClusterError, match="the cluster does not run"):
+    with pytest.raises(ClusterError, match="the cluster is not running"):
         Cluster(zookeeper=3).zookeeper  # noqa: B018
 
 

@@ -654,7 +654,7 @@ def test_by_hand_all_branches_follow(shop: Shop, decision: str) -> None:
         with pytest.raises(UsageError, match="a decision is final"):
             contrary(mine, recover=True)
         for end in (other.commit_prepared, other.rollback_prepared):
-            with pytest.raises(UsageError, match="nobody knows of transaction"):
+            with pytest.raises(UsageError, match="unknown transaction"):
                 end(f"{shop.coordinator.engine.new_gtid(None)}/stock", recover=True)
             with pytest.raises(UsageError, match="is of the space 'another'"):
                 end(f"{new('another', time.time(), 5.0, 1)}/stock", recover=True)

@@ -431,8 +431,8 @@ def test_what_nobody_knows(desk: Desk) -> None:
     (desk.folder / "decisions").touch()
     gtid = "q.default.01kbn5x0000000000000000000.1e8"
     for words in (["--abort"], ["--commit"], ["--acknowledge"]):
-        assert "nobody knows" in desk.refused("resolve", gtid, *words, "--reason", "x")
-    assert "nobody knows" in desk.refused("show", gtid, status=1)
+        assert "unknown transaction" in desk.refused("resolve", gtid, *words, "--reason", "x")
+    assert "unknown transaction" in desk.refused("show", gtid, status=1)
     assert desk.run("list") == (0, "nothing is unfinished\n", "")
     assert desk.run("list", "--all") == (0, "no transactions\n", "")
     assert desk.run("sweep") == (0, "nothing to do\n", "")
@@ -593,7 +593,7 @@ def test_who_may_not_ask_for_locks_is_told_and_sees_the_rest(desk: Desk) -> None
     (stock,) = (branch for branch in shown["branches"] if branch["participant"] == "stock")
     assert (stock["outcome"], stock["blocking"]) == ("prepared", None)
     assert "PROCESS" in stock["blocking_error"]
-    assert "what it locks at stock cannot be asked" in desk.run("show", gtid)[1]
+    assert "its locks at stock cannot be queried" in desk.run("show", gtid)[1]
     with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
         assert coordinator.executor.run(coordinator.engine.participants["stock"].measure()) == {}
     desk.write()
@@ -625,7 +625,7 @@ def test_it_says_when_it_cannot_work(bank: Bank, tmp_path: Path, capsys: pytest.
         assert "\nquorate_internal_errors_total 0\n" in served.get("/metrics")[1]
     finally:
         told = served.end()
-    assert "no recovery this time" in told
+    assert "the recovery sweep failed" in told
 
 
 def test_mistakes_of_serving(desk: Desk) -> None:

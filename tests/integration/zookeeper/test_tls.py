@@ -314,7 +314,9 @@ def test_new_stores_are_taken_up_without_a_restart(secured: Secured, connect: Co
     client = connect(secured.client)
     kept = secured.server.p12.read_bytes()
     replaced(secured.server.p12, b"half a file")
-    wait_until(lambda: "certificates changed and are not taken up" in log(), PATIENCE, "the member sees the bad store")
+    wait_until(
+        lambda: "certificates changed but could not be reloaded" in log(), PATIENCE, "the member sees the bad store"
+    )
     assert serial() == secured.server.serial
     replaced(secured.server.p12, kept)
     renewed = Holder(secured.authority, secured.folder, "server")

@@ -59,7 +59,7 @@ def test_what_a_file_says(tmp_path: Path) -> None:
         ("[kv]", '[kv]\nconsul.session_ttl_min = "10"', 'kv.consul.session_ttl_min: expected a duration up to 24 hours, for example "10s"'),
         ("[kv]", "[kv]\nconsul.kv_max_value_size = 2000000", "kv.consul.kv_max_value_size: expected a number from 1 to 1048576"),
         ("[kv]", "[kv]\nconsul.txn_max = 1", "kv.consul.txn_max is not known; the keys here are"),
-        ("[node]", "[node", "is no TOML"),
+        ("[node]", "[node", "invalid TOML"),
     ],
 )  # fmt: skip
 def test_mistakes(old: str, new: str, message: str, tmp_path: Path) -> None:

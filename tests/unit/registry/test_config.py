@@ -81,7 +81,7 @@ def test_mistakes(text: str, old: str, new: str, message: str, tmp_path: Path) -
     ("acl", "wrong"),
     [
         ("[acl]", "acl.tokens is missing, expected a table"),
-        ("[acl.tokens]", "acl.tokens.initial_management is missing, expected a text"),
+        ("[acl.tokens]", "acl.tokens.initial_management is missing, expected a non-empty string"),
         ('[acl.tokens]\ninitial_management = "a "', "acl.tokens.initial_management: expected a string of printable ASCII"),
         ('[acl]\ndefault_policy = "none"', "acl.default_policy: expected one of allow, deny, found 'none'"),
         ('[acl.tokens]\ninitial_management = "a"\ndefault = "b"', "acl.tokens.default: expected the secret of another token"),

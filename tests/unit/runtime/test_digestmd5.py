@@ -61,9 +61,9 @@ def test_any_name_and_password(user: str, password: str) -> None:
     [
         (b"", "nonce is ''"),
         (RESPONSE.replace(b"chris", b"chrid"), "user 'chrid' is unknown"),
-        (RESPONSE.replace(b"=d388", b"=d389"), "user 'chris' has another password"),
-        (RESPONSE.replace(b"response=d388dad90d4bbd760a152321f2143af7,", b""), "user 'chris' has another password"),
-        (RESPONSE.replace(b"=d388", b"=\xc3\xa9"), "user 'chris' has another password"),
+        (RESPONSE.replace(b"=d388", b"=d389"), "wrong password for user 'chris'"),
+        (RESPONSE.replace(b"response=d388dad90d4bbd760a152321f2143af7,", b""), "wrong password for user 'chris'"),
+        (RESPONSE.replace(b"=d388", b"=\xc3\xa9"), "wrong password for user 'chris'"),
         (RESPONSE.replace(b"OA6MG9", b"OA6MG8"), "nonce is 'OA6MG8tEQGm2hh', expected 'OA6MG9tEQGm2hh'"),
         (RESPONSE.replace(b"nc=00000001", b"nc=00000002"), "nc is '00000002'"),
         (RESPONSE.replace(b'realm="elwood', b'realm="elmwood'), "realm is 'elmwood.innosoft.com'"),
@@ -84,7 +84,7 @@ def test_what_is_refused(token: bytes, why: str) -> None:
         server.evaluate(token)
     assert why in str(caught.value)
     assert server.user is None
-    with pytest.raises(PermissionError, match="the login was over already"):
+    with pytest.raises(PermissionError, match="after the end of the authentication"):
         server.evaluate(RESPONSE)
 
 

@@ -16,14 +16,14 @@ def test_a_new_key_is_one_and_only_its_owner_may_read_it(tmp_path: Path) -> None
     assert path.stat().st_mode & 0o777 == 0o600
     (key,) = read_keys(str(path))
     assert len(key) == 64
-    with pytest.raises(UsageError, match="is there already"):
+    with pytest.raises(UsageError, match="already exists"):
         make_key(str(path))
 
 
 @pytest.mark.parametrize(
     ("text", "mode", "why"),
     [
-        ("k" * 64, 0o640, r"others than its owner may read or change the cluster's key \(mode 640\)"),
+        ("k" * 64, 0o640, r"users other than its owner may read or change the cluster's key \(mode 640\)"),
         ("short", 0o600, "key 1 of 1: expected at least 32 visible ASCII characters, found 5"),
         ("k" * 64 + "\n" + "k " * 32, 0o600, "key 2 of 2: expected at least 32"),
         ("# none yet\n", 0o600, "expected a key, found none"),
@@ -81,7 +81,7 @@ def test_a_file_with_passwords_is_warned_of(
         assert os.umask(0o022) == 0o077
     finally:
         os.umask(before)
-    assert ("has passwords in it" in caplog.text) == warned
+    assert ("contains passwords" in caplog.text) == warned
 
 
 def test_a_folder_of_somebody_else_is_named_with_its_owner(monkeypatch: pytest.MonkeyPatch) -> None:

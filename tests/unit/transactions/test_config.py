@@ -94,7 +94,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ('space = "shop"', "", "transactions.space is missing, expected a text"),
+        ('space = "shop"', "", "transactions.space is missing, expected a non-empty string"),
         ('space = "shop"', 'space = "Shop!"', "transactions.space: 'Shop!' is no name of a space"),
         ('decisions = "./decisions"', "", "transactions.decisions is missing"),
         ('"./decisions"', '"db1"', 'transactions.decisions: expected "host:port"'),
@@ -108,7 +108,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
         ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is no name of a participant"),
         ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, kv"),
         ('kind = "mariadb"', "", "participants[1].kind is missing, expected one of postgres, mariadb, kv"),
-        ('conninfo = "host=db1', 'connifo = "host=db1', "participants[0].conninfo is missing, expected a text"),
+        ('conninfo = "host=db1', 'connifo = "host=db1', "participants[0].conninfo is missing, expected a non-empty string"),
         ('dbname=shop user=app"', 'dbname=shop"\nprepare_statements = "no"', "participants[0].prepare_statements: expected true or false, found 'no'"),
         ('host = "db2"', 'hots = "db2"', "participants[1].hots is not known"),
         ('host = "db2"', "port = 0", "participants[1].port: expected a number from 1 to 65535, found 0"),
@@ -141,7 +141,7 @@ def test_autocommit_is_not_the_users_choice() -> None:
 def test_no_file_and_no_toml(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: no such file or directory"):
         config.load(tmp_path / "none.toml")
-    with pytest.raises(ConfigError, match="is no TOML"):
+    with pytest.raises(ConfigError, match="invalid TOML"):
         config.load(written(tmp_path, "space = \n"))
     with pytest.raises(ConfigError, match="participants is missing, expected tables"):
         config.load(written(tmp_path, GOOD[: GOOD.index("[[")]))

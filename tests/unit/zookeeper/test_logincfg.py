@@ -37,15 +37,15 @@ def test_users_of_a_jaas_file(options: str, expected: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("# no comment\nServer { };", "1: '#' is not possible here"),
-        (f"Server {{\n{MODULE} required user_bob='x'; }};", '2: "\'" is not possible here'),
+        ("# no comment\nServer { };", "1: unexpected '#'"),
+        (f"Server {{\n{MODULE} required user_bob='x'; }};", '2: unexpected "\'"'),
         (f'Server {{ {MODULE} required user_bob="x" }};', "1: found '}', expected an option or ';'"),
         (f'Server {{ {MODULE} required\nuser_bob="x"; }}', "2: the file ends, expected ';'"),
-        (f"Server {{ {MODULE} required; }};\nServer {{ }};", "2: section Server stands there twice"),
+        (f"Server {{ {MODULE} required; }};\nServer {{ }};", "2: section Server is defined twice"),
         (f'Server {{ {MODULE} user_bob="x"; }};', f"1: {MODULE} is 'user_bob', expected required"),
         (f"Server {{ {MODULE} required user_bob; }};", "1: found ';', expected '='"),
         (f'Server {{ {MODULE} required user_bob="secret" "secret"; }};', "1: found ';', expected '='"),
-        (f'Server {{ {MODULE} required user_bob="${{user.home}}"; }};', "1: user_bob has a property of Java's"),
+        (f'Server {{ {MODULE} required user_bob="${{user.home}}"; }};', "1: user_bob refers to a Java system property"),
     ],
 )
 def test_a_malformed_jaas_file(text: str, why: str) -> None:

@@ -1,4 +1,4 @@
-"""The commands, and what the words of a command line ask for. A command is imported only when it is asked for, because a member's start-up time counts."""
+"""The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast."""
 
 import argparse
 from collections.abc import Sequence
@@ -9,29 +9,29 @@ from quorate import __version__
 from quorate.errors import UsageError
 
 _COMMANDS = {
-    "up": "start a whole platform on this machine and keep it running",
+    "up": "start and supervise a local cluster of all services",
     "zookeeper": "run one ZooKeeper member from its zoo.cfg",
     "kafka": "run one Kafka node from its server.properties",
     "sentinel": "run one Redis sentinel from its sentinel.conf",
-    "serve": "run one node of a deployment from its configuration file",
+    "serve": "run one key-value store or registry node from its node.toml",
     "kv": "read and write the key-value store",
-    "registry": "register services, find them and watch them",
+    "registry": "register, look up and watch services",
     "lock": "run a command while holding a lock",
-    "txn": "show transactions in doubt, and end them",
-    "member": "show and change the members of a cluster",
-    "status": "show how members are doing, of any service",
-    "backup": "back up an ensemble or a store while it serves",
-    "restore": "begin a new ensemble or store with a backup",
+    "txn": "list and resolve in-doubt transactions",
+    "member": "list and change the members of a key-value store cluster",
+    "status": "show the health and role of each member",
+    "backup": "back up a running ZooKeeper ensemble or key-value store",
+    "restore": "restore a backup into a member of a new ensemble or store",
     "unit": "print a systemd unit for a server",
-    "fault": "kill, pause or cut off members of `quorate up`, for tests",
-    "check": "check what clients saw against what the system promises",
-    "simulate": "run a protocol with faults in virtual time, from seeds",
-    "explore": "visit every state of a small ensemble, and draw the way to one that must not be",
+    "fault": "inject faults into the members of `quorate up`, for tests",
+    "check": "check a recorded history against a consistency model",
+    "simulate": "run deterministic simulations of a protocol with fault injection",
+    "explore": "model-check a small ensemble, and show a counterexample if there is one",
 }
 
 
 class Command(Protocol):
-    """What the module of a command offers."""
+    """The interface of a subcommand's module."""
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None: ...
 
@@ -44,7 +44,8 @@ class _OneSentenceParser(argparse.ArgumentParser):
 
 
 def run(words: Sequence[str]) -> int:
-    parser = _OneSentenceParser("quorate", description="Keeps distributed systems consistent.")
+    """Parse the arguments, run the subcommand, and return its exit status."""
+    parser = _OneSentenceParser("quorate", description="Coordination services for distributed systems.")
     parser.add_argument("--version", action="version", version=f"quorate {__version__}")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     name = next((word for word in words if not word.startswith("-")), "")

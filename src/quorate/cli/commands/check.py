@@ -1,7 +1,7 @@
-"""``quorate check HISTORY --model MODEL``: does what clients saw agree with what the system promises?
+"""``quorate check HISTORY --model MODEL``: checks a recorded history against a consistency model.
 
-Reads our recorder's JSON lines and Jepsen's EDN. Standard output has one line if all is well; if not, or if that could not be
-decided in time, the counter-example or what was left open.
+It reads Quorate's JSON lines and Jepsen's EDN. If the history is valid, the output is one line. Otherwise it also has
+the counterexample, or what was still undecided at the time limit.
 """
 
 import argparse
@@ -24,7 +24,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "history", metavar="HISTORY", type=Path, help="a file of JSON lines, a JSON array, or Jepsen's EDN"
     )
-    parser.add_argument("--model", metavar="MODEL", help=f"what to judge by (default: what the file names). {models}")
+    parser.add_argument(
+        "--model", metavar="MODEL", help=f"the consistency model (default: the one named in the file). {models}"
+    )
     parser.add_argument(
         "--time-limit",
         metavar="SECONDS",
@@ -32,28 +34,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=_DEFAULT_TIME_LIMIT,
         help=f"give up after this long (default: {_DEFAULT_TIME_LIMIT:g})",
     )
-    parser.add_argument(
-        "--html", metavar="FILE", type=Path, help="draw the counter-example of a violation into this file"
-    )
-    parser.add_argument(
-        "--initial", metavar="VALUE", help="the state at the start: a JSON value, or the word any if it is not known"
-    )
+    parser.add_argument("--html", metavar="FILE", type=Path, help="write a diagram of the counterexample to this file")
+    parser.add_argument("--initial", metavar="VALUE", help="the initial state: a JSON value, or `any` if it is unknown")
     parser.add_argument(
         "--null-unknown",
         action="store_true",
-        help="a read that returned null shows nothing (default: it found nothing)",
+        help="treat a read of null as unknown (default: it means that no value exists)",
     )
-    parser.add_argument("--reads", action="store_true", help="hold reads of znodes to the order of writes as well")
+    parser.add_argument("--reads", action="store_true", help="also check znode reads against the order of writes")
     parser.add_argument(
         "--independent",
         action=argparse.BooleanOptionalAction,
         default=None,
-        help="values are Jepsen's [key value] (default: find out)",
+        help="values are Jepsen's [key value] pairs (default: detect)",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Status 0 if the history agrees with the model, 1 if it does not or that is undecided."""
+    """Return 0 if the history satisfies the model, or 1 if it does not or the result is undecided."""
     if not 0 < arguments.time_limit <= 1e6:
         raise UsageError("the time limit must be a positive number of seconds")
     model: str | None = arguments.model

@@ -1,7 +1,7 @@
-"""``quorate explore zab``: visit every state of a small Zab ensemble, and draw the shortest way to one that must not be.
+"""``quorate explore zab``: visits every state of a small Zab ensemble, and shows the shortest path to a violation.
 
-The cores are those that run in production. Standard output has what was visited, and the counter-example if there is one;
-progress goes to standard error when that is a terminal.
+It runs the production cores. Standard output has the statistics and any counterexample. Progress goes to standard error
+if that is a terminal.
 """
 
 import argparse
@@ -24,38 +24,42 @@ _WHY: Final = {
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("protocol", choices=["zab"], help="what to explore")
-    parser.add_argument("--members", metavar="N", type=int, default=3, help="voting members (default: 3)")
-    parser.add_argument("--transactions", metavar="N", type=int, default=1, help="proposals at most (default: 1)")
-    parser.add_argument("--crashes", metavar="N", type=int, default=1, help="crashes at most (default: 1)")
-    parser.add_argument("--epochs", metavar="N", type=int, default=2, help="elections at most (default: 2)")
+    parser.add_argument("protocol", choices=["zab"], help="the protocol to explore")
+    parser.add_argument("--members", metavar="N", type=int, default=3, help="number of voting members (default: 3)")
+    parser.add_argument(
+        "--transactions", metavar="N", type=int, default=1, help="maximum number of proposals (default: 1)"
+    )
+    parser.add_argument("--crashes", metavar="N", type=int, default=1, help="maximum number of crashes (default: 1)")
+    parser.add_argument("--epochs", metavar="N", type=int, default=2, help="maximum number of elections (default: 2)")
     parser.add_argument(
         "--disconnects",
         metavar="N",
         type=int,
         default=0,
-        help="links that break, or leaders that lose patience, at most",
+        help="maximum number of broken links and leader timeouts (default: 0)",
     )
     parser.add_argument(
         "--window",
         metavar="N",
         type=int,
         default=500,
-        help="committed entries a leader keeps to bring others up to date",
+        help="number of committed entries that a leader keeps for syncing followers (default: 500)",
     )
     parser.add_argument(
-        "--elections", action="store_true", help="let members elect by themselves (default: any quorum elects anyone)"
+        "--elections", action="store_true", help="run the real election (default: any quorum may elect any member)"
     )
     parser.add_argument(
-        "--depth", metavar="N", type=int, default=0, help="go no further than this many states from the start"
+        "--depth", metavar="N", type=int, default=0, help="maximum number of steps from the initial state"
     )
-    parser.add_argument("--max-states", metavar="N", type=int, default=0, help="visit about this many states at most")
+    parser.add_argument("--max-states", metavar="N", type=int, default=0, help="stop after about this many states")
     parser.add_argument("--time-budget", metavar="TIME", default="", help="stop after this long, such as 90s or 5m")
-    parser.add_argument("--html", metavar="FILE", type=Path, help="draw the counter-example into this file as well")
+    parser.add_argument(
+        "--html", metavar="FILE", type=Path, help="also write a diagram of the counterexample to this file"
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Status 0 if no state visited breaks an invariant, 1 if one does."""
+    """Return 0 if all visited states satisfy the invariants, otherwise 1."""
     for name in ("depth", "max_states"):
         if getattr(arguments, name) < 0:
             raise UsageError(f"--{name.replace('_', '-')} must not be negative")

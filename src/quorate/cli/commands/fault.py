@@ -1,6 +1,7 @@
-"""``quorate fault``: what tests do to the members of a running ``quorate up``.
+"""``quorate fault``: injects faults into the members of a running ``quorate up``.
 
-A member is called ``zookeeper/2``, or by its role: ``zookeeper/leader``. The command returns when the fault has struck, or is over.
+A member is named by number (``zookeeper/2``) or by role (``zookeeper/leader``). The command returns once the change has
+taken effect.
 """
 
 import argparse
@@ -14,41 +15,47 @@ from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeper
 
 _MEMBER = {
-    "kill": "end a member at once (SIGKILL); it stays dead until `start`",
-    "stop": "end a member cleanly; it stays so until `start`",
+    "kill": "kill a member (SIGKILL); it stays down until `start`",
+    "stop": "stop a member gracefully (SIGTERM); it stays down until `start`",
     "start": "start a member again, and wait until it serves",
-    "pause": "halt a member's process",
-    "resume": "let it go on, and wait until it serves",
+    "pause": "freeze a member's process (SIGSTOP)",
+    "resume": "resume a paused member, and wait until it serves",
 }
 
-_NAMED = "such as zookeeper/2, or by its role: zookeeper/leader"
+_NAMED = "a member by number or role, such as zookeeper/2 or zookeeper/leader"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--data-dir", metavar="DIR", default="./data", help="the folder of `quorate up` (default: ./data)"
+        "--data-dir", metavar="DIR", default="./data", help="the data folder of `quorate up` (default: ./data)"
     )
     faults = parser.add_subparsers(dest="fault", metavar="FAULT", required=True)
     for name, purpose in _MEMBER.items():
         faults.add_parser(name, help=purpose, description=purpose).add_argument("member", metavar="MEMBER", help=_NAMED)
-    cut = faults.add_parser("cut", help="cut a member's network (needs `quorate up --faults`)")
+    cut = faults.add_parser("cut", help="partition a member from the others (needs `quorate up --faults`)")
     cut.add_argument("member", metavar="MEMBER", help=_NAMED)
-    cut.add_argument("others", metavar="OTHER", nargs="*", help="from whom (default: all other members)")
-    cut.add_argument("--clients", action="store_true", help="from its clients, too")
-    delay = faults.add_parser("delay", help="slow down a member's network (needs `quorate up --faults`)")
+    cut.add_argument(
+        "others", metavar="OTHER", nargs="*", help="the members to cut it off from (default: all other members)"
+    )
+    cut.add_argument("--clients", action="store_true", help="also cut it off from its clients")
+    delay = faults.add_parser("delay", help="add latency to a member's network (needs `quorate up --faults`)")
     delay.add_argument("member", metavar="MEMBER", help=_NAMED)
     delay.add_argument("ms", metavar="MILLISECONDS", type=int)
-    advance = faults.add_parser("advance", help="let time pass for what expires (needs `quorate up --faults`)")
+    advance = faults.add_parser("advance", help="advance a service's clock (needs `quorate up --faults`)")
     advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv or kafka")
     advance.add_argument("seconds", metavar="SECONDS", type=float)
-    expire = faults.add_parser("expire", help="end the session of a ZooKeeper client now")
-    expire.add_argument("session", metavar="SESSION", type=_session, help="its id: decimal, or hexadecimal with 0x")
-    expire.add_argument("password", metavar="PASSWORD", type=_password, help="its password: 32 hexadecimal digits")
-    reset = faults.add_parser("reset", help="delete all data of clients (needs `quorate up --faults`)")
+    expire = faults.add_parser("expire", help="expire a ZooKeeper session now")
+    expire.add_argument(
+        "session", metavar="SESSION", type=_session, help="the session ID: decimal, or hexadecimal with 0x"
+    )
+    expire.add_argument(
+        "password", metavar="PASSWORD", type=_password, help="the session password: 32 hexadecimal digits"
+    )
+    reset = faults.add_parser("reset", help="delete all client data (needs `quorate up --faults`)")
     reset.add_argument(
         "service", metavar="SERVICE", nargs="?", choices=SERVICE_TYPES, help="%(choices)s (default: all)"
     )
-    faults.add_parser("heal", help="end all cuts and delays")
+    faults.add_parser("heal", help="undo all cuts and delays")
     faults.add_parser("members", help="list the members")
 
 
@@ -65,7 +72,7 @@ def _password(text: str) -> bytes:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, ClusterError."""
+    """Run the action, and return 0. Raises UsageError or ClusterError."""
     with closing(ServiceSet(arguments.data_dir)) as parts:
         _inject(parts, arguments)
     return 0

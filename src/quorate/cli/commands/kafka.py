@@ -18,19 +18,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster-id",
         metavar="ID",
         default=os.environ.get("CLUSTER_ID", ""),
-        help="of a folder that was never formatted, as Kafka writes it (default: the variable CLUSTER_ID, else made from the controllers' addresses)",
+        help="the cluster ID for unformatted folders, in Kafka's format (default: $CLUSTER_ID, or derived from the "
+        "controllers' addresses)",
     )
     parser.add_argument(
         "--export",
         action="store_true",
-        help="do not serve: make the folders of this stopped node such that Apache Kafka 4.4 goes on with them",
+        help="instead of serving, convert the folders of this stopped node for use by Apache Kafka 4.4",
     )
     parser.add_argument(
         "--salvage",
         metavar="TOPIC-N",
         action="append",
         default=[],
-        help="before serving, give up the damaged records of this partition, so that consumers can pass them; "
+        help="before serving, discard the damaged records of this partition, so that consumers can continue; "
         "only for damage that no other replica can repair (may be repeated)",
     )
     logs.add_argument(parser)
@@ -48,7 +49,7 @@ def run(arguments: argparse.Namespace) -> int:
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s", warning)
-    # imported here, so that a mistake in the file is told without loading a server
+    # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
         from quorate.node.kafka_export import export
 

@@ -1,6 +1,6 @@
-"""``quorate kv``: the key-value store from the command line.
+"""``quorate kv``: reads and writes the key-value store.
 
-Values are bytes; they are shown as text where they are UTF-8, and with --json in any case as text with backslashes for what is not.
+Values are bytes. Listings and --json show them as UTF-8 text, with backslash escapes for invalid bytes.
 """
 
 import argparse
@@ -20,7 +20,8 @@ from quorate.kv.protocol.commands import Condition, Write
 
 ENVIRONMENT = "QUORATE_KV"
 
-_TXN_HELP = """a JSON document: {"if": [{"key": …, "version"|"revision"|"exists"|"value": …}, …], "then": [{"put": key, "value": …}, {"delete": key},
+_TXN_HELP = """a JSON document: {"if": [{"key": …, "version"|"revision"|"exists"|"value": …}, …],
+"then": [{"put": key, "value": …}, {"delete": key},
 {"delete_prefix": prefix}, …]}; - for standard input"""
 
 
@@ -30,23 +31,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--address",
         metavar="HOST:PORT[,…]",
         default=os.environ.get(ENVIRONMENT),
-        help=f"members, as `quorate up` prints them after `kv` (default: ${ENVIRONMENT})",
+        help=f"member addresses, as `quorate up` prints them after `kv` (default: ${ENVIRONMENT})",
     )
     common.add_argument(
-        "--timeout", type=float, default=5.0, metavar="SECONDS", help="for each operation (default: %(default)g)"
+        "--timeout",
+        type=float,
+        default=5.0,
+        metavar="SECONDS",
+        help="timeout for each operation (default: %(default)g)",
     )
-    common.add_argument("--json", action="store_true", help="print JSON, one object a line")
+    common.add_argument("--json", action="store_true", help="print JSON, one object per line")
     tls.add_arguments(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     get = actions.add_parser("get", parents=[common], help="print a key's value; status 1 if there is no such key")
     get.add_argument("key")
-    get.add_argument("--revision", type=int, default=0, help="as it was at this revision of the store")
+    get.add_argument("--revision", type=int, default=0, help="read at this revision of the store")
     get.add_argument(
-        "--staleness", type=float, default=0.0, metavar="SECONDS", help="how old the answer may be (default: 0)"
+        "--staleness", type=float, default=0.0, metavar="SECONDS", help="maximum staleness of the result (default: 0)"
     )
     put = actions.add_parser("put", parents=[common], help="set a key and print its new version")
     put.add_argument("key")
-    put.add_argument("value", help="- reads it from standard input")
+    put.add_argument("value", help="the value, or - to read it from standard input")
     delete = actions.add_parser("delete", parents=[common], help="delete a key; status 1 if there is no such key")
     delete.add_argument("key")
     for sub in (put, delete):
@@ -57,24 +62,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "list", parents=[common], help="print the keys that begin with a prefix, and their values"
     )
     listing.add_argument("prefix", nargs="?", default="")
-    listing.add_argument("--limit", type=int, default=0)
-    listing.add_argument("--keys", action="store_true", help="only the keys")
-    listing.add_argument("--revision", type=int, default=0)
-    watch = actions.add_parser("watch", parents=[common], help="print changes as they come, until interrupted")
+    listing.add_argument("--limit", type=int, default=0, help="maximum number of keys (default: all)")
+    listing.add_argument("--keys", action="store_true", help="print only the keys")
+    listing.add_argument("--revision", type=int, default=0, help="read at this revision of the store")
+    watch = actions.add_parser("watch", parents=[common], help="print changes as they happen, until interrupted")
     watch.add_argument("prefix", nargs="?", default="")
-    watch.add_argument("--after", type=int, help="begin with what came after this revision (default: now)")
-    watch.add_argument("--count", type=int, default=0, help="end after so many")
+    watch.add_argument("--after", type=int, help="start after this revision (default: now)")
+    watch.add_argument("--count", type=int, default=0, help="exit after this many changes")
     compact = actions.add_parser(
-        "compact", parents=[common], help="forget the past before a revision, and print the oldest that is kept"
+        "compact",
+        parents=[common],
+        help="discard the history before a revision, and print the oldest retained revision",
     )
     compact.add_argument("revision", type=int)
     compact.add_argument("--key", default="\0", help="any key of the shard, if there are several")
-    txn = actions.add_parser("txn", parents=[common], help="write several keys at once, if conditions hold")
+    txn = actions.add_parser("txn", parents=[common], help="write several keys atomically, if conditions hold")
     txn.add_argument("file", help=_TXN_HELP)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, QuorateError."""
+    """Run the action, and return its exit status. Raises UsageError or QuorateError."""
     if not arguments.address:
         raise UsageError(f"no address: name members with --address or in ${ENVIRONMENT}")
     action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
@@ -161,7 +168,7 @@ def _txn(client: Client, arguments: argparse.Namespace) -> int:
             with open(arguments.file, encoding="utf-8") as file:
                 document = json.load(file)
     except ValueError as error:
-        raise UsageError(f"{name}: no JSON: {error}") from None
+        raise UsageError(f"{name}: invalid JSON: {error}") from None
     except OSError as error:
         raise UsageError(f"{name}: {(error.strerror or str(error)).lower()}") from None
     if not isinstance(document, dict) or not set(document) <= {"if", "then"}:
@@ -197,7 +204,7 @@ def _condition(part: dict[str, Any], where: str) -> Condition:
         return records.exists(key) if value else records.absent(key)
     if rest == ["value"] and isinstance(value, str):
         return records.value_is(key, value.encode())
-    raise UsageError(f"{where}: {rest[0]}: {value!r} is no version, revision, truth or text that it could be")
+    raise UsageError(f"{where}: {rest[0]}: invalid condition or value {value!r}")
 
 
 def _write(part: dict[str, Any], where: str) -> Write:

@@ -1,6 +1,7 @@
-"""``quorate lock``: runs a command while it holds a lock, so that the command runs once at a time on all hosts.
+"""``quorate lock``: runs a command while holding a lock, so that only one instance runs across all hosts.
 
-Exit status: that of the command (128 and the signal's number if a signal ended it), 1 if the lock was not free in time or was lost, 2 for a mistake.
+The exit status is that of the command, or 128 plus the number of the signal that ended it. It is 1 if the lock was not
+acquired in time or was lost, and 2 for a usage error.
 """
 
 import argparse
@@ -23,13 +24,13 @@ from quorate.registry.client.locks import Lock
 from quorate.runtime.process import pdeathsig
 
 GRACE_SECONDS: Final = 5.0
-"""For a command that is told to end because its lock is lost. The store keeps a lost lock closed for longer."""
+"""The time from SIGTERM to SIGKILL after the lock is lost. The store blocks a lost lock for longer than this."""
 _NOTIFY_AFTER_SECONDS: Final = 1.0
 _SIGNALLED: Final = 128
 _HELD: Final = {"CONSUL_LOCK_HELD": "true"}
-"""In the command's environment, as scripts for `consul lock` know it."""
+"""Added to the command's environment, for scripts written for ``consul lock``."""
 _TOKEN: Final = "QUORATE_LOCK_TOKEN"
-"""There, too: the lock's fencing token."""
+"""The environment variable that passes the lock's fencing token to the command."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -44,21 +45,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--ttl",
         default="15s",
         metavar="TIME",
-        help="how long the lock outlives a crash of this program, at least (default: %(default)s)",
+        help="minimum time that the lock stays held if this program crashes (default: %(default)s)",
     )
     parser.add_argument(
         "--limit",
         type=int,
         default=1,
         metavar="N",
-        help="so many commands may run at once, all with the same limit (default: %(default)s)",
+        help="number of commands that may run at once; all must use the same limit (default: %(default)s)",
     )
-    parser.add_argument("name", metavar="NAME", help="of the lock; `consul lock NAME` excludes it as well")
+    parser.add_argument("name", metavar="NAME", help="the lock's name; `consul lock NAME` uses the same lock")
     parser.add_argument("words", metavar="COMMAND", nargs=argparse.REMAINDER, help="the command and its arguments")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, QuorateError."""
+    """Run the command under the lock, and return its exit status. Raises UsageError or QuorateError."""
     words = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
     if not words:
         raise UsageError("a command to run is missing (see quorate lock --help)")
@@ -101,7 +102,7 @@ class _Run:
             try:
                 await lock.release()
             except RegistryError as error:
-                sys.stderr.write(f"quorate: lock {name} stays closed until its session ends: {error}\n")
+                sys.stderr.write(f"quorate: lock {name} stays held until its session ends: {error}\n")
 
     def _on_signal(self, number: signal.Signals) -> None:
         self._signal = number
@@ -112,7 +113,7 @@ class _Run:
             self._child.send_signal(number)
 
     async def _run(self, lock: Lock) -> int:
-        """Raises QuorateError if the lock is lost."""
+        """Run the command, and return its exit status. Raises QuorateError if the lock is lost."""
         child = self._child = self._start(lock.token)
         ended = asyncio.create_task(asyncio.to_thread(child.wait))
         lost = asyncio.create_task(lock.lost.wait())
@@ -128,14 +129,14 @@ class _Run:
         raise QuorateError(f"lock {lock.name} was lost, and the command was ended")
 
     def _start(self, token: int) -> subprocess.Popen[bytes]:
-        # without this program nobody would notice that the lock is lost
+        # The command must die with this process, which alone can detect the loss of the lock.
         dying = pdeathsig.die_with_parent(signal.SIGTERM)
         token_variable = {_TOKEN: str(token)} if token else {}
         return subprocess.Popen(self._words, env={**os.environ, **_HELD, **token_variable}, preexec_fn=dying)
 
 
 async def _report_holders(client: Client, name: str) -> None:
-    """Tell a person who has the lock, if it is not free at once."""
+    """Show the lock's holders on the terminal, if the lock is not acquired quickly."""
     if not sys.stderr.isatty():
         return
     await asyncio.sleep(_NOTIFY_AFTER_SECONDS)
@@ -146,7 +147,7 @@ async def _report_holders(client: Client, name: str) -> None:
 
 
 def _in_foreground() -> bool:
-    """Whether Ctrl-C on the terminal reaches the command without us."""
+    """Return whether this is the foreground process group, so that Ctrl-C reaches the command directly."""
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

@@ -1,8 +1,8 @@
-"""``quorate member``: who the members of a cluster are, and how they become others.
+"""``quorate member``: lists and changes the members of a key-value store cluster.
 
-It asks a member that runs on this machine, over the unix socket in its data folder. A cluster's groups (one for each shard)
-have their own leaders; a change is made in one group after the other, by each one's leader. Whatever fails may be asked for
-again by the same command: what is done stays as it is, and the rest is gone on with.
+It contacts a member on this machine through the unix socket in its data directory. Each shard has its own Paxos group
+and leader, and a change is applied to one group after another. After a failure, running the same command again skips
+the completed groups and continues with the rest.
 """
 
 import argparse
@@ -25,44 +25,42 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--data-dir",
         metavar="DIR",
         default="./data",
-        help="the data folder of `quorate up`, or of a member that runs here (default: ./data)",
+        help="the data folder of `quorate up`, or of a member on this machine (default: ./data)",
     )
-    place.add_argument("--file", metavar="FILE.toml", help="the configuration of a member that runs here")
+    place.add_argument("--file", metavar="FILE.toml", help="the configuration of a member on this machine")
     where.add_argument(
         "--timeout",
         type=float,
         default=30.0,
         metavar="SECONDS",
-        help="how long a new member may take to catch up, in each group (default: %(default)g)",
+        help="time allowed for a new member to catch up, per group (default: %(default)g)",
     )
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    actions.add_parser("list", parents=[where], help="show the members of every group and who leads")
-    add = actions.add_parser("add", parents=[where], help="add a member, which has to run already")
-    replace = actions.add_parser(
-        "replace", parents=[where], help="add a member, then remove the one whose place it takes"
-    )
-    replace.add_argument("old", type=int, metavar="OLD", help="the number of the member to remove; it may be dead")
+    actions.add_parser("list", parents=[where], help="show the members and the leader of every group")
+    add = actions.add_parser("add", parents=[where], help="add a member, which must already be running")
+    replace = actions.add_parser("replace", parents=[where], help="add a member, then remove the one that it replaces")
+    replace.add_argument("old", type=int, metavar="OLD", help="the ID of the member to remove; it may be dead")
     for sub in (add, replace):
-        sub.add_argument("id", type=int, metavar="ID", help="the new member's number, which no member had before")
+        sub.add_argument("id", type=int, metavar="ID", help="the new member's ID, which must never have been used")
         for name in ("peer", "client", "http"):
             sub.add_argument(f"--{name}", metavar="HOST:PORT", required=True, help=f"its {name} address")
     remove = actions.add_parser("remove", parents=[where], help="remove a member; it may be dead")
     remove.add_argument("id", type=int, metavar="ID")
     lead = actions.add_parser(
-        "lead", parents=[where], help="let a member lead every group, before another is restarted, say"
+        "lead", parents=[where], help="transfer the leadership of all groups to a member, for example before a restart"
     )
     lead.add_argument("id", type=int, metavar="ID")
-    key = actions.add_parser("key", help="make the key by which the members of a cluster know each other")
+    key = actions.add_parser("key", help="create the key with which the members of a cluster authenticate each other")
     key.add_argument("key", metavar="FILE", help="the new file; copy it to every member's host (docs/kv.md)")
     key.add_argument(
         "--for-coordinators",
         metavar="KEY",
-        help="make the key by which coordinators of transactions prove themselves to the members that have the cluster's key KEY",
+        help="instead, derive the key for transaction coordinators from the cluster key file KEY",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, QuorateError."""
+    """Run the action, and return 0. Raises UsageError or QuorateError."""
     if arguments.action == "key":
         cluster = arguments.for_coordinators
         make_key(arguments.key, [coordinators_key(key) for key in read_keys(cluster)] if cluster else ())
@@ -81,7 +79,7 @@ def run(arguments: argparse.Namespace) -> int:
             given = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
             for text in given.values():
                 if not is_host_port(text):
-                    raise UsageError(f"{text!r} is no address, expected host:port")
+                    raise UsageError(f"{text!r} is not an address, expected host:port")
             cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", given)
         if arguments.action in ("remove", "replace"):
             gone = arguments.old if arguments.action == "replace" else arguments.id

@@ -1,4 +1,4 @@
-"""``quorate registry``: services from the command line, at the members of a registry or at a Consul agent."""
+"""``quorate registry``: registers, lists and watches services, in Quorate's registry or a Consul agent."""
 
 import argparse
 import asyncio
@@ -25,7 +25,7 @@ TOKEN_FILE = "CONSUL_HTTP_TOKEN_FILE"
 
 
 def connection_arguments(parser: argparse.ArgumentParser) -> None:
-    """How to reach members; ``quorate lock`` has the same."""
+    """Add the connection options, which ``quorate lock`` shares."""
     parser.add_argument(
         "--address",
         metavar="HOST:PORT[,…]",
@@ -33,18 +33,22 @@ def connection_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"HTTP addresses of members, as `quorate up` prints them after `consul` (default: ${ENVIRONMENT})",
     )
     parser.add_argument(
-        "--timeout", type=float, default=5.0, metavar="SECONDS", help="for each request (default: %(default)g)"
+        "--timeout", type=float, default=5.0, metavar="SECONDS", help="timeout for each request (default: %(default)g)"
     )
     parser.add_argument(
         "--token",
-        help=f"for Consul's access control lists; other users can see it while the command starts (default: ${TOKEN})",
+        help=f"the Consul ACL token; other users can see it while the command starts (default: ${TOKEN})",
     )
-    parser.add_argument("--token-file", metavar="FILE", help=f"holds the token (default: ${TOKEN_FILE})")
+    parser.add_argument("--token-file", metavar="FILE", help=f"a file that contains the token (default: ${TOKEN_FILE})")
     tls.add_arguments(parser)
 
 
 def token_of(arguments: argparse.Namespace) -> str:
-    """In Consul's order: an option before the environment, and of each the file first. Raises UsageError."""
+    """Return the ACL token. As in Consul, options override the environment, and a file overrides a value.
+
+    Raises:
+        UsageError: The token file cannot be read, or the token is invalid.
+    """
     if arguments.token:
         hide_arguments([arguments.token])
     path = arguments.token_file or (os.environ.get(TOKEN_FILE) if arguments.token is None else None)
@@ -61,7 +65,7 @@ def token_of(arguments: argparse.Namespace) -> str:
 
 
 def address_of(arguments: argparse.Namespace) -> str:
-    """Raises UsageError."""
+    """Return the members' addresses. Raises UsageError if there are none."""
     if not arguments.address:
         raise UsageError(f"no address: name members with --address or in ${ENVIRONMENT}")
     return str(arguments.address)
@@ -70,7 +74,7 @@ def address_of(arguments: argparse.Namespace) -> str:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     connection_arguments(common)
-    common.add_argument("--json", action="store_true", help="print JSON, one object a line")
+    common.add_argument("--json", action="store_true", help="print JSON, one object per line")
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     actions.add_parser("list", parents=[common], help="print the services and their tags")
     show = actions.add_parser("show", parents=[common], help="print a service's instances; status 1 if there is none")
@@ -80,41 +84,46 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for sub in (show, watch):
         sub.add_argument("service")
         sub.add_argument("--healthy", action="store_true", help="only instances whose checks all pass")
-    watch.add_argument("--count", type=int, default=0, help="end after so many states")
+    watch.add_argument("--count", type=int, default=0, help="exit after this many updates")
     watch.add_argument(
         "--run",
         nargs=argparse.REMAINDER,
         default=[],
         metavar="COMMAND",
-        help="run this command for each state, with the instances as JSON on its standard input; the last option",
+        help="run this command for each update, with the instances as JSON on its standard input; must come last",
     )
     register = actions.add_parser("register", parents=[common], help="register an instance and print its id")
     register.add_argument("service")
     register.add_argument("--port", type=int, default=0)
-    register.add_argument("--host", default="", help="where the instance is reached (default: this host)")
-    register.add_argument("--id", default="", help="one on each host (default: SERVICE-PORT)")
-    register.add_argument("--tag", action="append", default=[], help="may be given several times")
-    register.add_argument("--meta", action="append", default=[], metavar="KEY=VALUE", help="may be given several times")
+    register.add_argument("--host", default="", help="the instance's address (default: this host)")
+    register.add_argument("--id", default="", help="the instance ID, unique per host (default: SERVICE-PORT)")
+    register.add_argument("--tag", action="append", default=[], help="a tag (may be repeated)")
+    register.add_argument(
+        "--meta", action="append", default=[], metavar="KEY=VALUE", help="a metadata entry (may be repeated)"
+    )
     health = register.add_mutually_exclusive_group()
-    health.add_argument("--http", default="", metavar="URL", help="the members check that this URL answers")
-    health.add_argument("--tcp", default="", metavar="HOST:PORT", help="the members check that this port is open")
+    health.add_argument("--http", default="", metavar="URL", help="add an HTTP health check of this URL")
+    health.add_argument("--tcp", default="", metavar="HOST:PORT", help="add a TCP health check of this port")
     health.add_argument(
         "--ttl",
         default="",
         metavar="TIME",
-        help="stay, send heartbeats, and deregister when interrupted; without heartbeats it is critical after this time",
+        help="add a TTL check: keep running, send heartbeats, and deregister when interrupted",
     )
     register.add_argument(
-        "--interval", default="10s", metavar="TIME", help="between checks of --http and --tcp (default: %(default)s)"
+        "--interval",
+        default="10s",
+        metavar="TIME",
+        help="interval between the checks of --http and --tcp (default: %(default)s)",
     )
     deregister = actions.add_parser(
-        "deregister", parents=[common], help="remove an instance; status 1 if there is none of this id"
+        "deregister", parents=[common], help="remove an instance; status 1 if the ID is unknown"
     )
     deregister.add_argument("id")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, QuorateError."""
+    """Run the action, and return its exit status. Raises UsageError or QuorateError."""
     options = {"timeout": arguments.timeout, "tls": tls.context(arguments), "token": token_of(arguments)}
     if arguments.action == "register" and arguments.ttl:
         return asyncio.run(_stay(aio.Client(address_of(arguments), **options), arguments))
@@ -156,7 +165,7 @@ def _watch(client: Client, arguments: argparse.Namespace) -> int:
     for number, found in enumerate(client.watch(arguments.service, healthy=arguments.healthy), 1):
         state = {"service": arguments.service, "instances": [asdict(one) for one in found]}
         if arguments.run:
-            # changes that come meanwhile come as one
+            # Changes that happen while the command runs are reported as one.
             subprocess.run(arguments.run, input=json.dumps(state).encode(), check=False)
         elif arguments.json:
             _print_json(state)
@@ -185,7 +194,7 @@ def _register(client: Client, arguments: argparse.Namespace) -> int:
 
 
 async def _stay(client: aio.Client, arguments: argparse.Namespace) -> int:
-    """Until a signal comes."""
+    """Register an instance, and keep it alive until a signal arrives."""
     ended = asyncio.Event()
     async with client:
         ttl = duration.seconds("--ttl", arguments.ttl)
@@ -205,7 +214,7 @@ def _deregister(client: Client, arguments: argparse.Namespace) -> int:
 
 
 def _instance(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Raises UsageError."""
+    """Return the instance's fields from the options. Raises UsageError."""
     meta = {}
     for text in arguments.meta:
         key, equals, value = text.partition("=")
@@ -222,7 +231,7 @@ def _key(one: ServiceInstance) -> tuple[str, str, str]:
 
 
 def _why(one: ServiceInstance) -> str:
-    """What the check says that does not pass."""
+    """Return the first line of the failing check's output."""
     return "" if one.healthy else one.output.partition("\n")[0]
 
 

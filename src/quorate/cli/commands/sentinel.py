@@ -1,6 +1,6 @@
-"""``quorate sentinel SENTINEL.CONF``: one sentinel, from redis-sentinel's own configuration file, started as that program is.
+"""``quorate sentinel SENTINEL.CONF``: runs one sentinel, with the same file and arguments as redis-sentinel.
 
-Directives may follow the file, as there: ``--port 26380 --sentinel announce-ip 10.0.0.1``.
+Directives may follow the file name: ``--port 26380 --sentinel announce-ip 10.0.0.1``.
 """
 
 import argparse
@@ -26,14 +26,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "directives",
         metavar="--DIRECTIVE VALUE",
         nargs=argparse.REMAINDER,
-        help="what the file would say in a line of its own, for example --port 26380",
+        help="additional configuration directives, for example --port 26380",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
     given = directives(arguments.directives)
     if any(word in given.lower() for word in ("pass", "user", "auth")):
-        # the original replaces its whole command line
+        # Hide passwords. redis-sentinel replaces its whole command line.
         hide_arguments(word for word in arguments.directives if not word.startswith("--") or " " in word)
     file = conffile.load(arguments.file, given)
     config = file.config
@@ -41,33 +41,33 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"{file.path} is not writable, but a sentinel keeps its state there")
     os.chdir(config.directory)
     if config.daemonize:
-        _leave_the_terminal()
+        _daemonize()
     redis_logs.configure(config)
     serve_privately(file.path)
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s: %s", arguments.file, warning)
-    # imported here, so that a mistake in the file is told without loading a server
+    # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node import sentinel
 
-    with _ProcessFile(config):
+    with _PidFile(config):
         try:
             return sentinel.run(file)
         except QuorateError as error:
             if not config.logfile or sys.stderr.isatty():
                 raise
-            # as the original does: from here on the log file hears everything
+            # As in redis-sentinel, errors go to the log file from here on.
             log.error("%s", error)
             return 1
 
 
 def directives(words: Sequence[str]) -> str:
-    """The lines that the words of a command line stand for. Raises UsageError."""
+    """Convert command-line directives to configuration lines. Raises UsageError."""
     lines: list[str] = []
     rest = iter(words)
     for word in rest:
         if word == _LOG_LEVEL:
-            # what `quorate up` gives to all its members
+            # ``quorate up`` passes this option to all its members.
             level = next(rest, "")
             if level not in logs.LEVELS:
                 raise UsageError(f"{_LOG_LEVEL}: expected one of {', '.join(logs.LEVELS)}, found {level!r}")
@@ -81,8 +81,8 @@ def directives(words: Sequence[str]) -> str:
     return "\n".join(lines)
 
 
-def _leave_the_terminal() -> None:
-    """Go on as a process that no terminal and no shell waits for (daemon(7))."""
+def _daemonize() -> None:
+    """Detach from the terminal and the shell (daemon(7))."""
     if os.fork():
         os._exit(0)
     os.setsid()
@@ -92,8 +92,8 @@ def _leave_the_terminal() -> None:
     os.close(null)
 
 
-class _ProcessFile:
-    """Holds the process id while the sentinel runs. One that cannot be written is no reason not to serve."""
+class _PidFile:
+    """The PID file, which exists while the sentinel runs. A failure to write it is only logged."""
 
     def __init__(self, config: SentinelConfig) -> None:
         self._path = config.pidfile or ("/var/run/redis.pid" if config.daemonize else "")

@@ -1,4 +1,4 @@
-"""``quorate serve FILE.toml``: one node of a deployment in the foreground; the file names the services it runs."""
+"""``quorate serve FILE.toml``: runs one node in the foreground, with the services that the file configures."""
 
 import argparse
 
@@ -16,7 +16,7 @@ def run(arguments: argparse.Namespace) -> int:
     config = node_config.load(arguments.file)
     logs.configure(arguments.log_level, config.sid)
     serve_privately(arguments.file)
-    # imported here, so that a mistake in the file is told without loading a server
+    # Imported late, so that configuration errors are reported without loading the server.
     if config.kv is not None:
         from quorate.node import kv
 

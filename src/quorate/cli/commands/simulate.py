@@ -1,6 +1,6 @@
-"""``quorate simulate zab``: many runs of a protocol under faults in virtual time, each from its seed; or one of them, drawn.
+"""``quorate simulate zab``: runs seeded simulations of a protocol with faults, or traces a single seed.
 
-Standard output has one line a failure and a summary; progress goes to standard error when that is a terminal.
+Standard output has one line per failure and a summary. Progress goes to standard error if that is a terminal.
 """
 
 import argparse
@@ -33,25 +33,31 @@ _FRESH_SPAN: Final = 10**12
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("protocol", help=f"what to run: {', '.join(protocols.PROTOCOLS)}, or MODULE:NAME of your own")
+    parser.add_argument(
+        "protocol", help=f"the protocol to simulate: {', '.join(protocols.PROTOCOLS)}, or MODULE:NAME of your own"
+    )
     parser.add_argument(
         "--seeds", metavar="A..B", help=f"seeds, as 1..2000, 7, 1..9,20 or random:500 (default: {SEEDS_DEFAULT})"
     )
-    parser.add_argument("--workers", metavar="N", type=int, default=0, help="processes (default: one for each CPU)")
-    parser.add_argument("--time-budget", metavar="TIME", default="", help="begin no run after this long, such as 10m")
-    parser.add_argument("--stop-after", metavar="N", type=int, default=0, help="end after this many failures")
+    parser.add_argument(
+        "--workers", metavar="N", type=int, default=0, help="number of processes (default: one per CPU)"
+    )
+    parser.add_argument(
+        "--time-budget", metavar="TIME", default="", help="start no new run after this long, such as 10m"
+    )
+    parser.add_argument("--stop-after", metavar="N", type=int, default=0, help="stop after this many failures")
     parser.add_argument(
         "--option",
         metavar="NAME=VALUE",
         action="append",
         default=[],
-        help="what to use instead of what a seed draws; values are JSON",
+        help="override an option that is otherwise chosen by the seed; values are JSON",
     )
     parser.add_argument("--options", metavar="FILE", type=Path, help="a file of such options, as --shrink writes it")
-    parser.add_argument("--verbose", action="store_true", help="list how often everything came about")
+    parser.add_argument("--verbose", action="store_true", help="list how often each coverage probe was hit")
     one = parser.add_argument_group("one run")
-    one.add_argument("--seed", metavar="N", type=int, help="run this seed alone")
-    one.add_argument("--trace", metavar="FILE", type=Path, help="draw the run into this HTML file")
+    one.add_argument("--seed", metavar="N", type=int, help="run only this seed")
+    one.add_argument("--trace", metavar="FILE", type=Path, help="write a diagram of the run to this HTML file")
     one.add_argument(
         "--trace-json", metavar="FILE", type=Path, help="write the run's events into this file, as JSON lines"
     )
@@ -59,7 +65,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Status 0 if nothing failed, 1 if a run did."""
+    """Return 0 if all runs passed, otherwise 1."""
     place = protocols.location(arguments.protocol)
     simulation = protocols.load(place)
     for name in ("workers", "stop_after"):
@@ -99,11 +105,11 @@ def _changes(arguments: argparse.Namespace) -> dict[str, object]:
     return changes
 
 
-# ---- many runs
+# ---- Many runs
 
 
 def parse_seeds(text: str) -> tuple[Iterable[int], int]:
-    """The seeds and how many there are. Raises UsageError."""
+    """Return the seeds and their count. Raises UsageError."""
     match = _RANDOM.fullmatch(text)
     if match is not None:
         count = int(match[1] or _FRESH)
@@ -143,7 +149,7 @@ def _many(arguments: argparse.Namespace, place: str, changes: dict[str, object])
         sys.stdout.flush()
 
     began = time.monotonic()
-    # after Ctrl-C there is a summary, too: hours of runs were not for nothing
+    # Print the summary after Ctrl-C too, so that the results of a long session are not lost.
     with interrupts.noted() as interrupted:
         try:
             batch.run(report, progress, interrupted)
@@ -182,7 +188,7 @@ def _count(number: int, what: str) -> str:
 
 
 class _Progress:
-    """A bar on the last line of the terminal."""
+    """A progress bar on the last line of the terminal."""
 
     _WIDTH: Final = 30
 
@@ -210,7 +216,7 @@ class _Progress:
         sys.stderr.flush()
 
 
-# ---- one run
+# ---- One run
 
 
 def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[str, object]) -> int:
@@ -243,7 +249,7 @@ def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[st
 def _shrink(
     arguments: argparse.Namespace, simulation: Simulation, result: Result, given: Mapping[str, object] | None
 ) -> dict[str, object]:
-    """The options of the smallest run found; they are written to a file."""
+    """Shrink a failing run, write the options of the smallest one to a file, and return them."""
 
     def say(text: str) -> None:
         sys.stderr.write(f"{text}\n")

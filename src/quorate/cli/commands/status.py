@@ -1,7 +1,7 @@
-"""``quorate status``: one line for each member, of whatever service, by what the member itself tells.
+"""``quorate status``: prints one line per member of any service, from the member's own status response.
 
-Without addresses these are the members of ``quorate up`` in ``--data-dir``. ZooKeeper servers may be Apache's: one that allows ``srvr`` alone (its default)
-shows what that one tells.
+Without addresses, it shows the members of the ``quorate up`` in ``--data-dir``. It also works with Apache ZooKeeper; a
+server that allows only ``srvr`` (the default) fills fewer columns.
 """
 
 import argparse
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 _DEFAULT_PORT = 2181
 _PAUSE = 0.1
-"""Seconds between questions to members that do not serve yet."""
+"""The interval in seconds between probes of members that are not serving yet."""
 _FIRST_TIMEOUT = 0.3
-"""Seconds that a member has for the likely questions before it is asked all others. Servers log what they do not understand."""
+"""The timeout in seconds for the likely probes, before all others are tried. Servers log requests they cannot parse."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -34,36 +34,38 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "members",
         metavar="HOST:PORT",
         nargs="*",
-        help="addresses that `quorate up` printed, or of any ZooKeeper server; commas may join several (default: all of --data-dir)",
+        help="member addresses, separated by spaces or commas (default: all members in --data-dir)",
     )
     parser.add_argument(
-        "--data-dir", metavar="DIR", default="./data", help="the folder of `quorate up` (default: ./data)"
+        "--data-dir", metavar="DIR", default="./data", help="the data folder of `quorate up` (default: ./data)"
     )
-    parser.add_argument("--timeout", metavar="SECONDS", type=float, default=3.0, help="how long to wait (default: 3)")
+    parser.add_argument(
+        "--timeout", metavar="SECONDS", type=float, default=3.0, help="timeout for a response (default: 3)"
+    )
     parser.add_argument(
         "--wait",
         metavar="SECONDS",
         type=float,
         default=0.0,
-        help="ask again until all members serve, for so long at most",
+        help="retry for up to this long, until all members are serving",
     )
     tls.add_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Status 0 if every member serves, 1 if one does not, is unreachable, or has repeated internal errors."""
+    """Return 0 if all members are serving, or 1 if one is not, is unreachable, or has repeated internal errors."""
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
     notified = False
     given = _given(arguments.members)
-    # the members of `quorate up` have none
+    # The members of ``quorate up`` do not use TLS.
     context = tls.context(arguments) if given else None
     while True:
         try:
             members = given or _recorded(arguments.data_dir)
         except UsageError:
-            # `quorate up` may be about to make the folder
+            # ``quorate up`` may be about to create the directory.
             if time.monotonic() >= until:
                 raise
             time.sleep(_PAUSE)
@@ -101,7 +103,9 @@ def _recorded(data_dir: str) -> "list[_Member]":
 
 
 class _Member:
-    """``kinds``: the services that may be at the address. The one that is gives an answer that its service understands."""
+    """The status of one address. ``kinds`` are the candidate services; the one that can parse the response is
+    chosen.
+    """
 
     def __init__(self, host: str, port: int, kinds: tuple[Service, ...]) -> None:
         self.host = host
@@ -112,11 +116,11 @@ class _Member:
         usual = [kind.probes[index].default_port for kind, index in self.probes]
         expected = port if port in usual else usual[0]
         self.likely = [pair for pair, at in zip(self.probes, usual, strict=True) if at == expected]
-        """The questions that it probably understands: those for its port at first, then those that it has answered."""
+        """The probes to try first: initially those whose default port matches, later those that got a response."""
         self.forget()
 
     def forget(self) -> None:
-        """Before it is asked again."""
+        """Clear the results before probing again."""
         self.service = self.likely[0][0]
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
@@ -131,7 +135,7 @@ class _Member:
             self.service, self.found = service, found
 
     def learn(self) -> None:
-        """Ask only what it has understood from now on."""
+        """Prefer the probes that got a response from now on."""
         if self.found:
             responses = self.responses[self.service.name]
             self.likely = [(self.service, index) for index, response in enumerate(responses) if response]
@@ -165,7 +169,7 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext | None") -> None:
-    """Until every member has answered in a way that its service understands, or nothing more can come."""
+    """Probe until every member has returned a valid status, or all probes have ended."""
     for member in members:
         member.forget()
     _send_probes([(member, member.likely) for member in members], min(timeout, _FIRST_TIMEOUT), context)
@@ -177,7 +181,7 @@ def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext 
 def _send_probes(
     pair: list[tuple[_Member, list[tuple[Service, int]]]], timeout: float, context: "ssl.SSLContext | None"
 ) -> None:
-    """Put these questions to these members, all at once."""
+    """Send the given probes to the given members concurrently."""
     with selectors.DefaultSelector() as selector:
         prober = _prober(selector, context)
         for member, probes in pair:

@@ -1,8 +1,12 @@
-"""``quorate txn``: an owner for transactions in doubt: who is, since when, why, and what to do about it.
+"""``quorate txn``: inspects and resolves in-doubt transactions.
 
-Exit statuses, for scripts: ``list`` 1 if somebody could not be asked; ``show`` 1 if nobody knows the transaction, or somebody could not be asked; ``resolve`` 1 if a
-participant has not followed yet, or was ended otherwise; ``sweep`` 1 if anything is left that somebody has to see to: a participant that
-cannot be reached, a branch whose time is up and that is not ended, an outcome that is heuristic or cannot be told. Foreign branches are told, and are no failure.
+The exit status is 1 in these cases:
+
+- ``list``: a participant or the decision log could not be queried.
+- ``show``: the transaction is unknown, or a participant could not be queried.
+- ``resolve``: a participant has not applied the decision yet, or ended its branch differently.
+- ``sweep``: something needs an operator: an unreachable participant, an overdue branch, or a heuristic or unknown
+  outcome. Foreign branches are reported, but are not a failure.
 """
 
 import argparse
@@ -38,49 +42,49 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--config",
         metavar="FILE.toml",
         default=os.environ.get(ENVIRONMENT),
-        help=f"names the space, the decision log and the participants (default: ${ENVIRONMENT})",
+        help=f"the file that configures the space, the decision log and the participants (default: ${ENVIRONMENT})",
     )
     common = argparse.ArgumentParser(add_help=False, parents=[where])
     common.add_argument("--json", action="store_true", help="print JSON")
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     listing = actions.add_parser(
-        "list", parents=[common], help="show what is not finished: in the log, and at each participant"
+        "list", parents=[common], help="list the unfinished transactions in the log and at each participant"
     )
-    listing.add_argument("--all", action="store_true", help="finished ones too, as long as they are kept")
+    listing.add_argument("--all", action="store_true", help="include finished transactions that are still in the log")
     show = actions.add_parser(
-        "show", parents=[common], help="show one transaction, its branches, what they lock and who waits for it"
+        "show", parents=[common], help="show one transaction, its branches, their locks and the blocked sessions"
     )
     show.add_argument("gtid", metavar="TRANSACTION")
     resolve = actions.add_parser(
-        "resolve", parents=[common], help="decide to abort, carry a decision out, or acknowledge a heuristic outcome"
+        "resolve", parents=[common], help="abort a transaction, apply its decision, or acknowledge a heuristic outcome"
     )
     resolve.add_argument("gtid", metavar="TRANSACTION")
     how = resolve.add_mutually_exclusive_group(required=True)
     how.add_argument(
-        "--abort", action="store_true", help="abort it if it is undecided, and roll back what is prepared, now"
+        "--abort", action="store_true", help="abort it if it is undecided, and roll back its prepared branches"
     )
-    how.add_argument("--commit", action="store_true", help="commit what is prepared, now; only if that is decided")
+    how.add_argument("--commit", action="store_true", help="commit its prepared branches, if the decision is to commit")
     how.add_argument(
-        "--acknowledge", action="store_true", help="what was ended against the decision has been mended by hand"
+        "--acknowledge", action="store_true", help="confirm that a heuristic outcome has been repaired by hand"
     )
-    resolve.add_argument("--reason", default="", metavar="TEXT", help="is kept with the decision")
-    actions.add_parser("sweep", parents=[common], help="make a round of recovery now, and tell what it did and found")
+    resolve.add_argument("--reason", default="", metavar="TEXT", help="a note to store with the decision")
+    actions.add_parser("sweep", parents=[common], help="run one round of recovery, and print the results")
     serve = actions.add_parser(
-        "serve", parents=[where], help="sweep again and again, and serve metrics and health over HTTP"
+        "serve", parents=[where], help="sweep periodically, and serve metrics and health over HTTP"
     )
-    serve.add_argument("--http", metavar="HOST:PORT", help="where /metrics and /health are served (default: nowhere)")
+    serve.add_argument("--http", metavar="HOST:PORT", help="the address for /metrics and /health (default: none)")
     logs.add_argument(serve)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError, QuorateError."""
+    """Run the action, and return its exit status. Raises UsageError or QuorateError."""
     if not arguments.config:
         raise UsageError(f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/transactions.md)")
     config = load(arguments.config)
     _check_log(config)
     if arguments.action == "serve":
         return _serve(config, arguments)
-    # what recovery would log is in the answer
+    # The command's output already contains what recovery would log.
     logging.getLogger("quorate").addHandler(logging.NullHandler())
     action: Callable[[Coordinator, argparse.Namespace], int] = _ACTIONS[arguments.action]
     with Coordinator(**config.options({"sweep_every": None})) as coordinator:
@@ -88,10 +92,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _check_log(config: Config) -> None:
-    """A log that is made now is empty, and recovery against it would abort what is committed."""
+    """Raise ConfigError if the log file is missing. Recovery against a new, empty log would abort committed work."""
     if isinstance(config.decisions, Path) and not config.decisions.exists():
         raise ConfigError(
-            f"transactions.decisions: there is no decision log at {config.decisions}; coordinators make it with their first transaction",
+            f"transactions.decisions: there is no decision log at {config.decisions}; coordinators create it with "
+            "their first transaction",
             config.file,
         )
 
@@ -101,7 +106,7 @@ def _operator(coordinator: Coordinator) -> Operator:
     try:
         user = getpass.getuser()
     except (KeyError, OSError):
-        # a container's user need not be in the password file
+        # A container's user need not be in the password file.
         user = str(os.getuid())
     return Operator(engine.participants, engine.log, engine.space, f"operator {user}@{socket.gethostname()}")
 
@@ -121,7 +126,7 @@ def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     examined = coordinator.executor.run(operator.examine(operator.gtid(arguments.gtid), locks=True))
     if examined.nothing and not examined.unreachable:
         raise QuorateError(
-            f"nobody knows of transaction {examined.gtid}: it never was, or it is finished and its record is forgotten"
+            f"unknown transaction {examined.gtid}: it never existed, or it finished and its record was deleted"
         )
     if arguments.json:
         _print_json(txn_format.examined_json(examined))
@@ -160,7 +165,7 @@ def _sweep(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
 
 
 def needs_operator(report: SweepReport, now: float) -> bool:
-    """Whether anything is left that will not end by itself in its time."""
+    """Return whether the sweep left anything that will not resolve itself in time."""
     late = False
     for text, _, _ in report.in_doubt:
         gtid = parse(text)
@@ -173,7 +178,7 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
         raise UsageError(f"--http {arguments.http!r} is not an address, expected HOST:PORT")
     logs.configure(arguments.log_level, None)
     warn_of_passwords(config.file)
-    # imported here, so that a mistake is told without loading a server
+    # Imported late, so that usage errors are reported without loading the server.
     from quorate.node import transactions
 
     return transactions.run(config, None if arguments.http is None else split_host_port(arguments.http))

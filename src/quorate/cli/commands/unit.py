@@ -1,7 +1,7 @@
-"""``quorate unit``: a systemd unit for one of our servers.
+"""``quorate unit``: prints a systemd unit for a server.
 
-The members speak systemd's protocol (``runtime.process.sd_notify``). A configuration that cannot work is not tried again; anything else is, for as long as it takes:
-a full disk, or names that the network does not know yet.
+The servers implement systemd's notification protocol (``runtime.process.sd_notify``). The unit does not restart after a
+configuration error. It restarts indefinitely after any other failure, such as a full disk or an unresolvable name.
 """
 
 import argparse
@@ -34,13 +34,13 @@ WantedBy=multi-user.target
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("server", choices=_SERVERS, help="as in `quorate SERVER FILE`")
-    parser.add_argument("file", metavar="FILE", help="its configuration file")
-    parser.add_argument("--user", metavar="NAME", default="", help="whom it runs as (default: root)")
+    parser.add_argument("server", choices=_SERVERS, help="the subcommand that runs the server")
+    parser.add_argument("file", metavar="FILE", help="the server's configuration file")
+    parser.add_argument("--user", metavar="NAME", default="", help="the user to run as (default: root)")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Raises UsageError if there is no such file."""
+    """Print the unit, and return 0. Raises UsageError if the configuration file does not exist."""
     file = os.path.abspath(arguments.file)
     if not os.path.isfile(file):
         raise UsageError(f"{file}: there is no such file, expected a {_SERVERS[arguments.server]}")
@@ -52,6 +52,6 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _quoted(word: str) -> str:
-    """As a word of ExecStart: see systemd.service(5), COMMAND LINES."""
+    """Quote an argument of ExecStart (systemd.service(5), COMMAND LINES)."""
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return f'"{escaped}"' if any(character in escaped for character in " \t;'\"\\") else escaped

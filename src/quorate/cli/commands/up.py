@@ -1,7 +1,7 @@
-"""``quorate up``: a whole platform on this machine, one process per member, on loopback.
+"""``quorate up``: runs a local cluster on loopback, with one process per member.
 
-Standard output carries some lines once all members serve, for scripts to wait for: ``ready``, then for each service its name and
-addresses. Everything for people goes to standard error.
+Once all members are serving, it prints lines for scripts on standard output: ``ready``, then each service's name and
+addresses. Messages for people go to standard error.
 """
 
 import argparse
@@ -20,7 +20,10 @@ from quorate.runtime.disk.secret_files import restrict_umask
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--data-dir", metavar="DIR", default="./data", help="where everything is kept (default: ./data)"
+        "--data-dir",
+        metavar="DIR",
+        default="./data",
+        help="the folder for configuration, data and logs (default: ./data)",
     )
     parser.add_argument(
         "--port-base",
@@ -29,27 +32,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"first of {PORTS_SPANNED} ports to use (default: as before, or {USUAL_BASE}, or free ones)",
     )
     parser.add_argument(
-        "--nodes", type=int, choices=(1, 3, 5), help="members of the ensemble (default: as before, or 3)"
+        "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
     )
     parser.add_argument(
         "--services",
         metavar="NAME[,NAME]",
         default=",".join(SERVICES),
-        help="what to start (default: %(default)s); kv also serves Consul's API, and with zookeeper the service registry",
+        help="the services to start (default: %(default)s); kv also serves Consul's API, and with zookeeper the "
+        "service registry",
     )
-    parser.add_argument(
-        "--with-parent", action="store_true", help="end when the process that started this one has ended"
-    )
+    parser.add_argument("--with-parent", action="store_true", help="stop when the parent process exits")
     parser.add_argument(
         "--faults",
         action="store_true",
-        help="let `quorate fault` cut and slow down the members' network, move their time and delete their data; costs some speed",
+        help="enable network faults, clock changes and data resets with `quorate fault`; slightly slower",
     )
     logs.add_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Start the platform and stay until SIGINT or SIGTERM; 0 then. Raises UsageError before anything is started."""
+    """Run the cluster until SIGINT or SIGTERM, and return 0. Raises UsageError before anything is started."""
     wanted = list(dict.fromkeys(arguments.services.split(",")))
     for name in wanted:
         if name not in SERVICES:
@@ -91,7 +93,7 @@ def run(arguments: argparse.Namespace) -> int:
             sys.stdout.write("\n".join(lines) + "\n")
             sys.stdout.flush()
         except BrokenPipeError:
-            # whoever waited is gone; the shutdown must not try to flush once more
+            # The reader has exited. Keep the interpreter from flushing again at shutdown.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
     return Supervisor(
@@ -108,7 +110,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _child(
     folder: DataFolder, service: Service, number: int, log_level: str, program: str, first: Child | None
 ) -> Child:
-    """``program`` is empty where the member is one of ours. ``first``: of the same service."""
+    """Describe one member. ``program`` is empty for Quorate's own servers; ``first`` is the service's first member."""
     where = folder.member(service.name, number)
     file, log = os.path.join(where, service.file), os.path.join(where, "log")
     ports = folder.ports[service.name][number - 1]
@@ -124,5 +126,5 @@ def _child(
         return (service.status([response]) or ("",))[0]
 
     role_probe = RoleProbe(HOST, port, service.probes[0], role, service.pause)
-    # others may look for the first one when they start, and not again for a while
+    # The others may try to reach the first member when they start, and then not retry for a while.
     return Child(name, address, page, [program, file], log, role_probe, first, ports, service.no_clock_advance_reason)

@@ -20,7 +20,7 @@ def run(arguments: argparse.Namespace) -> int:
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s", warning)
-    # imported here, so that a mistake in the file is told without loading a server
+    # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node import zookeeper
 
     return zookeeper.run(config)

@@ -1,7 +1,7 @@
-"""The service table: all that ``quorate up``, its data folder, its supervisor and ``quorate status`` know of a service.
+"""The service table: everything that ``quorate up`` and ``quorate status`` need to know about each service.
 
-A service that is added here is started, watched, shown and asked after like the others. Each row has a module of its own. It loads nothing of a server,
-for the time that a platform needs to start counts.
+A service that is added here is started, supervised and probed like the others. Each one has its own module, which
+imports no server code, so that a cluster starts quickly.
 """
 
 from quorate.cluster.services import kafka, kv, redis, sentinel, zookeeper
@@ -10,6 +10,6 @@ from quorate.cluster.services.table import HOST, MemberLayout, Service, StatusPr
 SERVICES: dict[str, Service] = {
     row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)
 }
-"""By name, in the order in which they are started and shown."""
+"""The services by name, in the order in which they are started and shown."""
 
 __all__ = ["HOST", "SERVICES", "MemberLayout", "Service", "StatusProbe"]

@@ -1,4 +1,4 @@
-"""Kafka's brokers in the service table. Each member is a broker and a controller."""
+"""The service table entry for Kafka. Each member is both a broker and a controller."""
 
 import struct
 from collections.abc import Mapping, Sequence
@@ -9,11 +9,11 @@ from quorate.common.properties import escape
 
 _FILE = "server.properties"
 _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255, 255))
-"""The request Metadata, version 1, for all topics. The protocol's own modules load too much for a command that has to be quick."""
+"""An encoded Metadata v1 request for all topics. Importing the protocol modules would slow the command down."""
 _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0\0\0\0\0\0"
-"""The request DescribeQuorum, version 0."""
+"""An encoded DescribeQuorum v0 request."""
 _VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
-"""The request ApiVersions, version 3. Our brokers tell a client of this name about internal errors (``dispatch``)."""
+"""An encoded ApiVersions v3 request. Quorate's brokers report internal errors to a client with this software name."""
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
@@ -47,7 +47,7 @@ def _is_complete(response: bytes) -> bool:
 
 
 class _Reader:
-    """Reads the fields of an answer one after the other."""
+    """Reads the fields of a response in order."""
 
     def __init__(self, data: bytes, at: int) -> None:
         self._data = data
@@ -100,12 +100,12 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
 
 
 def _internal_errors(responses: Sequence[bytes]) -> int:
-    """The feature's name is followed by its minimum version, 0, and the count as its maximum version."""
+    """Read the count, which is the maximum version of a feature. It follows the name and the minimum version, 0."""
     return int.from_bytes(responses[-1].partition(b"quorate_internal_errors\0\0")[2][:2])
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
-    # a node loads Kafka's protocol only when its page shows brokers
+    # A node imports Kafka's protocol only if its dashboard shows brokers.
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 

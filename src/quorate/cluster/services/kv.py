@@ -1,4 +1,4 @@
-"""The key-value store in the service table. Its members serve their own protocol and Consul's, and with it the registry on the platform's ensemble."""
+"""The service table entry for the key-value store. Its members also serve Consul's API and the registry."""
 
 import json
 import os
@@ -22,7 +22,7 @@ _FILE = "node.toml"
 _PATH = "/quorate/v1/status"
 _LENGTH = Struct(">I")
 _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
-"""The request STATUS of the store's protocol (``kv.protocol.wire``), which loads too much for a command that has to be quick."""
+"""An encoded STATUS request. Importing ``kv.protocol.wire`` would slow the command down."""
 _HEAD = 9
 
 
@@ -67,7 +67,7 @@ def _is_complete(response: bytes) -> bool:
 
 
 def _status_text(responses: Sequence[bytes]) -> bytes:
-    """The JSON that the store's own port tells, or Consul's."""
+    """Return the status JSON from the native port, or otherwise from the HTTP port."""
     own, http = responses
     return own[_HEAD:] if _is_complete(own) else http.partition(b"\r\n\r\n")[2]
 

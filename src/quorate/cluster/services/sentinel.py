@@ -1,6 +1,7 @@
-"""Redis Sentinel in the service table. Its members watch the servers of the service ``redis``.
+"""The service table entry for Redis Sentinel. Its members monitor the servers of the service ``redis``.
 
-What a sentinel learns is in a file of its own, which wins over the configuration that is written at every start. So a failover outlives a restart of the platform.
+A sentinel keeps its state in a separate file, which overrides the configuration that is written at every start. So a
+failover survives a restart of the cluster.
 """
 
 import os
@@ -20,7 +21,7 @@ from quorate.cluster.services.table import (
 )
 
 MASTER = "mymaster"
-"""The name that Redis's own documentation uses."""
+"""The master name that Redis's documentation uses."""
 _FILE = "sentinel.conf"
 _STATE = "state.conf"
 _ADDRESS = re.compile(rf"(?<= {re.escape(HOST)} )\d+(?= )|(?<= {re.escape(HOST)} )\d+$", re.MULTILINE)
@@ -56,7 +57,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
 
 
 def elected(layout: MemberLayout) -> int:
-    """The port of the server that is the master: as the sentinels last agreed, else the first one's."""
+    """Return the master's port: the one that the sentinels last agreed on, or otherwise the first server's."""
     found = []
     for number in range(1, len(layout.members) + 1):
         state = _state(layout, number)
@@ -70,7 +71,7 @@ def elected(layout: MemberLayout) -> int:
 
 
 def _state(layout: MemberLayout, number: int) -> str:
-    """What that sentinel last wrote; nothing if it never did."""
+    """Return the content of a sentinel's state file, or "" if it has none."""
     path = os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), _STATE)
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:
@@ -80,7 +81,7 @@ def _state(layout: MemberLayout, number: int) -> str:
 
 
 def is_complete(response: bytes) -> bool:
-    """Of a bulk string or an error."""
+    """Return whether a RESP bulk string or error is complete."""
     head, separator, rest = response.partition(b"\r\n")
     return bool(separator) and (not head[1:].isdigit() or len(rest) >= int(head[1:]) + 2)
 
@@ -126,5 +127,5 @@ SERVICE = Service(
     status=_status,
     internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
     measure=LagMeasure("epochs", _progress, (_MASTERS,)),
-    no_clock_advance_reason="sentinels keep nothing for clients that would expire",
+    no_clock_advance_reason="sentinels keep no client data that could expire",
 )

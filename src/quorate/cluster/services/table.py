@@ -1,31 +1,31 @@
-"""What a row of the service table says."""
+"""The types of the service table."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 HOST = "127.0.0.1"
-"""Where the members of ``quorate up`` listen."""
+"""The address on which the members of ``quorate up`` listen."""
 Address = tuple[str, int]
 
 
 class MemberLayout(NamedTuple):
-    """Of one member, what its configuration is written from."""
+    """The inputs from which one member's configuration files are generated."""
 
     number: int
-    """From 1."""
+    """The member's number, starting at 1."""
     folder: str
-    """Its own, as an absolute path."""
+    """The absolute path of the member's directory."""
     members: Sequence[Mapping[str, int]]
-    """The ports of all members of the service, by name, this one's among them."""
+    """The ports by name of each member of the service, including this one."""
     platform: Mapping[str, Sequence[Mapping[str, int]]] = {}
-    """The same of every service."""
+    """The ports of the members of every service, by service."""
     moved: Mapping[int, int] = {}
-    """Ports that changed since the last start: the new one by the old one."""
+    """The ports that have changed since the last start, mapping old to new."""
     key: str = ""
-    """The file with the cluster's key, as an absolute path."""
+    """The absolute path of the cluster key file."""
     started: Sequence[str] = ()
-    """The names of the services that run."""
+    """The names of the running services."""
 
     @property
     def ports(self) -> Mapping[str, int]:
@@ -33,84 +33,95 @@ class MemberLayout(NamedTuple):
 
 
 class StatusProbe(NamedTuple):
-    """How a member is asked how it does, at any of its ports that answers."""
+    """A request that queries a member's status. It may be sent to any of the member's ports."""
 
     request: bytes
     is_complete: Callable[[bytes], bool]
-    """Whether this is all of the answer; the end of the connection always is."""
+    """Returns whether the bytes are a complete response. The end of the connection always completes it."""
     default_port: int
-    """Where servers that understand it listen if nothing else is said."""
+    """The default port of servers that understand the request."""
 
 
 class Progress(NamedTuple):
-    """What one member tells."""
+    """The replication state that one member reports."""
 
     epochs: Sequence[int] = ()
     positions: Mapping[str, int] = {}
-    """How far the member is in each of its logs."""
+    """The member's position in each of its logs."""
     ends: Mapping[str, int] = {}
-    """Where the logs end, if the member knows that."""
+    """The end of each log, if the member knows it."""
     era: int = 0
-    """Positions of different eras cannot be compared."""
+    """Positions from different eras cannot be compared."""
     master: str = ""
-    """Of a Redis server: the address of its master, or its own."""
+    """For a Redis server: its master's address, or its own."""
     masters: Mapping[str, int] = {}
-    """Of a sentinel: the epochs of its masters by their addresses."""
+    """For a sentinel: the epoch of each master, by address."""
 
 
 class LagMeasure(NamedTuple):
-    """How the first page finds the epoch and the lag of a member."""
+    """The method by which the dashboard determines a member's epoch and lag."""
 
     unit: str
-    """Of the lag."""
+    """The unit of the lag."""
     read: Callable[[Address, Sequence[bytes]], Progress]
-    """Gets the answers to the service's questions, and then those to ``probes``."""
+    """Takes the member's address and the responses to the service's probes, followed by those to ``probes``."""
     probes: tuple[StatusProbe, ...] = ()
 
 
 class Service(NamedTuple):
+    """One entry of the service table."""
+
     name: str
-    """Of its folder, its members and in ``--services``."""
+    """The name that is used for its directory, its members and ``--services``."""
     command: tuple[str, ...]
-    """What this Python is given to run a member in the foreground. The path of ``file`` and ``--log-level`` follow. Not used with ``program``."""
+    """The Python arguments that run a member in the foreground, unless ``program`` is set.
+
+    The path of ``file`` and ``--log-level`` are appended.
+    """
     file: str
     files: Callable[[MemberLayout], Mapping[str, str]]
-    """The texts of a member's configuration files by name; ``file`` is one of them."""
+    """Returns the content of a member's configuration files by name. ``file`` is one of them."""
     ports: Mapping[str, int]
-    """Of a member, by name: how far behind ``--port-base`` that of the first member is. They are ten apart."""
+    """The offset from ``--port-base`` of each of the first member's ports, by name. Offsets are ten apart."""
     endpoints: Mapping[str, str]
-    """The lines that ``quorate up`` prints: name, and which port is meant."""
+    """The lines that ``quorate up`` prints, mapping each line's label to a port name."""
     page: Callable[[Mapping[str, int]], str]
-    """An address that tells a person more about the member with these ports."""
+    """Returns the URL of a status page for the member with these ports."""
     columns: tuple[str, ...]
-    """What ``quorate status`` shows of a member besides its address and role."""
+    """The columns that ``quorate status`` shows besides the address and the role."""
     probes: tuple[StatusProbe, ...]
     status: Callable[[Sequence[bytes]], tuple[str, ...] | None]
-    """By the answers to ``probes``: the role ("" if it does not serve), and a value for each of ``columns``. None if another service answered."""
+    """Parses the responses to ``probes`` into the role ("" if not serving) and a value for each of ``columns``.
+
+    It returns None if the responses come from another service.
+    """
     measure: LagMeasure = LagMeasure("entries", lambda address, responses: Progress())
-    """Without one, the page shows the epoch and the lag as unknown."""
+    """By default, the dashboard shows the epoch and the lag as unknown."""
     program: Callable[[str], str] | None = None
-    """Finds the program of a service that is not ours, by the first member's folder. It is given the path of ``file`` alone. Such a member cannot tell how it does, and is asked ``probes``.
-    Raises UsageError if there is none; the others are started then."""
+    """Finds the executable of an external service, given the first member's directory.
+
+    The executable's only argument is the path of ``file``. Such a member cannot report its role, so it is polled with
+    ``probes``. If this raises UsageError, the other services are started without this one.
+    """
     no_clock_advance_reason: str = ""
-    """Why tests cannot let time pass for it, where that is so."""
+    """The reason why tests cannot advance this service's clock, or empty if they can."""
     pause: float = 0.0
-    """Seconds after which a member that died is started again."""
+    """The delay in seconds before a member that died is restarted."""
     internal_errors: Callable[[Sequence[bytes]], int] = lambda responses: 0
-    """From the answers to ``probes``: the member's ``runtime.internalerrors.repeated()``."""
+    """Extracts the member's ``common.internal_errors.repeated()`` from the responses to ``probes``."""
 
     def failing(self, responses: Sequence[bytes]) -> str:
-        """The suffix for the role of a member that has repeated internal errors; "" if it has none."""
+        """Return the suffix for the role of a member with repeated internal errors, or ""."""
         errors = self.internal_errors(responses)
         return f"failing: {errors} recent internal errors" if errors else ""
 
 
 def number_after(marker: bytes, responses: Sequence[bytes]) -> int:
-    """The decimal number that follows ``marker`` in one of the answers; 0 if none does."""
+    """Return the decimal number that follows ``marker`` in the responses, or 0."""
     found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(responses))
     return int(found[1]) if found else 0
 
 
 def until_closed(_: bytes) -> bool:
-    """Of a Question whose answer ends with its connection."""
+    """Return False. This is ``is_complete`` for a response that ends when the connection closes."""
     return False

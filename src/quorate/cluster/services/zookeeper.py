@@ -1,4 +1,4 @@
-"""The ensemble in the service table."""
+"""The service table entry for ZooKeeper."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -51,7 +51,9 @@ def _page(ports: Mapping[str, int]) -> str:
 
 
 def fields(text: str) -> dict[str, str]:
-    """The ``name: value`` lines of a ``srvr`` reply or the ``name<tab>value`` lines of a ``mntr`` reply."""
+    """Parse the ``name: value`` lines of a ``srvr`` response, or the ``name<tab>value`` lines of a ``mntr``
+    response.
+    """
     found = {}
     for line in text.splitlines():
         name, separator, value = line.partition("\t") if "\t" in line else line.partition(": ")
@@ -61,7 +63,7 @@ def fields(text: str) -> dict[str, str]:
 
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    """A server that allows ``srvr`` alone (Apache's default) shows what that one tells."""
+    """Parse the status. If the server allows only ``srvr`` (Apache's default), the ``mntr`` columns stay empty."""
     mntr, srvr = (response.decode("utf-8", "replace") for response in responses)
     server = fields(srvr)
     if "Mode" not in server:

@@ -7,7 +7,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
 
 BODY_MAX: Final = 4 << 10
@@ -86,7 +86,7 @@ class ClientProtocol:
             raise RemoteProtocolError(str(error)) from None
 
 
-class Exchange:
+class Exchange(BaseHandler):
     """One request and its response, on a new connection. The object is the handler of that connection.
 
     ``callback`` is called once. With ``keep``, the connection stays open after the response, for ``resend``.
@@ -164,12 +164,6 @@ class Exchange:
             return
         if done:
             self._finish(protocol.status, bytes(protocol.body[: self._body_max]), keep=protocol.reusable)
-
-    def writing_paused(self) -> None:
-        """Do nothing: the request is small."""
-
-    def writing_resumed(self) -> None:
-        """Do nothing: no data waits to be written."""
 
     def closed(self, reason: str) -> None:
         self._connection = None

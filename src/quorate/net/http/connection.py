@@ -1,7 +1,9 @@
-"""One connection of an ``server``: when it reads, handles and answers. ``fast_parser`` reads most requests, and ``parser`` the others.
+"""One HTTP server connection: reading, dispatching and responding.
 
-A body that is too large is refused before it is read. The rest of it is then read and dropped until the client hangs up: a client that is still
-sending would lose the answer if the connection were closed under it (RFC 9112, 9.6).
+``fast_parser`` parses most requests, and ``parser`` the rest.
+
+A body that is too large is rejected before it is read. The rest of it is then read and discarded until the client
+disconnects. A client that is still sending would lose the response if the server closed first (RFC 9112, 9.6).
 """
 
 import logging
@@ -18,13 +20,15 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _UNCOUNTED_BYTES = 4 << 10
-"""A connection may hold so much outside that budget: a heartbeat is never refused because of large requests."""
+"""The input that a connection may buffer outside the server's budget, so that large requests never block a
+heartbeat.
+"""
 LARGE = 32 << 10
-"""A body of so many bytes is written without another copy."""
+"""A response body of at least this size is written without being copied."""
 
 
 class HttpConnection:
-    """One connection (an ``common.environment.Handler``)."""
+    """The ``common.environment.Handler`` of one HTTP connection."""
 
     __slots__ = (
         "_ahead",
@@ -49,32 +53,32 @@ class HttpConnection:
         self._server = server
         self._connection: Connection | None = None
         self._finished = False
-        """Nothing is read any more."""
+        """True once no more input is processed."""
         self._parser: RequestParser | None = None
-        """While there is something that needs it."""
+        """The h11 parser, which exists only while a request needs it."""
         self._timer: Timer | None = None
         self._deadline = 0
-        """Nanoseconds on the environment's clock; 0 while the client is waiting for us."""
+        """The idle deadline in nanoseconds, or 0 while the client is waiting for a response."""
         self._without_body = False
-        """The request that is not answered yet is HEAD."""
+        """True if the current request is a HEAD request."""
         self._counted = False
-        """It uses some of the server's budget."""
+        """True if the connection uses some of the server's input budget."""
         self._pending: Pending | None = None
         self._ahead = False
-        """The client has sent more than could be handled yet, and is not read until that is done."""
+        """True if reading is paused because the client has sent more than can be handled yet."""
         self._stalled = False
-        """The client does not read: no further request is handled until it does."""
+        """True while the client does not read its responses. No further request is handled meanwhile."""
         self._deferred: list[bytes] = []
-        """What has arrived while many others' requests did, or with too many of its own: it is handled in one of the next turns of the loop."""
+        """Input that arrived after the time slice was used up. It is handled in a later event loop iteration."""
         self._turn = False
-        """The same of what the parser has."""
+        """True if the parser's buffered input is deferred in the same way."""
         self._running = False
         self._host = ""
-        """The client's, if the connection counts."""
+        """The client's IP address, if the connection counts against the limits."""
         self._sending = 0
-        """Bytes that waited for a client that does not read, when its time began."""
+        """The number of unsent bytes when the idle timer was last started."""
 
-    # ---- the environment's events
+    # ---- Handler events
 
     def connected(self, connection: Connection) -> None:
         server = self._server
@@ -118,7 +122,7 @@ class HttpConnection:
             self._connection.pause_reading()
 
     def _resume_reading(self) -> None:
-        """Unless some of what has come can still be handled: what a client sends ahead stays in the network's buffers."""
+        """Resume reading unless buffered input is still waiting. Pipelined requests stay in the kernel's buffers."""
         if not self._ahead or self._stalled or self._deferred or self._turn:
             return
         if self._pending is None or self._parser is None or not self._parser.held:
@@ -134,7 +138,7 @@ class HttpConnection:
                 data = self._run_fast_path(data)
                 if not data:
                     return
-            # imported with the first that needs it: it takes a tenth of the time a server has to start
+            # Imported on first use, because h11 takes a tenth of a server's start-up time.
             from quorate.net.http.parser import RequestParser
 
             assert self._connection is not None, "data comes only while connected"
@@ -190,7 +194,7 @@ class HttpConnection:
             self._finished = True
             self._connection.abort()
 
-    # ---- the budget
+    # ---- Input budget
 
     def _count(self) -> None:
         size = sum(map(len, self._deferred))
@@ -207,22 +211,22 @@ class HttpConnection:
             self._count()
 
     def evict(self, budget: int) -> None:
-        """For the server: give up all input that is not handled."""
+        """Discard all unhandled input, because the server's budget is used up."""
         self._forget_input()
         if self._finished:
             return
         why = f"too many unfinished requests at this server, expected at most {budget} bytes in all"
         if self._pending is not None or self._running:
-            # the client would take a refusal for the answer to its earlier request, which may still succeed
+            # The client would mistake an error for the response to its earlier request, which may still succeed.
             self.drop(why)
         else:
             self._respond_and_close(error_response(503, why), sending=True)
             self._resume_reading()
 
-    # ---- time
+    # ---- Idle timeout
 
     def _await_client(self) -> None:
-        """From now on the client has the idle time to do its part."""
+        """Restart the idle timer."""
         environment = self._server.environment
         self._deadline = environment.now() + self._server.idle
         self._sending = 0 if self._connection is None else self._connection.queued()
@@ -236,20 +240,20 @@ class HttpConnection:
             return
         environment = self._server.environment
         if environment.now() < self._deadline:
-            # the deadline has moved since the timer was set: one timer serves many requests
+            # The deadline has moved since the timer was set; one timer serves many requests.
             self._timer = environment.call_at(self._deadline, self._timed_out)
             return
         if 0 < connection.queued() < self._sending:
-            # it reads, but slowly
+            # The client is reading, although slowly.
             self._await_client()
             return
         self._finished = True
         connection.abort()
 
-    # ---- requests
+    # ---- Requests
 
     def _run_fast_path(self, data: bytes) -> bytes:
-        """Handle requests that need no parser; the rest of the data."""
+        """Handle the requests that ``fast_parser`` can parse, and return the remaining data."""
         server = self._server
         self._running = True
         try:
@@ -273,7 +277,7 @@ class HttpConnection:
         return b"" if self._finished else data
 
     def _run(self) -> None:
-        """Handle what has arrived, one request after the other."""
+        """Handle the requests in the parser's buffer, in order."""
         parser, connection = self._parser, self._connection
         if self._running or parser is None or connection is None or self._turn:
             return
@@ -303,7 +307,7 @@ class HttpConnection:
         self._count()
 
     def _yield_turn(self) -> None:
-        """If the slice of time is over, the parser goes on in a later turn."""
+        """Defer further parsing to a later event loop iteration if the time slice is used up."""
         if self._server.slicer.full():
             self._turn = True
             self._server.slicer.wait(self._take_turn)
@@ -318,7 +322,8 @@ class HttpConnection:
         try:
             result = self._server.router(request)
         except Exception as error:
-            # our bug: the loop gets it in a turn of its own, for our caller may be applying a write or answering other clients
+            # This is a bug. Raise it in a separate callback, because the caller may be applying a write or responding
+            # to other clients.
             self._server.environment.call_soon(partial(_raise, error))
             self._respond_and_close(error_response(500))
             return
@@ -346,9 +351,9 @@ class HttpConnection:
         self._resume_reading()
 
     def _respond(self, response: Response) -> None:
-        """Send ``response`` and be ready for the next request, if there may be one."""
+        """Send ``response``, then wait for the next request or close the connection."""
         self._write(response)
-        # the next request may be refused before its method is read
+        # The next request may be rejected before its method is known.
         self._without_body = False
         if self._parser is None or self._parser.start_next_cycle():
             self._await_client()
@@ -371,23 +376,23 @@ class HttpConnection:
         if body:
             connection.write(body)
         if self._stalled:
-            # all of it stays in memory until the last of it is taken
+            # The whole body stays in memory until its last byte is sent.
             self._server.backlog.unread(self, size)
 
     def _respond_and_close(self, response: Response, *, sending: bool = False) -> None:
-        """Answer, if an answer is still possible, and close; if the client still sends, once it has hung up."""
+        """Send ``response`` if that is still possible, and close. If the client is ``sending``, let it close first."""
         if self._parser is None or self._parser.may_respond:
             response.headers = (*response.headers, ("Connection", "close"))
             self._write(response)
         if sending:
-            # what comes from now on is dropped
+            # All further input is discarded.
             self._finished = True
             self._await_client()
         else:
             self._close()
 
     def _close(self) -> None:
-        """Hang up once everything is sent; a client that does not take it has the idle time to do so."""
+        """Close after sending all output. The idle timeout applies to a client that does not read it."""
         self._finished = True
         if self._connection is not None:
             self._await_client()

@@ -1,6 +1,6 @@
-"""Requests as most clients send them, read without a parser: a tenth of h11's time, and no memory while a client waits.
+"""A fast path for ordinary requests. It takes a tenth of h11's time, and no memory while a client is idle.
 
-What is not surely well-formed and complete is none of these, and is left to h11: bodies in chunks, heads in pieces, errors of every kind.
+Anything that is not clearly well-formed and complete is left to h11: chunked bodies, partial heads and all errors.
 """
 
 import re
@@ -8,32 +8,34 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 _SIZE_MAX: Final = 4 << 10
-"""Bytes of a head that is read here."""
+"""The maximum size in bytes of a request head on the fast path."""
 _KNOWN_SIZE_MAX: Final = 512
 _KNOWN_MAX: Final = 1024
-"""Heads that are remembered: a client sends the same one again and again."""
+"""The maximum number of cached heads. Clients tend to send the same head repeatedly."""
 _HEAD: Final = re.compile(
     rb"(GET|PUT|POST|DELETE|HEAD) (/[!-~]*) HTTP/1\.1\r\n((?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+:[ -~]*\r\n)+)\r\n"
 )
 _ELSEWHERE: Final = frozenset(("transfer-encoding", "expect", "upgrade"))
-"""Headers that change how the rest is to be read."""
+"""Headers that change how the rest of the request is read."""
 
 
 class RequestHead(NamedTuple):
+    """A parsed request line with its headers."""
+
     method: str
     path: str
-    """Percent-decoded, without the query."""
+    """The percent-decoded path, without the query."""
     query: list[tuple[str, str]]
     headers: dict[str, str]
-    """By lower-case names. Each with a name of its own."""
+    """The headers by lower-case name. No name occurs twice."""
     end: int
-    """Where it ends, and the body begins."""
+    """The offset at which the head ends and the body starts."""
     body: int
-    """Bytes."""
+    """The length of the body in bytes."""
 
 
 def target(raw: bytes) -> tuple[str, list[tuple[str, str]]]:
-    """The path and the query of a request's target. Raises ValueError."""
+    """Split a request target into its path and query parameters. Raises ValueError."""
     raw_path, _, raw_query = raw.partition(b"?")
     path = (unquote_to_bytes(raw_path) if b"%" in raw_path else raw_path).decode()
     if not raw_query:
@@ -42,7 +44,7 @@ def target(raw: bytes) -> tuple[str, list[tuple[str, str]]]:
 
 
 class HeadCache:
-    """Those of one server's clients."""
+    """Parses request heads for one server, and caches the results."""
 
     __slots__ = ("_known",)
 
@@ -50,7 +52,7 @@ class HeadCache:
         self._known: dict[bytes, RequestHead] = {}
 
     def read(self, data: bytes) -> RequestHead | None:
-        """The head at the beginning of ``data`` if its body is there, too; else None."""
+        """Return the head at the start of ``data`` if the body is complete too, otherwise None."""
         end = data.find(b"\r\n\r\n", 0, _SIZE_MAX) + 4
         if end < 4:
             return None

@@ -1,7 +1,7 @@
-"""JSON bodies of requests, as text that can be written again.
+"""Parsing of JSON request bodies into strings that can always be encoded again.
 
-Python's ``json`` takes half of a surrogate pair (``"\\ud800"``) for a character, but no file and no answer can hold it. Go's decoder puts U+FFFD
-in its place, and in that of bytes that are no UTF-8. So does this one.
+Python's ``json`` accepts a lone surrogate (``"\\ud800"``), which cannot be written to a file or a response. Like Go's
+decoder, this module replaces lone surrogates and invalid UTF-8 with U+FFFD.
 """
 
 import json
@@ -12,11 +12,11 @@ _SURROGATE: Final = re.compile(r"\\u[dD][89a-fA-F]")
 
 
 def loads(body: bytes) -> Any:
-    """Raises ValueError, RecursionError."""
+    """Parse a JSON body. Raises ValueError or RecursionError."""
     text = body.decode(errors="replace")
     value = json.loads(text)
     if _SURROGATE.search(text) is None:
         return value
-    # whole pairs have become one character by now
+    # Valid surrogate pairs have already been combined into one character.
     text = json.dumps(value, ensure_ascii=False)
     return json.loads(text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace"))

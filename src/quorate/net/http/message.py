@@ -1,7 +1,7 @@
-"""HTTP as a service sees it: requests and their answers. ``server`` serves them.
+"""The HTTP request and response types that services use. ``server`` sends and receives them.
 
-A service gives a *router*, a call from :class:`Request` to :class:`Response`. One that cannot answer yet returns a
-:class:`Pending` and answers it later; the connection waits, and requests pipelined behind it wait too.
+A service provides a *router*: a function from :class:`Request` to :class:`Response`. A router that cannot respond yet
+returns a :class:`Pending` and completes it later. Pipelined requests on that connection wait until then.
 """
 
 import json
@@ -10,7 +10,7 @@ from datetime import date
 from http import HTTPStatus
 from typing import Any
 
-# 413 as RFC 9110 has it; Python before 3.13 has the older phrase
+# The phrase for 413 is that of RFC 9110. Python before 3.13 has the older one.
 _REASONS = {status.value: status.phrase for status in HTTPStatus} | {413: "Content Too Large"}
 
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
@@ -22,10 +22,13 @@ _NO_ARGUMENTS: dict[str, str] = {}
 
 
 class Request:
-    """One whole request. A HEAD request arrives as GET; its answer's body is left out on the wire.
+    """A complete request. A HEAD request appears as GET, and the connection omits the response body.
 
-    ``path`` is percent-decoded and has no query; ``query`` holds the pairs in their order, ``headers`` lower-case names.
-    ``authorizer``: what its client may do, for routers that know of such. They set it, or it is not there.
+    Attributes:
+        path: The percent-decoded path, without the query.
+        query: The query parameters, in order.
+        headers: The headers by lower-case name.
+        authorizer: The client's permissions. Only routers that check ACLs set this attribute.
     """
 
     __slots__ = ("_first", "authorizer", "body", "headers", "method", "path", "peer", "query")
@@ -49,18 +52,21 @@ class Request:
         self.peer = peer
 
     def with_query(self, query: list[tuple[str, str]]) -> "Request":
-        """The same request with another query."""
+        """Return a copy of the request with another query."""
         other = Request(self.method, self.path, query, self.headers, self.body, self.peer)
         other.authorizer = self.authorizer
         return other
 
     def argument(self, name: str) -> str | None:
-        """The first value of ``name`` in the query, None if it is not there."""
+        """Return the first value of the query parameter ``name``, or None."""
         return self._first.get(name)
 
 
 class Response:
-    """An answer; length, date and connection headers are added on the wire. It stays as it is once it was sent: thousands of clients may get the same one."""
+    """A response. The server adds the Content-Length, Date and Connection headers.
+
+    Do not modify a response after sending it: thousands of clients may share the same object.
+    """
 
     __slots__ = ("_date", "_head", "body", "content_type", "headers", "status")
 
@@ -83,19 +89,22 @@ class Response:
         return self.status == 204 or self.status == 304
 
     def head(self, date: str) -> bytes:
-        """The status line and the headers. Made once for all who get it within a second."""
+        """Return the encoded status line and headers. The result is cached until ``date`` changes."""
         if date != self._date:
             lines = "".join([f"{name}: {value}\r\n" for name, value in self.headers])
-            assert lines.count("\n") == len(self.headers), "a header of ours has several lines"
+            assert lines.count("\n") == len(self.headers), "a response header contains a line break"
             length = "" if self.bodiless else f"Content-Length: {len(self.body)}\r\n"
             reason = _REASONS.get(self.status, "")
-            head = f"HTTP/1.1 {self.status} {reason}\r\nDate: {date}\r\nContent-Type: {self.content_type}\r\n{lines}{length}"
+            head = (
+                f"HTTP/1.1 {self.status} {reason}\r\nDate: {date}\r\n"
+                f"Content-Type: {self.content_type}\r\n{lines}{length}"
+            )
             self._date, self._head = date, head.encode("latin-1")
         return self._head
 
 
 class Pending:
-    """An answer that comes later: ``respond`` once. ``cancelled`` is called instead if the client goes away first."""
+    """A deferred response. Call ``respond`` once; ``cancelled`` is called instead if the client disconnects first."""
 
     __slots__ = ("_callback", "_early", "cancelled")
 
@@ -105,7 +114,7 @@ class Pending:
         self._early: Response | None = None
 
     def respond(self, response: Response) -> None:
-        """Send the answer. Nothing happens if the client is gone."""
+        """Send the response. Do nothing if the client has disconnected."""
         callback = self._callback
         self._callback = None
         self.cancelled = None
@@ -115,14 +124,14 @@ class Pending:
             callback(response)
 
     def attach(self, callback: Callable[[Response], None]) -> None:
-        """For the connection: where the answer goes."""
+        """Set the function that sends the response. The connection calls this."""
         if self._early is not None:
             callback(self._early)
         else:
             self._callback = callback
 
     def cancel(self) -> None:
-        """For the connection: the client is gone."""
+        """Report that the client has disconnected. The connection calls this."""
         cancelled = self.cancelled
         self._callback = None
         self.cancelled = None
@@ -132,11 +141,13 @@ class Pending:
 
 Router = Callable[[Request], Response | Pending]
 OversizeHandler = Callable[[Request, int], Response | None]
-"""Called with a request without its body, and the body's size so far. Gives the answer that refuses it, or None to accept it."""
+"""Decides about an oversized body, given the request and the size so far. Returns an error response, or None to
+accept.
+"""
 
 
 def json_response(value: object, status: int = 200) -> Response:
-    """Indented, as people read these answers as often as programs do."""
+    """Return a JSON response. It is indented, because people read it as often as programs do."""
     body = json.dumps(value, indent=2, separators=(",", " : ")).encode()
     return Response(status, body, "application/json")
 
@@ -150,14 +161,14 @@ def not_found() -> Response:
 
 
 def method_not_allowed(allowed: str) -> Response:
-    """``allowed`` lists the methods that are."""
+    """Return a 405 response with ``allowed`` as its Allow header."""
     response = error_response(405)
     response.headers = (("Allow", allowed),)
     return response
 
 
 def http_date(wall_ms: int) -> str:
-    """An IMF-fixdate: ``Mon, 23 Nov 2026 10:42:04 GMT``."""
+    """Format a time as an IMF-fixdate: ``Mon, 23 Nov 2026 10:42:04 GMT``."""
     days, seconds = divmod(wall_ms // 1000, 86400)
     day = date.fromordinal(_EPOCH_DAY + days)
     clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"

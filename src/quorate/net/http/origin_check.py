@@ -1,14 +1,16 @@
-"""What pages of other people must not do with our ports through the browser of somebody who may reach them.
+"""Protection of HTTP ports against attacks through the browser of a user who can reach them.
 
-- *DNS rebinding*: a page's own name comes to mean our address, so that the browser takes us for the page's server. Such a request has the page's name in
-  its Host header. So a name counts only if it is known here. An address always counts: nobody can rebind that.
-- *Cross-site requests*: a page sends a form or a script's request to us. Browsers say where it comes from (Origin, Sec-Fetch-Site), and whatever changes
-  something is refused then. Programs that are no browsers send neither.
+- *DNS rebinding*: a malicious page makes its own host name resolve to this server, so that the browser treats the
+  server as the page's origin. Such a request has the page's name in its Host header. Therefore only known names are
+  accepted. IP addresses are always accepted, because they cannot be rebound.
+- *Cross-site requests*: a page submits a form or sends a script's request to this server. Browsers identify the source
+  (Origin, Sec-Fetch-Site), and mutations from other sites are rejected. Other clients send neither header.
 
-Monitoring asks by names that no configuration file of an original has. Only a browser can be misled by a name. So a monitoring port on the network lets
-clients that are plainly no browsers read under any name, until the operator lists the names.
+Monitoring systems use host names that the originals' configuration files do not list, and only browsers can be misled
+by a name. So a monitoring port on the network lets clients that are clearly not browsers read under any name, until the
+operator lists the names.
 
-Source: RFC 6454, the Fetch standard (forbidden request headers), the Fetch Metadata specification of the W3C.
+Sources: RFC 6454, the Fetch standard (forbidden request headers), and the W3C's Fetch Metadata specification.
 """
 
 import logging
@@ -23,36 +25,42 @@ from quorate.net.http.message import Pending, Request, Response, Router, error_r
 log = logging.getLogger(__name__)
 
 HOSTS: Final = "QUORATE_HTTP_HOSTS"
-"""In a server's environment: more names for all its HTTP ports, with commas between."""
+"""The environment variable with additional host names for all HTTP ports of a server, separated by commas."""
 _LOCAL: Final = "localhost"
 _OWN_SITE: Final = ("same-origin", "none")
-"""``none``: the user has typed the address."""
+"""The Sec-Fetch-Site values that are not cross-site. ``none`` means that the user typed the address."""
 _KNOWN_MAX: Final = 1000
 _WARNINGS_MAX: Final = 10
 
 
 def is_mutation(request: Request) -> bool:
-    """Whether the request may change something, by its method."""
+    """Return whether the request's method may change state."""
     return request.method != "GET"
 
 
 class OriginCheck:
-    """``names``: under which clients reach this process, besides the machine's own. Addresses and ``localhost`` need no mention. ``*.example`` stands for a domain."""
+    """Checks the Host, Origin and Sec-Fetch-Site headers of requests."""
 
     def __init__(self, names: Iterable[str] = (), setting: str = f"{HOSTS} in the server's environment") -> None:
-        """``setting``: where a refusal says that a name is to be added."""
+        """Create a check for one process.
+
+        Args:
+            names: The host names by which clients reach the process. IP addresses, ``localhost`` and the machine's own
+                name are always accepted. ``*.example`` matches a whole domain.
+            setting: The setting to which the error message tells the user to add a name.
+        """
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
         self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
         self._known: dict[str, bool] = {}
-        """By Host header."""
+        """Cached results by Host header."""
         self._warnings = 0
 
     def protect(
         self, router: Router, is_mutation: Callable[[Request], bool] = is_mutation, *, monitors: bool = False
     ) -> Router:
-        """``router`` without the requests that a browser should not have sent. ``monitors``: other clients may read under any name."""
+        """Wrap ``router`` with the checks. With ``monitors``, clients other than browsers may read under any name."""
 
         def route(request: Request) -> Response | Pending:
             mutation = is_mutation(request)
@@ -60,7 +68,7 @@ class OriginCheck:
             if not self._is_ours(host) and (mutation or not monitors or _may_be_browser(request)):
                 return self._refuse(_name(host))
             if mutation and _is_foreign(request, host):
-                return error_response(403, "a page of another site must not change anything here")
+                return error_response(403, "cross-site requests must not change state")
             return router(request)
 
         return route
@@ -68,11 +76,14 @@ class OriginCheck:
     def protect_monitoring(
         self, host: str, router: Router, is_mutation: Callable[[Request], bool] = is_mutation
     ) -> Router:
-        """As ``protect``, for a port on ``host`` that monitoring reads."""
+        """Like ``protect``, for a port on ``host`` that monitoring systems read."""
         return self.protect(router, is_mutation, monitors=not (self._listed or is_loopback(host)))
 
     def _refuse(self, name: str) -> Response:
-        why = f"unknown name {name[:255]!r} in the Host header, expected an address, localhost or a configured name: add it to {self._setting}"
+        why = (
+            f"unknown name {name[:255]!r} in the Host header, expected an address, localhost or a configured name: "
+            f"add it to {self._setting}"
+        )
         if self._warnings < _WARNINGS_MAX:
             self._warnings += 1
             log.warning("a request is refused: %s", why)
@@ -89,7 +100,7 @@ class OriginCheck:
 
     def _is_trusted(self, name: str) -> bool:
         if not name or name in self._names or name.endswith(self._domains):
-            # every browser names a host
+            # Browsers always send a host name.
             return True
         try:
             ip_address(name.strip("[]").partition("%")[0])
@@ -99,13 +110,17 @@ class OriginCheck:
 
 
 def _name(host: str) -> str:
-    """Of a Host header, without the port."""
+    """Return the normalized name in a Host header, without the port."""
     name, separator, port = host.rpartition(":")
     return (name if separator and port.isdigit() else host).lower().rstrip(".")
 
 
 def _may_be_browser(request: Request) -> bool:
-    """A page can change User-Agent, but not Accept-Encoding: there a browser lists several codings, or ``identity`` for a range."""
+    """Return whether a browser may have sent the request.
+
+    A page can change User-Agent but not Accept-Encoding, where a browser lists several codings, or ``identity`` for a
+    range request.
+    """
     headers = request.headers
     return (
         headers.get("accept-encoding", "gzip") != "gzip"

@@ -1,4 +1,4 @@
-"""The requests that ``fast_parser`` cannot read, by h11's sans-I/O parser: those that come in pieces, in chunks, or malformed."""
+"""The h11-based parser for requests that ``fast_parser`` cannot handle: partial, chunked or malformed ones."""
 
 from enum import Enum, auto
 
@@ -9,20 +9,23 @@ from quorate.net.http.message import OversizeHandler, Request, Response, error_r
 
 MAX_HEADER_BYTES = 16 << 10
 _CHUNKS = 64
-"""Chunks of a body between two looks at the clock."""
+"""The number of body chunks that are parsed between two time slice checks."""
 
 
 class Pause(Enum):
-    """Why there is no request yet."""
+    """The reason why the parser has not returned a request yet."""
 
     MORE = auto()
-    """The client has to send more."""
+    """More input is needed."""
     CHUNKS = auto()
-    """Many chunks were read: others may need a turn."""
+    """Many chunks have been parsed, so the caller should check its time slice."""
 
 
 class InvalidRequestError(Exception):
-    """The request gets this answer, and the connection is closed. ``sending``: its client still sends the body."""
+    """The request is rejected with ``response``, and the connection is closed.
+
+    ``sending`` is True if the client is still sending the body.
+    """
 
     def __init__(self, response: Response, *, sending: bool = False) -> None:
         super().__init__(response.status)
@@ -31,7 +34,7 @@ class InvalidRequestError(Exception):
 
 
 class RequestParser:
-    """Of one connection. A body of more than ``max_body`` bytes is refused, unless ``larger`` takes it."""
+    """The parser of one connection. It rejects a body of more than ``max_body`` bytes unless ``larger`` accepts it."""
 
     __slots__ = ("_body", "_chunks", "_h11", "_larger", "_max_body", "_peer", "_request")
 
@@ -41,7 +44,7 @@ class RequestParser:
         self._larger = larger
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
         self._request: h11.Request | None = None
-        """The one that is read or answered."""
+        """The request that is being read or handled."""
         self._body = bytearray()
         self._chunks = 0
 
@@ -50,7 +53,7 @@ class RequestParser:
 
     @property
     def held(self) -> int:
-        """Bytes that are not handled."""
+        """The number of buffered bytes that have not been handled."""
         return len(self._body) + len(self._h11.trailing_data[0])
 
     @property
@@ -66,7 +69,7 @@ class RequestParser:
         return self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE)
 
     def read(self) -> Request | Pause:
-        """Raises Refused."""
+        """Parse the next request from the buffer. Raises InvalidRequestError."""
         while True:
             try:
                 event = self._h11.next_event()
@@ -90,22 +93,22 @@ class RequestParser:
                 return Pause.MORE
 
     def continue_response(self) -> bytes:
-        """``100 Continue``, if the client waits for it."""
+        """Return ``100 Continue`` if the client is waiting for it, otherwise ``b""``."""
         if not self._h11.they_are_waiting_for_100_continue:
             return b""
         return self._h11.send(h11.InformationalResponse(status_code=100, headers=[])) or b""
 
     def _check(self, request: h11.Request) -> None:
-        """Refuse another protocol version, and a body that is announced too long before any of it is sent."""
+        """Reject other HTTP versions, and an oversized Content-Length before any of the body is sent."""
         if not request.http_version.startswith(b"1."):
             raise InvalidRequestError(error_response(505))
         for name, value in request.headers:
             if name == b"content-length":
-                # a number of that many digits is not worth converting
+                # A number with that many digits is not worth converting.
                 self._check_size(int(value) if len(value) <= 18 else 10**18)
 
     def _check_size(self, size: int) -> None:
-        """Refuse a body of so many bytes, unless the server takes it."""
+        """Reject a body of ``size`` bytes if the server does not accept it."""
         if size <= self._max_body:
             return
         assert self._request is not None, "a body belongs to a request"
@@ -118,7 +121,7 @@ class RequestParser:
             raise InvalidRequestError(rejection, sending=not self._h11.they_are_waiting_for_100_continue)
 
     def response_sent(self, response: Response, body: bytes) -> bytes:
-        """The parser follows what is sent, and knows whether the connection ends with it: the header that says so."""
+        """Report a response to h11. Return a ``Connection: close`` header if one must be added, otherwise ``b""``."""
         if self._request is None:
             return b""
         self._request = None
@@ -132,7 +135,7 @@ class RequestParser:
         return b"Connection: close\r\n" if parser.our_state is h11.MUST_CLOSE and not has_header else b""
 
     def start_next_cycle(self) -> bool:
-        """After an answer: whether another request may follow."""
+        """Prepare for the next request after a response. Return False if the connection must be closed."""
         if self._h11.our_state is h11.MUST_CLOSE:
             return False
         if self._h11.our_state is h11.DONE:
@@ -141,7 +144,7 @@ class RequestParser:
 
 
 def _decode(request: h11.Request, body: bytes, peer: tuple[str, int]) -> Request:
-    """Raises Refused for a target that is not a path or not UTF-8."""
+    """Convert an h11 request. Raises InvalidRequestError if the target is not a UTF-8 path."""
     method = request.method.decode("ascii")
     if not request.target.startswith(b"/"):
         raise InvalidRequestError(error_response(400, "invalid request target: expected a path that begins with /"))

@@ -1,11 +1,11 @@
-"""A small HTTP/1.1 server (RFC 9112): what its connections share.
+"""A small HTTP/1.1 server (RFC 9112).
 
-Everything a client can make us keep is bounded: the header section, the body, what it sends ahead while an answer is
-pending, and the answers it does not read. A connection on which no whole request arrives in the idle time, or that
-leaves its answers unread that long, is dropped. A ``backlog`` hears of what clients leave unread.
+All memory that a client can occupy is bounded: the headers, the body, pipelined requests and unread responses. A
+connection is dropped if it sends no complete request, or reads none of its responses, within the idle timeout. Unread
+responses are reported to a ``Backlog``.
 
-All connections share one budget for requests that are not handled yet. When it is used up, the oldest of them is refused. To stop
-reading instead would let a few clients that never finish keep all others waiting.
+All connections share one budget for unhandled requests. When it is used up, the oldest request is rejected. Pausing
+reads instead would let a few clients that never finish their requests block all others.
 """
 
 from quorate.net.http.connection import HttpConnection

@@ -13,9 +13,9 @@ from quorate.net.time_slicing import TimeSlicer
 
 MAX_BODY_BYTES = 1 << 20
 MAX_UNHANDLED_BYTES = 64 << 20
-"""Of all connections of a server together: unfinished bodies, and requests that wait for their turn."""
+"""The budget of all connections together for incomplete bodies and queued requests."""
 IDLE_MS = 30_000
-"""Milliseconds from the end of one answer to the end of the next request; and for a client to take some more of an answer."""
+"""The time allowed from the end of a response to the end of the next request, and for reading more of a response."""
 
 
 class _Evictable(Protocol):
@@ -23,11 +23,12 @@ class _Evictable(Protocol):
 
 
 class ServerState:
-    """What to answer, and within which bounds; ``accept`` makes the handler of a new connection.
+    """The router, limits and counters of an HTTP server.
 
-    A body of more than ``max_body`` bytes is refused, unless ``larger`` takes it. Of ``max_connections``, each address leaves some to others.
-
-    ``environment.listen(host, port, HttpServer(environment, router).accept)`` starts serving.
+    Args:
+        max_body: The maximum size of a request body in bytes.
+        larger: May accept individual bodies that exceed ``max_body``.
+        max_connections: The connection limit. No single address can use all of it.
     """
 
     __slots__ = (
@@ -64,7 +65,7 @@ class ServerState:
         self.environment = environment
         self.router = router
         self.waiting: dict[Pending, None] = {}
-        """Responses that are still to come, except those of blocking queries, which end by their own timers."""
+        """Deferred responses, except those of blocking queries, which have their own timers."""
         self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
         self.larger = larger
@@ -76,13 +77,13 @@ class ServerState:
         self.slicer = TimeSlicer(environment)
         self.heads = HeadCache()
         self._unhandled: dict[_Evictable, int] = {}
-        """Bytes by connection, the oldest first."""
+        """Unhandled bytes by connection, oldest first."""
         self._unhandled_bytes = 0
         self._second = -1
         self._date = ""
 
     def date(self) -> str:
-        """As the header has it."""
+        """Return the current value of the Date header."""
         wall_ms = self.environment.wall_ms()
         if wall_ms // 1000 != self._second:
             self._second, self._date = wall_ms // 1000, http_date(wall_ms)
@@ -96,7 +97,7 @@ class ServerState:
                 cancelled()
 
     def holds(self, connection: _Evictable, size: int) -> None:
-        """The connection now has so many bytes that are not handled. This may evict it, or others."""
+        """Record that ``connection`` has ``size`` unhandled bytes. This may evict it or other connections."""
         unhandled = self._unhandled
         if not size:
             self._unhandled_bytes -= unhandled.pop(connection, 0)

@@ -1,8 +1,8 @@
-"""Syncs files without a thread: Linux's asynchronous I/O (io_submit(2), IOCB_CMD_FSYNC and IOCB_CMD_FDSYNC, Linux 4.18).
+"""Asynchronous fsync without a thread, by Linux AIO (io_submit(2), IOCB_CMD_FSYNC and IOCB_CMD_FDSYNC, Linux 4.18).
 
-The kernel syncs in a worker of its own and raises an eventfd, on which the loop waits as for any socket. It takes a
-quarter of the CPU time of a thread of ours, which would have to win Python's interpreter lock from the loop twice for
-every sync. Where it is not to be had (another system, an old kernel, a sandbox) :func:`open_kernel_sync` says so.
+The kernel syncs in its own worker and signals an eventfd, which the event loop polls like a socket. This takes a
+quarter of the CPU time of a Python thread, which would have to take the GIL from the loop twice per sync.
+:func:`open_kernel_sync` returns None where AIO is unavailable: on other systems, old kernels and some sandboxes.
 """
 
 import ctypes
@@ -13,7 +13,9 @@ from typing import Final
 from quorate.runtime.process import syscalls
 
 _IOCB: Final = Struct("<QIIHhIQQqQII")
-"""struct iocb of linux/aio_abi.h: data, key, rw_flags, opcode, reqprio, fildes, buf, nbytes, offset, -, flags, resfd."""
+"""struct iocb of linux/aio_abi.h: data, key, rw_flags, opcode, reqprio, fildes, buf, nbytes, offset, -, flags,
+resfd.
+"""
 _EVENT: Final = Struct("<QQqq")
 """struct io_event: data, obj, res, res2."""
 _FSYNC: Final = 2
@@ -21,15 +23,15 @@ _FDSYNC: Final = 3
 _FLAG_RESFD: Final = 1
 
 MAX_IN_FLIGHT: Final = 8
-"""Syncs that may be under way at once."""
-# arguments of syscall(2) are longs; a plain int would be passed as half of one
+"""The maximum number of concurrent syncs."""
+# The arguments of syscall(2) are longs. A plain int would fill only half of one.
 _MOST: Final = ctypes.c_long(MAX_IN_FLIGHT)
 _ONE: Final = ctypes.c_long(1)
 _NONE: Final = ctypes.c_long(0)
 
 
 class KernelSync:
-    """Syncs under way, each known by the ``tag`` it was submitted with. ``eventfd`` is readable when some have ended."""
+    """An AIO context for syncs, each identified by a ``tag``. ``eventfd`` becomes readable when some have completed."""
 
     __slots__ = (
         "_context",
@@ -47,13 +49,13 @@ class KernelSync:
 
     def __init__(self, calls: tuple[int, int, int, int], eventfd: int) -> None:
         setup, self._destroy, self._getevents, self._submit = map(ctypes.c_long, calls)
-        # PyDLL keeps the interpreter's lock: the calls are short, and to let go of it costs more
+        # PyDLL keeps the GIL: the calls are short, and releasing it would cost more.
         self._syscall = ctypes.PyDLL(None, use_errno=True).syscall
         self._context = ctypes.c_ulong(0)
         if self._syscall(setup, _MOST, ctypes.byref(self._context)) != 0:
             raise OSError(ctypes.get_errno(), "io_setup")
         self._prepared: tuple[int, int, bool] | None = None
-        """What ``_iocb`` asks for: mostly the same file is synced again."""
+        """The request that ``_iocb`` currently encodes. Usually the same file is synced again."""
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = ctypes.pointer(ctypes.c_void_p(ctypes.addressof(self._iocb)))
         self._events = ctypes.create_string_buffer(_EVENT.size * MAX_IN_FLIGHT)
@@ -61,7 +63,7 @@ class KernelSync:
         self.in_flight = 0
 
     def submit(self, fd: int, tag: int, whole: bool) -> None:
-        """Begin an fsync (``whole``) or fdatasync. Raises OSError."""
+        """Start an fsync if ``whole``, otherwise an fdatasync. Raises OSError."""
         request = fd, tag, whole
         if request != self._prepared:
             opcode = _FSYNC if whole else _FDSYNC
@@ -72,7 +74,7 @@ class KernelSync:
         self.in_flight += 1
 
     def ended(self, at_least: int = 0) -> list[tuple[int, int]]:
-        """(tag, 0 or error number) of syncs that have ended; waits for ``at_least`` so many."""
+        """Return (tag, errno or 0) for each completed sync, waiting until there are ``at_least`` that many."""
         least = ctypes.c_long(at_least) if at_least else _NONE
         count = self._syscall(self._getevents, self._context, least, _MOST, self._events, None)
         if count < 0:
@@ -85,13 +87,13 @@ class KernelSync:
         return found
 
     def close(self) -> None:
-        """Waits for what is under way. Its eventfd is closed too."""
+        """Wait for the syncs in flight, then close the context and its eventfd."""
         self._syscall(self._destroy, self._context)
         os.close(self.eventfd)
 
 
 def open_kernel_sync() -> KernelSync | None:
-    """None where the system has no such thing."""
+    """Return a new AIO context, or None if the system does not support AIO."""
     calls = syscalls.AIO
     if calls is None:
         return None

@@ -1,4 +1,4 @@
-"""Replaces a whole file so that a crash leaves the old one or the new one, and no other program ever reads half of it."""
+"""Atomic file replacement: a crash leaves the old or the new content, and no reader sees a partial file."""
 
 import contextlib
 import os
@@ -9,7 +9,11 @@ _MODE = 0o644
 
 
 def replace(path: str, data: bytes) -> None:
-    """Durable when it returns. The file keeps its permissions and owner, and a symbolic link its place. Raises OSError; the old file is still there then."""
+    """Durably replace the content of ``path``. Permissions, owner and symbolic links are preserved.
+
+    Raises:
+        OSError: The write failed. The old file is still in place.
+    """
     path = os.path.realpath(path)
     new = path + NEW
     mode, owner = _MODE, None
@@ -17,7 +21,7 @@ def replace(path: str, data: bytes) -> None:
         before = os.stat(path)
         mode, owner = stat.S_IMODE(before.st_mode), (before.st_uid, before.st_gid)
     with contextlib.suppress(FileNotFoundError):
-        # left by a crash, and maybe somebody else's
+        # A crash may have left it behind, possibly with another owner.
         os.unlink(new)
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode & 0o600)
     try:
@@ -44,7 +48,7 @@ def replace(path: str, data: bytes) -> None:
 
 
 def _umask() -> int:
-    """There is no way to ask for it without changing it."""
+    """Return the umask, which cannot be read without setting it."""
     mask = os.umask(0o077)
     os.umask(mask)
     return mask

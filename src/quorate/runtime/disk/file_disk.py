@@ -1,27 +1,26 @@
-"""Real files behind the :class:`quorate.common.disk.Disk` interface, with group commit.
+"""The :class:`quorate.common.disk.Disk` implementation for real files, with group commit.
 
-A batch is everything that was queued while the batch before it was carried out: its operations are done in order, each
-file is synced once for all of it, and all its completions are reported together. Under load one sync covers hundreds of
-submissions; with a single write in flight nothing is waited for.
+A batch consists of everything that was queued while the previous batch ran. Its operations are executed in order, each
+file is synced once, and all completions are reported together. Under load, one sync covers hundreds of submissions; a
+lone write is not delayed.
 
-Promises, beyond those of ``Disk``:
+Guarantees in addition to those of ``Disk``:
 
-- A ``Sync`` is put off to the end of its batch, but never past a later ``Rename`` or ``Remove``: the usual "write, sync,
-  rename" can not expose a file whose bytes are not durable. Between two ``Write``s a ``Sync`` is no barrier; who needs
-  one waits for ``done`` before submitting the second.
-- If anything fails the disk is dead at once; every submission of that batch fails, even those whose writes had worked,
-  because their sync has not happened. A sync is never retried: after a failed fsync Linux marks the pages clean, and a
-  second one would succeed without the data (the "fsyncgate" of 2018).
+- A ``Sync`` is deferred to the end of its batch, but never past a later ``Rename`` or ``Remove``. So the usual "write,
+  sync, rename" cannot expose a file whose data is not durable. A ``Sync`` is not a barrier between two writes; a caller
+  that needs one must wait for ``done`` before submitting the second.
+- Any error fails the disk immediately. Every submission in that batch fails, even if its writes succeeded, because they
+  were not synced. A sync is never retried: after a failed fsync Linux marks the pages clean, and a second fsync would
+  succeed without the data (the "fsyncgate" of 2018).
 
-Who does the work
-    A batch of small writes and syncs, as the log's are, is written to the page cache on the loop's own thread and synced
-    by the kernel in the background (``aio_fsync``). Nothing is written while a sync is under way, so the writes do not
-    wait for the disk. Everything else (renames, much data, or a system without asynchronous syncs) is done by a worker
-    thread. There is one batch at a time, so it does not matter to the order who has it.
+Threads:
 
-    A read whose data the system has in memory is done on the loop's thread, too. Any other waits for the drive in a thread for reads.
-
-    ``flush`` and ``discard`` are beside all that: batches go on while the kernel, or a thread, is at them.
+- A batch of small writes and syncs, typical of a log, is written to the page cache on the event loop's thread and
+  synced by the kernel in the background (``aio_fsync``). Nothing is written during a sync, so the writes do not block.
+- A worker thread runs all other batches: renames, large writes, and everything on systems without AIO. Only one batch
+  runs at a time, so the choice of thread does not affect the order.
+- A read of cached data runs on the event loop's thread. Other reads run on a reader thread.
+- ``flush`` and ``discard`` run in the background, concurrently with batches.
 """
 
 import asyncio
@@ -48,12 +47,12 @@ _log = logging.getLogger(__name__)
 
 LOCK_FILE = "quorate.lock"
 _INLINE_BYTES: Final = 1 << 20
-"""More than this is not written on the loop's thread."""
+"""The largest read or batch, in bytes, that runs on the event loop's thread."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SyncStatistics:
-    """How long syncs took, in milliseconds; written by the disk's thread, read by anyone."""
+    """Sync durations in milliseconds. The disk's thread writes them, and any thread may read them."""
 
     __slots__ = ("count", "last_ms", "max_ms", "slow", "total_ms")
 
@@ -66,7 +65,7 @@ class SyncStatistics:
         self.max_ms = 0.0
         self.last_ms = 0.0
         self.slow = 0
-        """Syncs that took longer than the disk's threshold."""
+        """The number of syncs that exceeded the disk's threshold."""
 
     def add(self, ms: float, slow: bool) -> None:
         self.count += 1
@@ -87,9 +86,9 @@ class _Submission:
 
 
 def _size_inline(operations: Sequence[Operation]) -> int:
-    """Bytes to be written, or more than _INLINE_BYTES if the worker should have these operations in any case.
+    """Return the number of bytes to write, or more than _INLINE_BYTES if the worker must run these operations.
 
-    Joins the pieces of a write that has many.
+    As a side effect, join the pieces of a write that has many.
     """
     size = 0
     for operation in operations:
@@ -107,7 +106,7 @@ def _size_inline(operations: Sequence[Operation]) -> int:
 
 
 class DiskFile:
-    """A storage.disk.File."""
+    """The ``common.disk.File`` implementation for a real file."""
 
     __slots__ = ("_loop", "_path", "_reader", "file")
 
@@ -135,11 +134,13 @@ class DiskFile:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class FileDisk:
-    """The folder ``root`` as a ``Disk``; completions are called on ``loop``.
+    """A ``Disk`` for the directory ``root``, whose completions are called on ``loop``.
 
-    ``sync=False`` (ZooKeeper's ``forceSync=no``) skips every sync: fast, and not safe. A sync that takes longer than
-    ``slow_sync_ms`` is logged and told to ``on_slow_sync(path, milliseconds)``, on the disk's thread if it has the batch.
-    ``asynchronous=False`` leaves everything to the thread.
+    Args:
+        sync: False skips every sync, like ZooKeeper's ``forceSync=no``. This is fast but unsafe.
+        slow_sync_ms: A sync that takes longer is logged.
+        on_slow_sync: Called with the path and the milliseconds of a slow sync, on the thread that runs the batch.
+        asynchronous: False runs every batch on the worker thread.
     """
 
     def __init__(
@@ -162,27 +163,27 @@ class FileDisk:
         self._lock_fd = -1
         self._waiting: list[_Submission] = []
         self._batch: list[_Submission] = []
-        """What is being carried out; [] while nothing is."""
+        """The running batch, or [] if the disk is idle."""
         self._error: StorageError | None = None
         file_limits.reserve()
         self._files = FileOperations(self.root, self._sync_now)
-        """Used by the thread that has the batch: the loop's or the worker."""
+        """Used only by the thread that runs the current batch."""
         self._asynchronous = asynchronous
-        """Whether a batch may be carried out on the loop's thread."""
+        """Whether a batch may run on the event loop's thread."""
         self._kernel: KernelSync | None = None
         self._started: dict[int, tuple[str, int, OpenFile]] = {}
-        """Syncs the kernel has: descriptor -> path, when it began, and the file, which so stays open."""
+        """The AIO syncs in flight by descriptor: the path, the start time, and the file, which this keeps open."""
         self._writer = Worker(loop, f"disk {root}")
         self._writer_error: StorageError | None = None
         self._reader = Worker(loop, f"disk {root}, reads")
         self._to_read = OpenFiles(self.root, os.O_RDONLY)
-        """The loop's own: to it a file is renamed or removed when the writer has told so."""
+        """The event loop's own file cache. It learns of renames and removals when their batch completes."""
         self._flushes = BackgroundSyncer(loop, root, self._measured)
         self._remover = Worker(loop, f"disk {root}, removals")
         self._discarded: list[tuple[str, bool]] = []
         """(path, whether it is a folder) that ``_files`` must forget when the current batch ends."""
 
-    # ---- reading, at once -------------------------------------------------------------------------------------------
+    # ---- Blocking reads
 
     def list(self, folder: str) -> list[str]:
         try:
@@ -208,7 +209,7 @@ class FileDisk:
             raise failure(self._files.full(path), error) from None
 
     def read(self, path: str, offset: int = 0, length: int = -1) -> bytes:
-        # closed again: what recovery has read, other programs may remove
+        # The file is not cached, because other programs may remove what recovery has read.
         full = self._files.full(path)
         try:
             file = OpenFile(file_limits.open_with_reserve(lambda: os.open(full, os.O_RDONLY | os.O_CLOEXEC)), False)
@@ -250,20 +251,24 @@ class FileDisk:
             except OSError as error:
                 raise failure(name, error) from None
 
-    # ---- the lock ---------------------------------------------------------------------------------------------------
+    # ---- The directory lock
 
     def lock(self) -> None:
-        """Make the folder this process's own until ``close``, creating it if need be.
+        """Lock the directory for this process until ``close``, creating it if necessary.
 
-        The lock is the operating system's and ends with the process, however it ends. Two disks over one folder (the
-        log's and the data's) take it once. Raises UsageError if the folder is unavailable, StorageError if the disk is full.
+        The operating system releases the lock when the process ends for any reason. If two disks share a directory (log
+        and data), only one of them takes the lock.
+
+        Raises:
+            UsageError: The directory is in use or unusable.
+            StorageError: The disk is full.
         """
         path = f"{self.root}/{LOCK_FILE}"
         try:
             self.make_folder("")
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except StorageError as error:
-            raise UsageError(f"data folder {self.root} cannot be made: {error}") from None
+            raise UsageError(f"data folder {self.root} cannot be created: {error}") from None
         except OSError as error:
             raise UsageError(
                 f"data folder {self.root} cannot be used: {describe_access_error(self.root, error)}"
@@ -285,7 +290,7 @@ class FileDisk:
             raise failure(path, error) from None
         self._lock_fd = fd
 
-    # ---- batches, on the loop's thread ------------------------------------------------------------------------------
+    # ---- Batches, on the event loop's thread
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
         if self._closed:
@@ -306,12 +311,12 @@ class FileDisk:
             if not self._started:
                 self._loop.call_soon(self._finished, error)
             elif error is not None:
-                self._fail(error)  # told when the syncs that did begin have ended
+                self._fail(error)  # reported when the syncs that did start have completed
         else:
             self._hand_over(batch)
 
     def _finished(self, error: StorageError | None) -> None:
-        """The batch has been carried out, or has failed: tell, and go on."""
+        """Complete the submissions of the finished or failed batch, and start the next one."""
         if error is not None:
             self._fail(error)
         while self._files.stale:
@@ -329,7 +334,7 @@ class FileDisk:
             _log.error("disk failed, nothing more is written: %s", error)
 
     def _ready(self) -> bool:
-        """Whether the kernel syncs for us, or need not."""
+        """Return whether AIO syncs are available, or no syncs are needed."""
         if self._sync and self._kernel is None:
             self._kernel = open_kernel_sync()
             if self._kernel is None:
@@ -347,7 +352,7 @@ class FileDisk:
             try:
                 kernel.submit(file.fd, file.fd, file.folder)
             except OSError as error:
-                _log.warning("asynchronous syncs do not work here (%s): a thread does them from now on", reason(error))
+                _log.warning("asynchronous syncs failed (%s); falling back to a thread", reason(error))
                 self._asynchronous = False
             else:
                 self._started[file.fd] = (path, now, file)
@@ -362,7 +367,7 @@ class FileDisk:
             os.eventfd_read(kernel.eventfd)
         except BlockingIOError:
             return
-        # a signal may come for what was taken with the one before: then there is nothing, and nothing to tell
+        # The event may belong to completions that were collected with the previous one.
         if self._take_ended(kernel, 0) and not self._started:
             self._finished(None)
 
@@ -375,7 +380,7 @@ class FileDisk:
                 self._fail(failure(self._files.full(path), OSError(code, os.strerror(code))))
         return bool(ended)
 
-    # ---- beside the queue -------------------------------------------------------------------------------------------
+    # ---- Background operations
 
     def flush(self, path: str, done: Done) -> None:
         error = self._error
@@ -408,7 +413,7 @@ class FileDisk:
             self._loop.call_soon(done, self._error)
             return
         folder = os.path.isdir(full)
-        # Closed first, so that the thread frees the space and not the loop.
+        # Close the file first, so that the worker thread frees the space and not the event loop.
         self._forget(path, folder)
 
         def removed(error: StorageError | None) -> None:
@@ -438,7 +443,10 @@ class FileDisk:
             self._files.forget(path, folder)
 
     def close(self) -> None:
-        """Carry out what is queued, end the thread, give up the lock. Completions still come, on the loop."""
+        """Execute the queued operations, stop the threads and release the lock.
+
+        Completions are still called on the loop.
+        """
         if self._closed:
             return
         self._closed = True
@@ -467,10 +475,10 @@ class FileDisk:
             os.close(self._lock_fd)
             self._lock_fd = -1
 
-    # ---- by whoever has the batch -----------------------------------------------------------------------------------
+    # ---- Batch execution, on either thread
 
     def _execute(self, batch: Sequence[_Submission], sync: Callable[[str, OpenFile], None]) -> StorageError | None:
-        """Carry out the batch's operations and sync by ``sync``; the first error."""
+        """Execute the batch, using ``sync`` for its syncs. Return the first error, if any."""
         try:
             execute = self._files.execute
             for submission in batch:
@@ -479,7 +487,7 @@ class FileDisk:
             self._files.flush(sync)
         except StorageError as error:
             return error
-        except Exception as error:  # a bug of ours must not leave the submitters waiting for ever either
+        except Exception as error:  # even a bug must not leave the submitters waiting forever
             return StorageError(f"{self.root}: {error!r}")
         return None
 
@@ -502,7 +510,7 @@ class FileDisk:
             if self._on_slow_sync is not None:
                 self._on_slow_sync(path, ms)
 
-    # ---- the worker's thread ----------------------------------------------------------------------------------------
+    # ---- The worker thread
 
     def _hand_over(self, batch: Sequence[_Submission]) -> None:
         def work() -> StorageError | None:
@@ -517,7 +525,7 @@ def _complete(batch: Sequence[_Submission], error: StorageError | None) -> None:
         try:
             submission.done(error)
         except Exception:
-            _log.exception("a completion of the disk failed")
+            _log.exception("a disk completion callback failed")
 
 
 def _sync_folder(full: str) -> None:

@@ -1,6 +1,6 @@
-"""Carries out the operations of ``common.disk`` on the files under one folder. Calls block the calling thread.
+"""Blocking execution of ``common.disk`` operations on the files under one directory.
 
-Syncs are collected and files stay open; adjacent writes are one ``pwritev``. Used by one thread at a time.
+Syncs are batched, files stay open, and adjacent writes become one ``pwritev``. Only one thread may use it at a time.
 """
 
 import contextlib
@@ -14,13 +14,13 @@ from quorate.errors import StorageError
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
 
 MAX_UNJOINED_PIECES: Final = 4
-"""A write of more pieces than so many is joined: the system takes longer for many pieces than a copy of them does."""
+"""A write with more pieces is joined first, because copying is faster than passing many pieces to the kernel."""
 _MOST_PIECES: Final = 1024
 """IOV_MAX of Linux."""
 
 
 class FileOperations:
-    """``sync(path, file)`` is called to make a file or folder durable; it may raise OSError."""
+    """Executes disk operations under ``root``. ``sync(path, file)`` makes a file durable, and may raise OSError."""
 
     def __init__(self, root: str, sync: Callable[[str, OpenFile], None]) -> None:
         self._root = root
@@ -31,21 +31,21 @@ class FileOperations:
         self._run_offset = 0
         self._run_end = 0
         self._run: list[Piece] = []
-        """Adjacent writes to one file, not yet carried out."""
+        """Adjacent writes to one file that have not been executed yet."""
         self.stale: list[tuple[str, bool]] = []
-        """(path, whether it is a folder) of what was renamed or removed. The owner of another cache empties this list."""
+        """(path, is a directory) for each rename and removal. The owner of another file cache drains this list."""
 
     def full(self, path: str) -> str:
         return f"{self._root}/{path}" if path else self._root
 
     def execute(self, operation: Operation) -> None:
-        """Do it, but for writes and syncs, which may wait for :meth:`flush`. Raises StorageError."""
+        """Execute an operation. Writes and syncs may be deferred until :meth:`flush`. Raises StorageError."""
         kind = type(operation)
         if kind is Write:
             assert isinstance(operation, Write)
             pieces = operation.data
             if not 0 < len(pieces) <= MAX_UNJOINED_PIECES:
-                pieces = [b"".join(pieces)]  # a write of no pieces still creates the file
+                pieces = [b"".join(pieces)]  # a write without pieces still creates the file
             if operation.offset != self._run_end or operation.path != self._run_path or not self._run:
                 self.write_run()
                 self._run_path = operation.path
@@ -61,7 +61,7 @@ class FileOperations:
 
     def _execute_rare(self, operation: Operation) -> None:
         if isinstance(operation, Rename | Remove):
-            # what was to be synced before must not come after
+            # Earlier syncs must complete before this operation.
             self.flush(self._sync)
         else:
             self.write_run()
@@ -94,16 +94,19 @@ class FileOperations:
             self.stale.append((path, below))
 
     def forget(self, path: str, folder: bool) -> None:
-        """Close the file, or the ``folder`` and all files below it: the path no longer names what was opened."""
+        """Close the cached file, or all files under a ``folder``, because the path no longer refers to them."""
         self._open.forget(path, folder)
 
     def _allocate(self, fd: int, wanted: int) -> None:
-        """The file becomes longer and takes no space yet: each restart begins a log, and would keep the rest of the one before."""
+        """Extend the file sparsely.
+
+        Each restart begins a new log, so real allocation would waste the rest of the old one.
+        """
         if os.fstat(fd).st_size < wanted:
             os.ftruncate(fd, wanted)
 
     def write_run(self) -> None:
-        """Write what has been put together."""
+        """Execute the buffered adjacent writes."""
         pieces = self._run
         if not pieces:
             return
@@ -127,7 +130,7 @@ class FileOperations:
             raise failure(self.full(path), error) from None
 
     def flush(self, sync: Callable[[str, OpenFile], None]) -> None:
-        """Carry out every write and, by ``sync``, every sync asked for so far. Raises StorageError."""
+        """Execute all deferred writes, then all deferred syncs with ``sync``. Raises StorageError."""
         self.write_run()
         paths = self._to_sync
         if not paths:

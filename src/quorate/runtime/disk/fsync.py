@@ -1,6 +1,6 @@
-"""Syncs that no write waits for: several files at once, by the kernel where it can, else by a thread.
+"""Background syncs that no write waits for. Several run at once, by AIO if available, otherwise on a thread.
 
-A sync that has to wait for others covers all who ask for the same file until it begins.
+Requests for the same file are merged while its sync is still queued.
 """
 
 import asyncio
@@ -27,7 +27,10 @@ class _Flush:
 
 
 class BackgroundSyncer:
-    """``measured(path, began)`` is called, on the loop, when a sync has ended that began at that time (``perf_counter_ns``)."""
+    """Runs background syncs.
+
+    After each sync, ``measured(path, began)`` is called on the event loop with its start time (``perf_counter_ns``).
+    """
 
     __slots__ = ("_in_flight", "_kernel", "_loop", "_measured", "_next", "_ready", "_waiting", "_worker")
 
@@ -61,7 +64,7 @@ class BackgroundSyncer:
             if self._kernel is not None:
                 try:
                     self._kernel.submit(flush.file.fd, self._next, flush.file.folder)
-                except OSError:  # not for this file, or not in this sandbox
+                except OSError:  # AIO does not work for this file, or in this sandbox
                     pass
                 else:
                     self._in_flight[self._next] = flush
@@ -88,7 +91,7 @@ class BackgroundSyncer:
             self._completion(flush)(_error(code))
 
     def close(self) -> None:
-        """Waits for all that was asked for. Completions still come, on the loop."""
+        """Wait for all requested syncs. Their completions are still called on the event loop."""
         kernel = self._kernel
         if kernel is not None:
             self._loop.remove_reader(kernel.eventfd)

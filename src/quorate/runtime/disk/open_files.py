@@ -1,4 +1,4 @@
-"""A cache of open files: they stay open between uses, and the least recently used one is closed first."""
+"""An LRU cache of open files."""
 
 import errno
 import os
@@ -8,12 +8,12 @@ from typing import Final
 from quorate.runtime.process import file_limits, syscalls
 
 _READ_AHEAD: Final = 1 << 16
-"""The system reads files, and forgets them, in pieces of at least this size."""
+"""The kernel reads and evicts file data in units of at least this size."""
 _some_byte: Final = bytearray(1)
 
 
 class OpenFile:
-    """A file or folder, open for as long as anything refers to it."""
+    """A file or directory that stays open as long as this object is referenced."""
 
     __slots__ = ("fd", "folder")
 
@@ -25,7 +25,7 @@ class OpenFile:
         os.close(self.fd)
 
     def read(self, offset: int, length: int) -> bytes:
-        """Less than ``length`` bytes only where the file ends. Raises OSError."""
+        """Read ``length`` bytes, or fewer at the end of the file. Raises OSError."""
         data = os.pread(self.fd, length, offset)
         if not 0 < len(data) < length:
             return data
@@ -38,18 +38,21 @@ class OpenFile:
         return b"".join(pieces)
 
     def peek(self, offset: int, length: int) -> memoryview | None:
-        """All of these bytes, or None if that would mean a wait for the drive."""
+        """Return the whole range if it is in the page cache, otherwise None."""
         data = memoryview(bytearray(length))
         return data if syscalls.read_cached(self.fd, data, offset) == length else None
 
     def in_memory(self, offset: int, length: int) -> bool:
-        """Whether to read these bytes means no wait for the drive, as far as single ones of them tell."""
+        """Return whether the range appears to be in the page cache, by sampling single bytes."""
         probes = (*range(offset, offset + length, _READ_AHEAD), offset + length - 1)
         return all(syscalls.read_cached(self.fd, _some_byte, at) >= 0 for at in probes)
 
 
 class OpenFiles:
-    """Those below the folder ``root``, opened with ``flags``. Used by one thread at a time; each file may be used by any."""
+    """The cache of the files under ``root``, opened with ``flags``.
+
+    Only one thread may use the cache at a time, but any thread may use a file from it.
+    """
 
     __slots__ = ("_flags", "_most", "_open", "_root")
 
@@ -60,7 +63,7 @@ class OpenFiles:
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
 
     def get(self, path: str, create: bool = False) -> OpenFile:
-        """Raises OSError."""
+        """Return the open file or directory. Raises OSError."""
         file = self._open.get(path)
         if file is not None:
             self._open.move_to_end(path)
@@ -89,7 +92,7 @@ class OpenFiles:
         return True
 
     def forget(self, path: str, folder: bool = False) -> None:
-        """The path names another file from now on, or none. For a ``folder``, so does every path below it."""
+        """Drop ``path`` from the cache, and for a ``folder`` everything under it, after a rename or removal."""
         if self._open.pop(path, None) is not None:
             file_limits.reserve()
         if folder:

@@ -1,4 +1,4 @@
-"""Files that only their owner may read: the key that the members of a cluster share, and others with secrets in them."""
+"""Files that only their owner may read: the cluster key, and configuration files that contain secrets."""
 
 import contextlib
 import errno
@@ -14,7 +14,7 @@ from quorate.errors import UsageError
 log = logging.getLogger(__name__)
 
 KEY_MIN = 32
-"""Characters of a key."""
+"""The minimum length of a key, in characters."""
 _FILE_MAX = 1 << 16
 _KEY = re.compile(r"[!-~]+")
 _SECRET = re.compile(
@@ -22,26 +22,29 @@ _SECRET = re.compile(
     rb"(?!path|_file)[^\s=]*[ \t]*[ \t=][ \t]*\S|://[^\s:/]+:[^\s/]+@)|^user\b.*[ \t]>",
     re.IGNORECASE | re.MULTILINE,
 )
-"""A line that gives a password, in the configuration files of any service."""
+"""Matches a line that sets a password, in the configuration file of any service."""
 
 
 def is_exposed(status: os.stat_result) -> bool:
-    """Whether others than the owner may read or change the file. A group may read what belongs to root and not to this process: so it is given
-    secrets by Kubernetes and by Debian's packages."""
+    """Return whether users other than the owner may read or write the file.
+
+    Group read access is allowed if root owns the file and this process is not root. Kubernetes and Debian packages
+    provide secrets in that way.
+    """
     mode = stat.S_IMODE(status.st_mode)
     given = status.st_uid == 0 and os.geteuid() != 0
     return bool(mode & (0o037 if given else 0o077))
 
 
 def describe_access_error(path: str, error: OSError) -> str:
-    """Why a folder of ours cannot be used: the system's reason, and whose it is if that is why."""
+    """Describe why a directory cannot be used: the system's error, and its owner if that is the cause."""
     reason = (error.strerror or str(error)).lower()
     path = os.path.abspath(path)
     while error.errno == errno.EACCES:
         try:
             owner = os.stat(path).st_uid
         except OSError:
-            # not there, or in a folder that hides it
+            # The path does not exist, or its parent directory hides it.
             if path == os.path.dirname(path):
                 break
             path = os.path.dirname(path)
@@ -53,7 +56,7 @@ def describe_access_error(path: str, error: OSError) -> str:
 
 
 def _user(number: int) -> str:
-    # seldom needed, and start-up time counts
+    # Rarely needed, so it is imported here to keep start-up fast.
     import pwd
 
     try:
@@ -63,10 +66,11 @@ def _user(number: int) -> str:
 
 
 class KeyFile:
-    """The keys in a file, a line each: the first is this member's, any of them makes another one a member. Called, it gives those that
-    the file has now.
+    """A cluster key file that is reloaded when it changes. Calling the object returns the current keys.
 
-    Raises UsageError at first; later mistakes are logged, and the keys stay as they are.
+    The file has one key per line. This member uses the first, and accepts any of them from other members.
+
+    An invalid file raises UsageError at construction. Later errors are logged, and the old keys stay in use.
     """
 
     def __init__(self, path: str) -> None:
@@ -75,7 +79,7 @@ class KeyFile:
         self._keys = read_keys(path)
 
     def _fingerprint(self) -> tuple[int, ...]:
-        """Changes when the file does."""
+        """Return a value that changes when the file does."""
         try:
             status = os.stat(self._path)
         except OSError:
@@ -89,35 +93,37 @@ class KeyFile:
             try:
                 self._keys = read_keys(self._path)
             except UsageError as error:
-                log.error("the cluster's key stays as it was: %s", error)
+                log.error("the cluster key was not reloaded: %s", error)
             else:
-                log.info("%s is read anew: the number of keys in it is %d", self._path, len(self._keys))
+                log.info("reloaded %s; number of keys: %d", self._path, len(self._keys))
         return self._keys
 
 
 def read_keys(path: str) -> Sequence[bytes]:
-    """Raises UsageError, which says nothing of what is in the file."""
+    """Read the keys from a key file. Raises UsageError, whose message never contains the file's content."""
     try:
         with open(path, "rb") as file:
             status = os.fstat(file.fileno())
             data = file.read(_FILE_MAX)
     except FileNotFoundError:
         raise UsageError(
-            f"{path} is missing: make the cluster's key with `quorate member key {path}`, or copy it from another member"
+            f"{path} is missing: create the cluster's key with `quorate member key {path}`, or copy it from another "
+            "member"
         ) from None
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {(error.strerror or str(error)).lower()}") from None
     if is_exposed(status):
         mode = stat.S_IMODE(status.st_mode)
         raise UsageError(
-            f"{path}: others than its owner may read or change the cluster's key (mode {mode:o}): chmod 600 {path}"
+            f"{path}: users other than its owner may read or change the cluster's key (mode {mode:o}): chmod 600 {path}"
         )
     lines = [line.strip() for line in data.decode("ascii", "replace").splitlines()]
     keys = [line for line in lines if line and not line.startswith("#")]
     for number, key in enumerate(keys, 1):
         if len(key) < KEY_MIN or not _KEY.fullmatch(key):
             raise UsageError(
-                f"{path}: key {number} of {len(keys)}: expected at least {KEY_MIN} visible ASCII characters, found {len(key)}"
+                f"{path}: key {number} of {len(keys)}: expected at least {KEY_MIN} visible ASCII characters, found "
+                f"{len(key)}"
             )
     if not keys:
         raise UsageError(f"{path}: expected a key, found none")
@@ -125,7 +131,7 @@ def read_keys(path: str) -> Sequence[bytes]:
 
 
 def make_key(path: str, keys: Sequence[bytes] = ()) -> None:
-    """A new file with ``keys``, or with a new one. Raises UsageError if there is a file."""
+    """Create a key file with ``keys``, or with one new random key. Raises UsageError if the file exists."""
     lines = [key.decode() for key in keys] or [secrets.token_hex(32)]
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -134,18 +140,21 @@ def make_key(path: str, keys: Sequence[bytes] = ()) -> None:
             file.flush()
             os.fsync(descriptor)
     except FileExistsError:
-        raise UsageError(f"{path} is there already") from None
+        raise UsageError(f"{path} already exists") from None
     except OSError as error:
         raise UsageError(f"{path} cannot be written: {(error.strerror or str(error)).lower()}") from None
 
 
 def restrict_umask() -> None:
-    """Of all that this process and its children make from now on, only the owner may read."""
+    """Make all files that this process and its children create from now on accessible only to their owner."""
     os.umask(os.umask(0o077) | 0o077)
 
 
 def hide_arguments(values: Iterable[str]) -> None:
-    """Overwrite these words of the command line in the process list, also behind ``--option=``. Nothing happens where the system forbids that."""
+    """Overwrite these command-line arguments in the process list, also after ``--option=``.
+
+    Do nothing if the system forbids it.
+    """
     hidden = {os.fsencode(value) for value in values}
     with (
         contextlib.suppress(OSError),
@@ -161,7 +170,10 @@ def hide_arguments(values: Iterable[str]) -> None:
 
 
 def switch_to_owner(folder: str) -> None:
-    """Root gives up its rights for those of the folder's owner, or of that of the one it is to be made in: or else the owner's server could not open what is made there."""
+    """If running as root, switch to the owner of ``folder`` or of its nearest existing ancestor.
+
+    Otherwise the owner's server could not open the files that are created there.
+    """
     if os.geteuid() != 0:
         return
     folder = os.path.abspath(folder)
@@ -173,17 +185,19 @@ def switch_to_owner(folder: str) -> None:
 
 
 def serve_privately(file: str) -> None:
-    """For a server, before it writes anything: as ``restrict_umask`` and ``warn_of_passwords``."""
+    """Restrict the umask and warn about exposed passwords. A server calls this before it writes anything."""
     restrict_umask()
     warn_of_passwords(file)
 
 
 def warn_of_passwords(file: str) -> None:
-    """In a configuration file that others may read."""
+    """Log a warning if a configuration file contains passwords and other users can read it."""
     try:
         with open(file, "rb") as opened:
             status = os.fstat(opened.fileno())
             if is_exposed(status) and status.st_mode & 0o044 and _SECRET.search(opened.read(1 << 20)):
-                log.warning("%s has passwords in it, and others than its owner may read it: chmod 600 %s", file, file)
+                log.warning(
+                    "%s contains passwords, and users other than its owner may read it: chmod 600 %s", file, file
+                )
     except OSError:
-        """Whoever needs the file tells what is wrong with it."""
+        """The code that needs the file reports the error."""

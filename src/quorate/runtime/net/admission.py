@@ -15,27 +15,27 @@ from quorate.runtime.process import file_limits
 _log = logging.getLogger(__name__)
 
 _LOG_INTERVAL: Final = 10_000 * MILLISECOND
-"""Refused connections are logged at most so often."""
+"""The minimum interval between log lines about rejected connections."""
 
 
 class Admission:
-    """One for all ports of one kind in a process: those for clients, or those for members."""
+    """Admission control for all client ports of a process, or for all member ports."""
 
     __slots__ = ("_limit", "_limiter", "_logged_at", "_now", "_refused")
 
     def __init__(self, now: Callable[[], int], limit: int) -> None:
-        """``limit``: descriptors from this number on are not for them."""
+        """Admit only connections whose file descriptor number is below ``limit``."""
         self._now = now
         self._limit = limit
         self._limiter = AddressLimiter()
         self._refused = 0
-        """Since it was logged last."""
+        """The number of connections rejected since the last log line."""
         self._logged_at = -_LOG_INTERVAL
 
     def enter(self, descriptor: int, host: str) -> bool:
-        """Whether the connection may stay. If so, ``leave`` is called when it is gone.
+        """Return whether the connection is admitted. If it is, ``leave`` must be called when it closes.
 
-        The system gives each connection the lowest free number, so that the number tells how many are left.
+        The kernel assigns the lowest free descriptor number, so the number shows how many descriptors are left.
         """
         if self._limiter.enter(host, max(self._limit - descriptor, 0)):
             return True
@@ -43,8 +43,8 @@ class Admission:
         now = self._now()
         if now - self._logged_at >= _LOG_INTERVAL:
             _log.warning(
-                "refused %d connections, the last one from %s: this process may have %d files and connections (ulimit -n),"
-                " and keeps the last ones for its files, the other members and other addresses",
+                "refused %d connections, the last one from %s: this process may open %d files and connections"
+                " (ulimit -n), and reserves the last ones for its files, the other members and other addresses",
                 self._refused,
                 host,
                 resource.getrlimit(resource.RLIMIT_NOFILE)[0],

@@ -1,6 +1,6 @@
-"""The real world behind :class:`quorate.common.environment.Environment`: an asyncio loop, TCP, the system's clocks.
+"""The :class:`quorate.common.environment.Environment` implementation for asyncio, TCP and the system's clocks.
 
-A connection is a ``stream.Stream``, or with TLS a ``runtime.net.tls_stream.TlsStream``.
+A connection is a ``stream.Stream``, or a ``tls_stream.TlsStream`` with TLS.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ from quorate.runtime.process.sd_notify import ServiceManager
 _log = logging.getLogger(__name__)
 
 BACKLOG = 4096
-"""Connections that may wait to be accepted (the kernel caps it at net.core.somaxconn)."""
+"""The default length of the accept queue. The kernel caps it at net.core.somaxconn."""
 
 
 class _Listener:
-    """Sockets that accept on one port, maybe of several addresses."""
+    """The listening sockets of one port, one for each address."""
 
     __slots__ = ("_closed", "_servers", "_sockets", "address")
 
@@ -64,7 +64,8 @@ class _Timer:
         self._arm()
 
     def _arm(self) -> None:
-        # Loops count in milliseconds from a time they looked up a while ago: aim late, and look again when called.
+        # Event loops count whole milliseconds from a cached time. Round up, and check the clock again when the timer
+        # fires.
         delay = self._when - time.monotonic_ns()
         delay_ms = 0 if delay <= 0 else -(-delay // MILLISECOND)
         self._handle: asyncio.TimerHandle | None = self._environment.loop.call_later(delay_ms / 1000, self._fire)
@@ -81,30 +82,32 @@ class _Timer:
     def cancel(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        # both form reference cycles, and the garbage collector seldom runs (``runtime.loop``)
+        # Both form reference cycles, and the garbage collector rarely runs (``runtime.loop``).
         self._callback = self._handle = None
 
 
 class AsyncioEnvironment:
-    """The real :class:`Environment`. One per process; everything in it is called on ``loop``'s thread."""
+    """The production :class:`Environment`. There is one per process, and it must be used on ``loop``'s thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.random = Random(os.urandom(32))
         self._tasks: set[asyncio.Task[None]] = set()
         self.ended: Callable[[int], None] | None = None
-        """What ``end`` calls; ``runtime.loop`` sets it."""
+        """The function that ``end`` calls. ``runtime.loop`` sets it."""
         self._clients = admission.for_clients(self.now)
         self._members = admission.for_members(self.now)
         self.manager: ServiceManager | None = None
-        """Who started this process, where that is to be told how it does; ``runtime.loop`` sets it."""
+        """The channel for status reports to systemd or ``quorate up``. ``runtime.loop`` sets it."""
 
         self.advancing: list[Callable[[int], None]] = []
-        """Called with nanoseconds when a test lets so much time pass (``runtime.net.faults``): what is remembered becomes older by as much."""
+        """Called with a duration in nanoseconds when a test advances time (``runtime.net.faults``), to age stored
+        state.
+        """
         self.advanced: list[Callable[[int], None]] = []
-        """Called with the same when all members of the service have done so: what is over ends."""
+        """Called with the same duration once all members of the service have advanced, to expire what is due."""
         self.ending: set[object] = set()
-        """A token for each piece of such work that ends later. The test's call returns when the set is empty."""
+        """One token for each expiry that completes asynchronously. The test's call returns when the set is empty."""
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False
@@ -112,9 +115,12 @@ class AsyncioEnvironment:
     def secured(
         self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, allow_plaintext: bool = False
     ) -> "AsyncioEnvironment":
-        """The same, but for connections: those that it accepts and opens have TLS with these contexts.
+        """Return a copy of this environment whose connections use TLS.
 
-        ``allow_plaintext``: its ports also take clients without TLS.
+        Args:
+            accepting: The context for incoming connections, or None for plain TCP.
+            connecting: The context for outgoing connections, or None for plain TCP.
+            allow_plaintext: Whether TLS ports also accept clients without TLS.
         """
         other = copy.copy(self)
         other._accepting, other._connecting, other._plain_too = accepting, connecting, allow_plaintext
@@ -133,20 +139,20 @@ class AsyncioEnvironment:
         return _Timer(self, when, callback)
 
     def end(self, status: int) -> None:
-        """Stop the process cleanly, as a signal would, but with ``status``."""
+        """Shut the process down gracefully, as a signal would, but with the exit status ``status``."""
         if self.ended is None:
             raise RuntimeError("this environment is not run by quorate.runtime.loop")
         self.ended(status)
 
     def report_role(self, role: str) -> None:
-        """Tell the program that started this process in which role it serves; ``runtime.process.sd_notify.ELECTING`` if it does not."""
+        """Report the process's role to its service manager. ``sd_notify.ELECTING`` means that it is not serving."""
         if self.manager is not None:
             self.manager.role(role)
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> _Listener:
-        """``host`` '' means every address of either family; port 0 a free one."""
+        """Accept connections. An empty ``host`` means all IPv4 and IPv6 addresses, and port 0 means any free port."""
         backlog = backlog or BACKLOG
         listener = _Listener(_bind(host, port, backlog))
         admission = self._members if members else self._clients
@@ -160,7 +166,7 @@ class AsyncioEnvironment:
         return listener
 
     def listen_locally(self, path: str, accept: Callable[[], Handler]) -> _Listener:
-        """The same on a unix socket, for processes of this user alone. Raises UsageError."""
+        """Accept connections on a unix socket that only this user can access. Raises UsageError."""
         listener = _Listener([unix_socket.bind(path)])
         self._start(listener.serve(self.loop, lambda: Stream(accept), BACKLOG))
         return listener
@@ -189,7 +195,7 @@ class AsyncioEnvironment:
         try:
             handler.closed(reason)
         except Exception:
-            _log.exception("connection to %s:%d: its handler failed at the end", host, port)
+            _log.exception("connection to %s:%d: its handler failed while closing", host, port)
 
     def _start(self, work: "asyncio._CoroutineLike[None]") -> None:
         task = self.loop.create_task(work)
@@ -197,20 +203,22 @@ class AsyncioEnvironment:
         task.add_done_callback(self._tasks.discard)
 
     def close(self) -> None:
-        """Give up the connections that are still being made."""
+        """Cancel the connection attempts that are in progress."""
         for task in self._tasks:
             task.cancel()
 
 
 def cannot_listen(shown: str, error: Exception) -> UsageError:
-    """What to raise. While a machine starts, its names and addresses may not be there yet."""
+    """Return the exception for a failed bind. It is retryable if the cause may be temporary, as while a machine
+    boots.
+    """
     passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
     kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError
     return kind(f"cannot listen on {shown}: {describe_error(error)}")
 
 
 def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """Listening sockets for every address of ``host``, all on one port. Raises UsageError."""
+    """Return listening sockets for all addresses of ``host``, on the same port. Raises UsageError."""
     shown = f"[{host}]:{port}" if ":" in host else f"{host or '*'}:{port}"
     if not 0 <= port <= 65535:
         raise UsageError(f"cannot listen on {shown}: a port is a number from 0 to 65535")
@@ -235,7 +243,7 @@ def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
 
 
 def _resolve(host: str, port: int) -> list[tuple[socket.AddressFamily, str]]:
-    """The addresses to listen on: (family, address)."""
+    """Return the (family, address) pairs to listen on."""
     if host in ("", "*"):
         if _has_ipv6():
             return [(socket.AF_INET6, "::")]

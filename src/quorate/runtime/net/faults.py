@@ -1,13 +1,13 @@
-"""Faults that somebody asked for: a process whose network is cut or slow, so that tests see what its clients and the other members do.
+"""Network and clock fault injection in a real process, for tests.
 
-The program that starts a process hands it a socket and names its descriptor in the environment (``runtime.process.sd_notify.FAULTS``). Only then this module is loaded. On that socket the
-process hears the state of its network, as JSON, and sends each one back when it holds.
+The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
+module loaded. The process receives its fault state on that socket as JSON, and echoes each state once it is in effect.
 
-Time that a test lets pass moves the wall clock, and whatever the process has registered (``AsyncioEnvironment.advancing``): what clients were granted for a while. It does not
-move ``now()``. So no timeout among members is due, and no member looks silent to the others.
+Advancing time moves the wall clock and ages what the process has registered (``AsyncioEnvironment.advancing``), such as
+the leases of clients. It does not move ``now()``, so no timeout between members fires.
 
-A cut is what a network that has fallen silent is: connections stay, nothing comes through, and what was said arrives when the cut heals. Between two
-members it is kept by the one that dialled, because it knows whom it dialled.
+A cut behaves like a silent partition: connections stay open, nothing gets through, and the data arrives when the cut
+heals. Between two members, the side that opened the connection enforces the cut, because it knows the destination.
 """
 
 import asyncio
@@ -26,28 +26,28 @@ from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
 
 _CLIENT: Final = 0
-"""In the place of a dialled port: the other end dialled."""
+"""Used in place of a destination port for an incoming connection."""
 _MESSAGE_MAX: Final = 1 << 16
 _ENDING_POLL: Final = 0.005
 _ENDING_TIMEOUT: Final = 5.0
-"""Seconds. The work may need a quorum, from which the test has cut this process off."""
+"""In seconds. Expiry may need a quorum, from which the test may have cut this process off."""
 
 
 class Faults:
-    """The state of this process's network. ``ports``: those to which it cannot get through."""
+    """The fault state of this process. ``ports`` are the destination ports that it cannot reach."""
 
     def __init__(self, environment: AsyncioEnvironment, line: socket.socket) -> None:
         self.loop = loop = environment.loop
         self._environment = environment
         self.advanced_ms = -1
-        """By how much the wall clock is ahead; -1 before it is known."""
+        """The offset of the wall clock, or -1 until it is known."""
         self._elapsed_ms = 0
-        """By how much it is at every member of the service."""
+        """The offset that all members of the service have applied."""
         self.ports: frozenset[int] = frozenset()
         self.clients = False
-        """Cut off from its clients."""
+        """True if the process is cut off from its clients."""
         self.delay = 0.0
-        """Seconds that everything takes that comes in, and everything that goes to clients."""
+        """The delay in seconds for all incoming data, and for outgoing data to clients."""
         self.gates: dict[_Proxy, None] = {}
         self._line = line
         self._unacknowledged = b""
@@ -71,7 +71,7 @@ class Faults:
             self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
 
     def _acknowledge(self, deadline: float) -> None:
-        """Send the newest state back, when what was due after an advance of time has ended."""
+        """Echo the newest state once the expiries caused by advancing time have completed."""
         ending = self._environment.ending
         if ending and self.loop.time() < deadline:
             self.loop.call_later(_ENDING_POLL, self._acknowledge, deadline)
@@ -79,13 +79,13 @@ class Faults:
         ending.clear()
         message, self._unacknowledged = self._unacknowledged, b""
         if message:
-            with contextlib.suppress(OSError):  # whoever asked has gone, and this process goes next
+            with contextlib.suppress(OSError):  # the parent has exited, and this process will follow
                 self._line.send(message)
 
     def _advance(self, advanced_ms: int, elapsed_ms: int) -> None:
         environment = self._environment
         if self.advanced_ms < 0:
-            # a process that starts has nothing yet that could become older
+            # A process that is just starting has no state to age.
             self.advanced_ms, self._elapsed_ms = advanced_ms, elapsed_ms
         advanced, self.advanced_ms = advanced_ms - self.advanced_ms, advanced_ms
         elapsed, self._elapsed_ms = elapsed_ms - self._elapsed_ms, elapsed_ms
@@ -99,7 +99,7 @@ class Faults:
 
 
 class _Direction:
-    """One direction of a connection: what happens there, in order, as soon as it may."""
+    """One direction of a connection: a queue of events that are released in order when the faults allow it."""
 
     __slots__ = ("_gate", "_timer", "_waiting", "size")
 
@@ -108,7 +108,7 @@ class _Direction:
         self._waiting: deque[tuple[float, Callable[[], None], int]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self.size = 0
-        """Bytes that wait."""
+        """The number of queued bytes."""
 
     def put(self, delay: float, action: Callable[[], None], size: int = 0) -> None:
         if not (self._waiting or delay or self._gate.cut):
@@ -134,7 +134,7 @@ class _Direction:
 
 
 class _Proxy:
-    """Stands between a connection and its handler, and is either to the other."""
+    """Sits between a connection and its handler, and implements both interfaces."""
 
     __slots__ = ("_connection", "_handler", "_in", "_out", "_port", "_reading", "cut", "faults")
 
@@ -145,7 +145,7 @@ class _Proxy:
         self._handler: Handler | None = handler
         self._connection: Stream | None = None
         self._reading = True
-        """The handler wants to read."""
+        """True unless the handler has paused reading."""
         self._in = _Direction(self)
         self._out = _Direction(self)
 
@@ -163,7 +163,7 @@ class _Proxy:
         if self._handler is None and self._connection is not None:
             self._connection.abort()
 
-    # ---- as a Handler
+    # ---- The Handler interface
 
     def connected(self, connection: Connection) -> None:
         self._connection = cast(Stream, connection)
@@ -204,7 +204,7 @@ class _Proxy:
         if handler is not None:
             handler.closed(reason)
 
-    # ---- as a Connection
+    # ---- The Connection interface
 
     @property
     def peer(self) -> tuple[str, int]:
@@ -219,7 +219,7 @@ class _Proxy:
         return b"" if self._connection is None else self._connection.certificate
 
     def _send(self, action: Callable[[Stream], None], size: int = 0) -> None:
-        """Members hear late what we say, because they have a delay of their own; clients have none."""
+        """Queue an outgoing event. Only data to clients is delayed here, because members delay their own input."""
 
         def send() -> None:
             if self._connection is not None:
@@ -237,7 +237,7 @@ class _Proxy:
         self._send(lambda connection: connection.close())
 
     def abort(self) -> None:
-        """The other end hears of it when the cut has healed."""
+        """Abort the connection. During a cut, the peer notices only after the cut has healed."""
         handler, self._handler = self._handler, None
         if handler is not None:
             self.faults.loop.call_soon(handler.closed, "dropped here")
@@ -259,7 +259,7 @@ class _Proxy:
 
 
 class FaultyEnvironment(AsyncioEnvironment):
-    """What ``runtime.loop`` uses for a process that has ``runtime.process.sd_notify.FAULTS``."""
+    """The environment that ``runtime.loop`` uses if the variable ``sd_notify.FAULTS`` is set."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)

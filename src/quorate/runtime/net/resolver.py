@@ -1,10 +1,10 @@
-"""Host name look-ups that cannot delay one another, and that survive an outage of DNS.
+"""Host name lookups that cannot delay one another, and that survive a DNS outage.
 
-The system's ``getaddrinfo`` blocks for up to a minute and cannot be cancelled. Event loops run it in a small shared
-thread pool, so a few look-ups that hang hold up all others, and the end of the process. Here each name has at most one
-look-up at a time, in its own daemon thread. The last addresses of a name are used while its look-up is slow or fails.
+``getaddrinfo`` blocks for up to a minute and cannot be cancelled. Event loops run it in a small shared thread pool, so
+a few hanging lookups block all others, and the exit of the process. Here each name has at most one lookup at a time, in
+its own daemon thread. A name's last known addresses are used while its lookup is slow or failing.
 
-The state belongs to the process; the coroutines work on any event loop.
+The state is process-wide, and the coroutines work on any event loop.
 """
 
 import asyncio
@@ -19,25 +19,25 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.common.address import is_address
 
 GRACE_SECONDS: Final = 0.05
-"""How long after the start of a look-up a connection waits for it, if the name has last known addresses."""
+"""The time that a connection waits for a lookup, from the lookup's start, if the name has last known addresses."""
 THREADS_MAX: Final = 1024
-"""Names that are looked up at the same time. The look-up of one more fails temporarily."""
+"""The maximum number of concurrent lookups. Further ones fail with a temporary error."""
 NAMES_MAX: Final = 10_000
-"""Names whose last addresses are kept; the oldest is forgotten first."""
+"""The maximum number of cached names. The oldest is evicted first."""
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 Connected = TypeVar("Connected")
 
 
 class Resolved(NamedTuple):
-    """The result of a look-up: IP addresses in the system's order of preference, or none and an error."""
+    """The result of a lookup: IP addresses in the system's order of preference, or an error."""
 
     addresses: list[str]
     error: OSError | None = None
 
     @property
     def temporary(self) -> bool:
-        """The look-up failed without saying whether the name exists."""
+        """True if the lookup failed without showing whether the name exists."""
         return self.error is not None and self.error.errno not in _NO_SUCH_NAME
 
 
@@ -47,7 +47,7 @@ class _Lookup(NamedTuple):
 
 
 class _Names:
-    """The running look-ups and the last addresses. Thread-safe."""
+    """The running lookups and the last known addresses. Thread-safe."""
 
     def __init__(self) -> None:
         self.reset()
@@ -58,7 +58,7 @@ class _Names:
         self.known: dict[str, list[str]] = {}
 
     def look_up(self, host: str) -> _Lookup:
-        """Start a look-up of ``host``, or join the one that runs."""
+        """Start a lookup of ``host``, or join the one in progress."""
         with self._lock:
             lookup = self._running.get(host)
             if lookup is not None:
@@ -103,7 +103,7 @@ def _getaddrinfo(host: str) -> Resolved:
 
 
 async def resolve(host: str) -> Resolved:
-    """The system's current answer for ``host``, however long that takes."""
+    """Resolve ``host`` without a timeout and without falling back to cached addresses."""
     return await asyncio.wrap_future(_names.look_up(host).result)
 
 
@@ -123,7 +123,7 @@ async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]]) -> 
 
 
 async def _addresses(host: str) -> list[str]:
-    """Raises OSError."""
+    """Return the addresses of ``host``, or its last known ones if the lookup is slow or fails. Raises OSError."""
     known = _names.known.get(host)
     lookup = _names.look_up(host)
     grace = None if known is None else lookup.began + GRACE_SECONDS - time.monotonic()

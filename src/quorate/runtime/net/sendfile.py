@@ -1,9 +1,8 @@
-"""The output of a connection once it contains parts of files: those parts and the bytes behind them, in order.
+"""The output queue of a connection that sends file ranges, interleaved with ordinary bytes.
 
-Over plain TCP the system sends a file's data itself (sendfile(2)), as much as the socket takes at once. Measured, that
-costs a quarter of the CPU time of reading and writing. When the socket is full, the next piece is read and written
-instead, because the transport reports when the socket has taken it. The same goes for every piece with TLS, and for
-data that is not in memory.
+Over plain TCP, sendfile(2) sends as much as the socket accepts at once. In measurements, that costs a quarter of the
+CPU time of reading and writing. When the socket is full, the next piece is read and written instead, because the
+transport then reports when it has been sent. The same applies with TLS, and to data that is not in the page cache.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ _PIECE: Final = 1 << 17
 
 
 class _Part:
-    """Of a file: from ``offset`` to ``end``."""
+    """A range of a file, from ``offset`` to ``end``."""
 
     __slots__ = ("end", "file", "offset")
 
@@ -32,9 +31,10 @@ class _Part:
 
 
 class FileSender:
-    """``moved()`` is called when some of it was sent or added, ``failed(why)`` when a file does not have what is to be sent.
+    """Sends queued file ranges and bytes in order.
 
-    The transport must call for a pause whenever it keeps anything back, and its owner must set ``blocked`` then."""
+    The transport must request a pause whenever it buffers anything, and its owner must then set ``blocked``.
+    """
 
     __slots__ = ("_failed", "_items", "_moved", "_reading", "_socket", "_transport", "_write", "blocked", "size")
 
@@ -46,10 +46,17 @@ class FileSender:
         moved: Callable[[], None],
         failed: Callable[[str], None],
     ) -> None:
-        """``write`` gives bytes to the transport, ``encrypted`` or as they are."""
+        """Create an empty queue.
+
+        Args:
+            write: Passes bytes to the transport.
+            encrypted: True if ``write`` encrypts, which rules out sendfile.
+            moved: Called when data was sent or added.
+            failed: Called with a reason if a file range cannot be read.
+        """
         self._write = write
         self.size = 0
-        """Bytes that the transport has not got yet."""
+        """The number of bytes not yet passed to the transport."""
         self.blocked = False
         self._transport = transport
         self._moved = moved
@@ -95,7 +102,7 @@ class FileSender:
         self._moved()
 
     def _send_straight(self, part: _Part) -> int:
-        """How many bytes the system has sent."""
+        """Try sendfile, and return the number of bytes sent."""
         if self._socket < 0 or not isinstance(part.file, DiskFile) or self._transport.get_write_buffer_size():
             return 0
         file = part.file.file

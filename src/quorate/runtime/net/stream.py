@@ -1,8 +1,8 @@
-"""One connection of the real environment.
+"""The ``Connection`` implementation for asyncio transports.
 
-Handlers are plain objects that know no asyncio; a thin ``asyncio.Protocol`` per connection passes events on. Whatever a
-handler raises ends its own connection and nothing else: a :class:`RemoteProtocolError` is the peer's fault and one
-warning line, anything else is a bug of ours and is logged with its traceback.
+Handlers know nothing about asyncio; one thin ``asyncio.Protocol`` per connection forwards the events. An exception in a
+handler closes only its own connection. A :class:`RemoteProtocolError` is the peer's fault and is logged as one warning
+line. Any other exception is a bug and is logged with its traceback.
 """
 
 import asyncio
@@ -25,10 +25,14 @@ _log = logging.getLogger(__name__)
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
 SHUTDOWN_SECONDS = 30.0
-"""After we have closed a connection, the peer has so long to take more of the rest, or (with TLS) to close it, too."""
+"""After a local close, the time that the peer has to read more of the remaining data or, with TLS, to close its
+side.
+"""
 KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
-"""The kernel asks a peer that has been silent for a minute, and gives the connection up after half a minute without an answer.
-By name, because ``quorate.testing`` must load on systems that lack one of them."""
+"""TCP keepalive probes a peer after a minute of silence, and drops it after another half minute.
+
+The options are given by name, because ``quorate.testing`` must be importable on systems that lack one of them.
+"""
 _NOWHERE = ("?", 0)
 
 
@@ -37,11 +41,11 @@ class _Write(Protocol):
 
 
 def _discard(data: bytes) -> None:
-    """What ``write`` is on a connection that is closing."""
+    """Ignore ``data``. This replaces ``write`` on a closing connection."""
 
 
 class Stream(asyncio.BaseProtocol):
-    """One connection: asyncio's callbacks on one side, ``Connection`` on the other."""
+    """One connection: an asyncio protocol on one side, and a ``Connection`` on the other."""
 
     __slots__ = (
         "_accept",
@@ -66,34 +70,34 @@ class Stream(asyncio.BaseProtocol):
     )
 
     def __init__(self, accept: Callable[[], Handler], admission: Admission | None = None) -> None:
-        """``admission``: says whether a connection that was accepted is one too many."""
+        """Create a stream. ``admission`` may reject an incoming connection."""
         self._accept = accept
         self._admission = admission
         self._entered = False
-        """It was admitted, and counts."""
+        """True while the connection counts against ``admission``."""
         self._handler: Handler | None = None
         self._transport: asyncio.Transport | None = None
         self._closed = False
         self._paused = False
-        """The handler was told that writing is paused."""
+        """True if the handler has been notified that writing is paused."""
         self._reading = True
         self._early = b""
-        """Bytes that came although reading was paused: uvloop ignores a pause made within ``connection_made``."""
+        """Bytes that arrived while reading was paused. uvloop ignores a pause inside ``connection_made``."""
         self._timer: asyncio.TimerHandle | None = None
         self._sending: FileSender | None = None
-        """What waits for a file to be sent, and that file; ``write`` adds to it."""
+        """The output queue while a file is being sent. ``write`` appends to it."""
         self.peer = _NOWHERE
         self.local = _NOWHERE
         self.reason = ""
-        """Why we closed it, if we did."""
+        """The reason for closing, if this side closed the connection."""
         self.certificate = b""
         self.made = False
-        """The handler was told of it."""
+        """True once the handler has been called with ``connected``."""
         self._send: _Write = _discard
-        """Gives bytes to the transport."""
+        """Passes bytes to the transport."""
         self.write: _Write = _discard
 
-    # ---- asyncio's side ---------------------------------------------------------------------------------------------
+    # ---- The asyncio protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         stream = cast(asyncio.Transport, transport)
@@ -128,7 +132,7 @@ class Stream(asyncio.BaseProtocol):
             self.failed(error)
 
     def eof_received(self) -> bool:
-        """The connection is closed then, unless reading is paused: the end is read again after the pause."""
+        """Let the transport close, unless reading is paused. In that case the EOF is read again after the pause."""
         if not (self._reading or self._closed):
             return True
         if self.queued():
@@ -185,7 +189,7 @@ class Stream(asyncio.BaseProtocol):
         try:
             handler.closed(self.reason)
         except Exception:
-            _log.exception("connection %s:%d: its handler failed at the end", *self.peer)
+            _log.exception("connection %s:%d: its handler failed while closing", *self.peer)
 
     def failed(self, error: Exception) -> None:
         if isinstance(error, RemoteProtocolError):
@@ -196,17 +200,21 @@ class Stream(asyncio.BaseProtocol):
             self.reason = self.reason or "failed here"
         self.abort()
 
-    # ---- the handler's side -----------------------------------------------------------------------------------------
+    # ---- The Connection interface
 
     @property
     def encrypted(self) -> bool:
         return False
 
     async def ready(self) -> None:
-        """Of a connection that we opened: returns when the handler has it. Raises OSError."""
+        """Wait until an outgoing connection has been passed to its handler. Raises OSError."""
 
     def given_up(self, reason: str) -> None:
-        """It may have been made just as its time was up. uvloop closes its transport then and never tells of that; asyncio does, and is not heard."""
+        """Abandon a connection attempt, which may have succeeded just as it timed out.
+
+        uvloop then closes the transport without calling ``connection_lost``. asyncio calls it, and that call is
+        ignored.
+        """
         self.reason = self.reason or reason
         self.abort()
         self.connection_lost(None)
@@ -222,16 +230,16 @@ class Stream(asyncio.BaseProtocol):
                 self._finish(self._transport)
 
     def _finish(self, transport: asyncio.Transport) -> None:
-        """The transport has got the last byte."""
+        """Close the transport after it has been given the last byte."""
         transport.close()
 
     def _linger(self) -> None:
-        """Abort the closing connection once the peer has taken nothing for ``SHUTDOWN_SECONDS``."""
+        """Abort the closing connection once the peer has read nothing for ``SHUTDOWN_SECONDS``."""
         if self._timer is None:
             self._timer = self._loop.call_later(SHUTDOWN_SECONDS, self._lingered, self.queued())
 
     def _lingered(self, queued: int) -> None:
-        """``queued``: the bytes that waited for the peer when its time began."""
+        """Abort unless the queue has shrunk below ``queued``, its size when the timer started."""
         self._timer = None
         if self.queued() < queued:
             self._linger()
@@ -276,7 +284,7 @@ class Stream(asyncio.BaseProtocol):
         waiting = 0 if self._sending is None else self._sending.size
         return waiting + self._transport.get_write_buffer_size()
 
-    # ---- files
+    # ---- Sending files
 
     def send_file(self, file: File, offset: int, length: int) -> None:
         transport = self._transport
@@ -316,26 +324,27 @@ class Stream(asyncio.BaseProtocol):
 
 
 def _set_up(sock: socket.socket) -> None:
-    """Raises OSError."""
+    """Set the TCP options. Raises OSError."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # whoever is gone without a word, its machine or the network, is noticed in the end, though we have nothing to say to it
+    # Keepalive eventually detects a dead peer or network, even on an idle connection.
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in KEEPALIVE.items():
         sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
 def address_of(name: object) -> tuple[str, int]:
+    """Convert a socket address to (IP address, port)."""
     if not isinstance(name, tuple):
-        return _NOWHERE  # the socket was gone before it could be asked
+        return _NOWHERE  # the socket was closed before its address could be read
     host = str(name[0])
-    # an IPv4 peer of a socket that serves both families: ACLs and limits go by its IPv4 address
+    # An IPv4 peer on a dual-stack socket: ACLs and limits use its IPv4 address.
     if host.startswith("::ffff:") and "." in host:
         host = host[7:]
     return host, int(name[1])
 
 
 def describe_error(error: Exception) -> str:
-    """One phrase for the log. asyncio prefixes and joins messages; the system's own is what people know."""
+    """Return a short phrase for the log: the operating system's own message, without asyncio's additions."""
     if isinstance(error, socket.gaierror):
         return str(error.strerror or error).lower()
     if isinstance(error, ssl.SSLError):

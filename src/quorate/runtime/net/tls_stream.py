@@ -1,7 +1,7 @@
-"""A connection with TLS. OpenSSL speaks the protocol (``ssl.SSLObject``); this module moves its bytes over a plain transport.
+"""A TLS connection. OpenSSL implements the protocol (``ssl.SSLObject``), and this module moves its bytes over TCP.
 
-The event loop's own TLS is not used. It tells of a connection after the handshake, which is too late to refuse one too many.
-It also costs more for each request: see docs/decisions/0033.
+The event loop's own TLS support is not used. It reports a connection only after the handshake, which is too late for
+admission control, and it costs more per request (docs/decisions/0033).
 """
 
 import asyncio
@@ -17,15 +17,15 @@ from quorate.runtime.net.stream import Stream, describe_error
 HANDSHAKE_SECONDS = 10.0
 """A client whose handshake takes longer is dropped."""
 _HANDSHAKE: Final = b"\x16"
-"""The first byte of every connection with TLS."""
+"""The first byte of every TLS connection."""
 _RECORD: Final = 1 << 14
-"""Bytes of plain text in one record, at most (RFC 8446, 5.1). A read of so many leaves none behind in OpenSSL."""
+"""The maximum plaintext size of a record (RFC 8446, 5.1). A read of this size leaves nothing buffered in OpenSSL."""
 _PIECE: Final = 8 * _RECORD
-"""So much is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
+"""The most that is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
 
 
 class TlsStream(Stream):
-    """The handler gets it after the handshake."""
+    """A stream with TLS. The handler gets ``connected`` after the handshake."""
 
     __slots__ = (
         "_context",
@@ -47,24 +47,32 @@ class TlsStream(Stream):
         admission: Admission | None = None,
         allow_plaintext: bool = False,
     ) -> None:
-        """``server``: the host that we connect to; None if we accept. ``allow_plaintext``: the client may do without TLS."""
+        """Create a stream.
+
+        Args:
+            server: The host name for an outgoing connection, or None for an incoming one.
+            allow_plaintext: Whether the client may use plain TCP instead.
+        """
         super().__init__(accept, admission)
         self._context = context
         self._server = server
         self._plain_too = allow_plaintext
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
-        """None before the first byte, and with a client that does without TLS."""
+        """None before the first byte, and for a plaintext client."""
         self._peer_closed = False
-        """Its close_notify came while reading was paused. As without TLS, the handler first finishes the requests that it holds."""
+        """True if close_notify arrived while reading was paused.
+
+        As without TLS, the handler first finishes its requests.
+        """
         self._settled = asyncio.Event()
-        """The handshake is over, well or badly."""
+        """Set when the handshake has succeeded or failed."""
 
     @property
     def encrypted(self) -> bool:
         return self._tls is not None
 
-    # ---- the handshake
+    # ---- Handshake
 
     def _begin(self, transport: asyncio.Transport) -> None:
         if self._server is None:
@@ -105,7 +113,7 @@ class TlsStream(Stream):
         self._settled.set()
         self._cancel_timer()
 
-    # ---- in
+    # ---- Input
 
     def data_received(self, data: bytes) -> None:
         tls, incoming = self._tls, self._incoming
@@ -139,8 +147,10 @@ class TlsStream(Stream):
             self._peer_closed = True
 
     def _deliver_last(self, text: bytes, error: ssl.SSLError) -> None:
-        """The handler gets the good records before ``error``, as if they had come in an earlier read. It cannot answer them."""
-        # the alert and the reason come first, because the handler may close the connection
+        """Deliver the valid records before ``error``, as if an earlier read had returned them. No response is
+        possible.
+        """
+        # Send the alert and set the reason first, because the handler may close the connection.
         self._flush()
         self.reason = self.reason or describe_error(error)
         self._stop_sending()
@@ -154,7 +164,7 @@ class TlsStream(Stream):
             self._loop.call_soon(self._catch_up)
 
     def _catch_up(self) -> None:
-        """Deliver the bytes that came with the end of the handshake, or the end that came during a pause."""
+        """Deliver the bytes that arrived with the end of the handshake, or a close that arrived during a pause."""
         if not self._reading or self._closed:
             return
         if self._peer_closed:
@@ -162,7 +172,7 @@ class TlsStream(Stream):
         elif self._incoming.pending:
             self.data_received(b"")
 
-    # ---- out
+    # ---- Output
 
     def _encrypt(self, data: bytes) -> None:
         tls, transport = self._tls, self._transport
@@ -173,7 +183,7 @@ class TlsStream(Stream):
                 tls.write(data)
                 transport.write(self._outgoing.read())
                 return
-            # all of it before the transport gets any: the handler may write again when it is told to pause
+            # Encrypt everything before writing, because the handler may write again from ``writing_paused``.
             pieces, view = [], memoryview(data)
             for start in range(0, len(view), _PIECE):
                 tls.write(view[start : start + _PIECE])
@@ -183,14 +193,17 @@ class TlsStream(Stream):
             self._broken(error)
 
     def _flush(self) -> None:
-        """Send what OpenSSL has to say by itself."""
+        """Send the data that OpenSSL has generated itself."""
         if self._outgoing.pending and self._transport is not None and not self._transport.is_closing():
             self._transport.write(self._outgoing.read())
 
-    # ---- the end
+    # ---- Closing
 
     def _finish(self, transport: asyncio.Transport) -> None:
-        """The socket stays open until the peer answers. A close with unread bytes, such as session tickets, would drop what is still to be sent."""
+        """Send close_notify, and keep the socket open until the peer responds.
+
+        Closing with unread bytes, such as session tickets, would discard the data that is still to be sent.
+        """
         if self._tls is None or transport.is_closing():
             transport.close()
             return
@@ -199,7 +212,7 @@ class TlsStream(Stream):
 
     def _notify_close(self) -> None:
         assert self._tls is not None
-        # OpenSSL takes unread records for an error here
+        # OpenSSL treats unread records as an error here.
         unread = self._incoming.read()
         with contextlib.suppress(ssl.SSLError):
             self._tls.unwrap()
@@ -208,12 +221,12 @@ class TlsStream(Stream):
         self._linger()
 
     def _ended(self) -> None:
-        """The peer has closed it."""
+        """Handle the peer's close_notify."""
         self._notify_close()
         self._hang_up("closed by the peer")
 
     def _broken(self, error: Exception) -> None:
-        """The peer gets OpenSSL's alert, which tells it what was wrong."""
+        """Send OpenSSL's alert, which describes the error to the peer, and close."""
         self._flush()
         self._hang_up(describe_error(error))
 

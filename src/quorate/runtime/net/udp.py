@@ -1,4 +1,4 @@
-"""A UDP port that answers each datagram by itself, or not at all."""
+"""A UDP server that sends at most one response to each datagram."""
 
 import asyncio
 import contextlib
@@ -11,14 +11,14 @@ from quorate.runtime.net.asyncio_environment import cannot_listen
 log = logging.getLogger(__name__)
 
 Responder = Callable[[bytes, str], bytes | None]
-"""Gets a datagram and its sender's address."""
+"""Takes a datagram and its sender's IP address, and returns the response or None."""
 SIZE_MAX = 65_535
 _AT_ONCE = 64
-"""Datagrams that are answered before others have their turn."""
+"""The maximum number of datagrams handled per event loop iteration."""
 
 
 class DatagramListener:
-    """Raises UsageError if it cannot listen."""
+    """A listening UDP port. The constructor raises UsageError if the address is unavailable."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, host: str, port: int, responder: Responder) -> None:
         self._loop = loop
@@ -41,16 +41,16 @@ class DatagramListener:
             try:
                 data, sender = self._socket.recvfrom(SIZE_MAX)
             except OSError:
-                # nothing more; or a sender that could not be reached
+                # No more datagrams are waiting, or an earlier sender was unreachable.
                 return
             try:
                 response = self._responder(data, str(sender[0]))
             except Exception:
-                # a bug of ours costs this answer, and nothing else
-                log.exception("a datagram could not be answered")
+                # A bug costs only this response.
+                log.exception("failed to handle a datagram")
                 continue
             if response is not None:
-                # one that the network does not take now is lost, as any datagram may be
+                # If the socket is full, the response is dropped, as any datagram may be.
                 with contextlib.suppress(OSError):
                     self._socket.sendto(response, sender)
 

@@ -1,4 +1,4 @@
-"""Unix sockets in a folder, for what only its owner may ask."""
+"""Unix sockets that only their owner can access, at paths of any length."""
 
 import os
 import socket
@@ -8,12 +8,12 @@ from contextlib import contextmanager, suppress
 from quorate.errors import UsageError
 
 _PATH_MAX = 100
-"""Bytes of a path that a socket's address has room for: 107 on Linux, 103 on others."""
+"""The longest path that is used directly. A socket address holds 107 bytes on Linux and 103 on other systems."""
 
 
 @contextmanager
 def _short(path: str) -> Iterator[str]:
-    """A path that fits, for as long as the folder is open."""
+    """Yield an equivalent path that fits into a socket address. It is valid inside the context."""
     if len(os.fsencode(path)) <= _PATH_MAX:
         yield path
         return
@@ -25,7 +25,7 @@ def _short(path: str) -> Iterator[str]:
 
 
 def bind(path: str) -> socket.socket:
-    """A socket that listens, for this process's user alone; it replaces one that a process before left. Raises UsageError."""
+    """Bind a socket that only this user can access, replacing a stale one. Raises UsageError."""
     found = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     mask = os.umask(0o177)
     try:
@@ -43,7 +43,7 @@ def bind(path: str) -> socket.socket:
 
 
 def connect(path: str, seconds: float) -> socket.socket:
-    """Raises OSError. ``seconds``: how long this and each answer may take."""
+    """Connect a blocking socket whose operations time out after ``seconds``. Raises OSError."""
     found = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         found.settimeout(seconds)

@@ -1,4 +1,4 @@
-"""What is at an address or in a file that others keep up to date: read when the process starts, and anew from time to time, beside the event loop."""
+"""A cached copy of a URL or file, which is read at start-up and refreshed periodically on a worker thread."""
 
 import logging
 from http.client import HTTPException
@@ -14,14 +14,14 @@ _log = logging.getLogger(__name__)
 _TIMEOUT_S = 10.0
 _SIZE_MAX = 1 << 20
 _PAUSE = 10_000 * MILLISECOND
-"""Between two times that somebody asks for it, and after a failure."""
+"""The minimum interval between two reads, and the retry delay after a failure."""
 
 
 class UrlCache:
-    """``data``: as it was read last. Raises UsageError if it cannot be read at first, which is waited for."""
+    """Keeps the latest content of a URL in ``data``. The first read blocks, and raises UsageError if it fails."""
 
     def __init__(self, env: AsyncioEnvironment, url: str, interval_ms: int) -> None:
-        """``url``: ``http:``, ``https:`` with the authorities that the system trusts, or ``file:``."""
+        """Read ``url``, whose scheme is ``http``, ``https`` (with the system's CAs) or ``file``."""
         try:
             self.data = _read(url)
         except (OSError, HTTPException, ValueError) as error:
@@ -35,7 +35,7 @@ class UrlCache:
         self._timer = env.call_at(self._read_at + self._interval, self._begin)
 
     def again(self) -> None:
-        """Read it now, unless that was done a moment ago."""
+        """Refresh now, unless the last read was very recent."""
         if self._env.now() - self._read_at >= _PAUSE:
             self._begin()
 
@@ -57,12 +57,12 @@ class UrlCache:
         if isinstance(found, bytes):
             self.data = found
         else:
-            _log.warning("%s cannot be read, and what was there before stays in use: %s", self._url, found)
+            _log.warning("%s cannot be read, so its previous content stays in use: %s", self._url, found)
         self._timer = self._env.call_at(now + (self._interval if isinstance(found, bytes) else _PAUSE), self._begin)
 
 
 def _read(url: str) -> bytes:
-    """Raises OSError, HTTPException, ValueError."""
+    """Read the URL. Raises OSError, HTTPException or ValueError."""
     with urlopen(url, timeout=_TIMEOUT_S) as response:
         data: bytes = response.read(_SIZE_MAX + 1)
     if len(data) > _SIZE_MAX:

@@ -1,6 +1,7 @@
-"""Settings of glibc's allocator (mallopt(3)), for a process through which large buffers pass.
+"""Tuning of glibc's allocator (mallopt(3)) for a process that handles large buffers.
 
-By default glibc gives large blocks back to the system as soon as they are freed. The next buffer then costs a page fault for each 4 KiB, and the kernel fills each page with zeros first.
+By default, glibc returns large blocks to the kernel as soon as they are freed. The next buffer then costs a page fault
+for each 4 KiB, and the kernel must zero each page first.
 """
 
 from typing import Final
@@ -12,6 +13,6 @@ _M_MMAP_THRESHOLD: Final = -3
 
 
 def keep_freed(size: int) -> None:
-    """Keep up to ``size`` bytes of freed memory for the next buffers; at most 64 MiB. Does nothing with another C library."""
+    """Keep up to ``size`` bytes of freed memory for reuse, at most 64 MiB. Do nothing with another C library."""
     syscalls.tune_allocator(_M_MMAP_THRESHOLD, size // 2)
     syscalls.tune_allocator(_M_TRIM_THRESHOLD, size)

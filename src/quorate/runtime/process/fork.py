@@ -1,13 +1,13 @@
-"""What a forked child does with the connections and threads of its parent: it leaves them alone and opens its own.
+"""Fork safety: a child process leaves its parent's connections alone and opens its own.
 
-The child has none of the parent's threads. Its copies of the parent's sockets lead to the same connections, so whatever
-the child wrote there would arrive in the middle of the parent's data. gunicorn (``--preload``), uwsgi, Celery and
-``multiprocessing`` fork programs that have already made their clients, and expect these clients to work in the
+The child has none of the parent's threads. Its copies of the parent's sockets refer to the same connections, so
+anything that it wrote would corrupt the parent's stream. gunicorn (``--preload``), uwsgi, Celery and
+``multiprocessing`` fork programs that have already created their clients, and expect those clients to work in the
 children.
 
-An object that holds threads, sockets or locks registers with ``register``. Each child then calls the object's
-method ``forked`` before any other code runs. That method gives up what belongs to the parent (``leave_to_parent``), and
-the object opens its own when it is used.
+An object that holds threads, sockets or locks calls ``register``. In each child, its ``forked`` method then runs before
+any other code. That method abandons the parent's resources (``leave_to_parent``), and the object opens new ones when it
+is next used.
 """
 
 import os
@@ -16,21 +16,31 @@ from typing import Protocol
 
 
 class Inherited(Protocol):
+    """An object that must reset itself in a forked child."""
+
     def forked(self) -> None:
-        """Called in the child, which has one thread and no event loop that runs. Must not wait, nor start anything."""
+        """Reset the object in the child, which has one thread and no running event loop. Must not block or start
+        work.
+        """
 
 
 _registered: "weakref.WeakSet[Inherited]" = weakref.WeakSet()
 _left: list[object] = []
-"""The parent's objects. They stay, for what they do when they are thrown away would reach the parent's servers and event loops."""
+"""The parent's objects. They are kept alive, because their finalizers would affect the parent's connections and
+loops.
+"""
 
 
 def register(holder: Inherited) -> None:
+    """Call ``holder.forked`` in every child that is forked while ``holder`` is alive."""
     _registered.add(holder)
 
 
 def leave_to_parent(owner: object, descriptor: int = -1) -> None:
-    """Put /dev/null in the place of the child's copy of a socket, so that the connection ends when the parent ends it, and what ``owner`` may still write goes nowhere."""
+    """Keep ``owner`` alive, and replace the child's copy of a socket with /dev/null.
+
+    The connection then ends when the parent closes it, and anything that ``owner`` still writes is discarded.
+    """
     _left.append(owner)
     if descriptor >= 0:
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""Child processes that end with this one, even if it is killed with SIGKILL. Only Linux can do that."""
+"""Child processes that die with their parent, even if it is killed with SIGKILL. This requires Linux."""
 
 import os
 import signal
@@ -9,14 +9,17 @@ from quorate.runtime.process import syscalls
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None] | None:
-    """For ``preexec_fn``: the child gets the signal ``number`` when the thread that started it ends. None where the system cannot do that."""
+    """Return a ``preexec_fn`` that sends the child the signal ``number`` when the thread that started it ends.
+
+    Return None on systems other than Linux.
+    """
     if sys.platform != "linux":
         return None
     parent = os.getpid()
 
     def adopt() -> None:
         syscalls.signal_on_parent_death(number)
-        # the parent may have died before the call above
+        # The parent may have died before the call above.
         if os.getppid() != parent:
             os._exit(1)
 

@@ -1,4 +1,4 @@
-"""The operating system that servers and commands need. docs/operations.md says why."""
+"""The check for the operating system features that servers and commands need. docs/operations.md has the reasons."""
 
 import os
 import sys
@@ -11,7 +11,7 @@ REQUIRED = ("eventfd", "fdatasync", "pipe2", "pread", "pwrite", "pwritev", "sche
 
 
 def require_linux() -> None:
-    """Raises UsageError on any other system, or if this Python was built without something that we need."""
+    """Raise UsageError on systems other than Linux, or if this Python build lacks a required function."""
     if sys.platform != "linux":
         raise UsageError(
             f"this system is {sys.platform}, but Quorate needs Linux: use a container or a virtual machine"

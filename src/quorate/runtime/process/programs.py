@@ -1,7 +1,7 @@
-"""Runs other programs for an event loop, and reports how they end.
+"""Runs external programs for an event loop, and reports their exit status.
 
-A program inherits standard output and error, environment and folder, but no connection and no open file. A thread
-starts the program and waits for it, so that the loop does not block. The program goes on if this process ends.
+A program inherits standard output, standard error, the environment and the working directory, but no other descriptors.
+A thread starts it and waits for it, so that the loop does not block. The program keeps running if this process exits.
 """
 
 import asyncio
@@ -13,17 +13,22 @@ import threading
 from collections.abc import Callable, Sequence
 
 NOT_STARTED = 2
-"""The exit status that stands for a program that cannot be started."""
+"""The exit status that is reported for a program that cannot be started."""
 
 
 class Programs:
-    """``loop`` is told what becomes of them."""
+    """Starts and kills programs, with callbacks on ``loop``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
     def start(self, command: Sequence[str], started: Callable[[int], None], ended: Callable[[int, int], None]) -> None:
-        """``started(process id)``, then ``ended(signal or 0, exit status)``; where the program cannot be started ``ended(0, NOT_STARTED)`` alone. Never at once."""
+        """Start ``command``. The callbacks are always called later, never during this call.
+
+        Args:
+            started: Called with the process ID, unless the program cannot be started.
+            ended: Called with the signal number (or 0) and the exit status, which may be ``NOT_STARTED``.
+        """
         threading.Thread(target=self._run, args=(command, started, ended), name=command[0], daemon=True).start()
 
     def kill(self, process_id: int) -> None:
@@ -31,7 +36,7 @@ class Programs:
             os.kill(process_id, signal.SIGKILL)
 
     def _run(self, command: Sequence[str], started: Callable[[int], None], ended: Callable[[int, int], None]) -> None:
-        # the loop may be closed by the time the program ends; then nobody asks how
+        # The loop may be closed by the time the program exits. The result is then no longer needed.
         with contextlib.suppress(RuntimeError):
             try:
                 process = subprocess.Popen(command, stdin=subprocess.DEVNULL)

@@ -1,4 +1,7 @@
-"""Short programs whose exit status and output are wanted, without a shell. Each gets a process group of its own, which ends when its time is up."""
+"""Runs short programs without a shell, and collects their exit status and output.
+
+Each program gets its own process group, which is killed on timeout.
+"""
 
 import asyncio
 import contextlib
@@ -10,13 +13,16 @@ from typing import cast
 from quorate.common.environment import MILLISECOND
 
 NOT_RUN = -1
-"""The exit status of a program that could not be started. Its output is the reason."""
+"""The exit status of a program that could not be started. The output then contains the reason."""
 ExitCallback = Callable[[int | None, bytes, int], None]
-"""Gets the exit status (None: its time was up), the end of the output, and how many bytes there were."""
+"""Receives the exit status (None after a timeout), the tail of the output, and the total output size in bytes."""
 
 
 class Script(asyncio.SubprocessProtocol):
-    """Started by its construction. ``output_max``: bytes that are kept of what it writes to standard output and error. ``callback`` is called once, unless it is cancelled."""
+    """A program that starts on construction. ``callback`` is called once, unless the script is cancelled.
+
+    The last ``output_max`` bytes of its standard output and standard error are kept.
+    """
 
     def __init__(
         self,
@@ -49,7 +55,7 @@ class Script(asyncio.SubprocessProtocol):
             self._end(NOT_RUN, f"fork/exec {args[0]}: {reason}".encode(errors="replace"))
 
     def cancel(self) -> None:
-        """End it without a word."""
+        """Kill the program without calling the callback."""
         self._callback = None
         self._kill()
 
@@ -63,12 +69,12 @@ class Script(asyncio.SubprocessProtocol):
         self._timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
-            # also what it has started: its group has this number while something of it lives
+            # Kill its children too. The group keeps this ID as long as any of its processes is alive.
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(transport.get_pid(), signal.SIGKILL)
             transport.close()
 
-    # ---- asyncio's side
+    # ---- The asyncio protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.SubprocessTransport, transport)
@@ -80,7 +86,7 @@ class Script(asyncio.SubprocessProtocol):
         self._output = (self._output + data)[-self._output_max :]
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It has ended, and its output, too. Its number may be another program's from now on."""
+        """Report the exit, after all output has been read. The process ID may be reused from now on."""
         transport, self._transport = self._transport, None
         status = None if transport is None else transport.get_returncode()
         self._end(NOT_RUN if status is None else status)

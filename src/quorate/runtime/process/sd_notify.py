@@ -1,8 +1,7 @@
-"""Reports to the program that started this process: whether the process serves, and in which role.
+"""Status reports to the service manager: whether this process is serving, and in which role.
 
-The protocol is systemd's (sd_notify(3), sd_watchdog_enabled(3)): datagrams to the unix socket that ``NOTIFY_SOCKET``
-names. ``quorate up`` listens to its members in this way. So does a systemd unit with ``Type=notify`` and
-``WatchdogSec=``.
+The protocol is systemd's (sd_notify(3), sd_watchdog_enabled(3)): datagrams to the unix socket named by
+``NOTIFY_SOCKET``. Both ``quorate up`` and a systemd unit with ``Type=notify`` and ``WatchdogSec=`` listen to it.
 """
 
 import os
@@ -13,15 +12,18 @@ from quorate.common.environment import Environment, Timer
 SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
 FAULTS = "QUORATE_FAULTS"
-"""Not systemd's: the descriptor on which a process hears the faults that tests want (``runtime.net.faults``)."""
+"""Quorate's own variable: the descriptor on which a process receives injected faults (``runtime.net.faults``)."""
 _WATCHDOG_PID = "WATCHDOG_PID"
 _MICROSECOND = 1_000
 ELECTING = "electing"
-"""The role of a member that serves no clients yet."""
+"""The role of a member that is not serving clients yet."""
 
 
 class ServiceManager:
-    """What it is told goes nowhere if no program listens. ``environment`` loses what was meant for this process alone."""
+    """The connection to the service manager. Reports are discarded if there is none.
+
+    The variables that are meant only for this process are removed from ``environment``.
+    """
 
     def __init__(self, env: Environment, environment: "os._Environ[str]" = os.environ) -> None:
         self._env = env
@@ -34,16 +36,16 @@ class ServiceManager:
         self._timer: Timer | None = None
         microseconds = environment.pop(WATCHDOG, "")
         if environment.pop(_WATCHDOG_PID, str(os.getpid())) == str(os.getpid()) and microseconds.isdigit():
-            # as often again as is asked for: one may be late
+            # Report twice as often as required, because a report may be late.
             self._pause = int(microseconds) * _MICROSECOND // 2
             self._beat()
 
     def role(self, role: str) -> None:
-        """The process serves in this role from now on; with ELECTING it does not."""
+        """Report that the process now serves in ``role``, or is not serving if the role is ELECTING."""
         self._notify(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
 
     def _beat(self) -> None:
-        """That the loop turns. A process that hangs does not."""
+        """Send a watchdog keep-alive, which shows that the event loop is running."""
         self._notify("WATCHDOG=1")
         self._timer = self._env.call_at(self._env.now() + self._pause, self._beat)
 

@@ -1,8 +1,8 @@
-"""The optional system calls: which ones this process has, detected once at import, and the fallback for each.
+"""Optional system calls, detected once at import, and the fallback for each.
 
 A call can be missing because Python was built against an old C library (conda-forge's has no ``os.RWF_NOWAIT`` and no
-``os.memfd_create``), because the kernel is old, or because a sandbox forbids it. No other module may name these calls.
-``runtime.process.platform_check`` checks the calls that have no fallback.
+``os.memfd_create``), because the kernel is old, or because a sandbox forbids it. No other module may use these calls
+directly. ``runtime.process.platform_check`` checks the calls that have no fallback.
 """
 
 import contextlib
@@ -18,7 +18,7 @@ _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), 
 
 
 def _works(probe: Callable[[], object]) -> bool:
-    """Whether Python and the kernel have the call that ``probe`` makes. EBADF shows that the kernel has it."""
+    """Return whether Python and the kernel support the call in ``probe``. EBADF shows that the kernel does."""
     try:
         probe()
     except (AttributeError, NotImplementedError):
@@ -32,7 +32,7 @@ def _aio_numbers() -> tuple[int, int, int, int] | None:
     numbers = _AIO_NUMBERS.get(os.uname().machine)
     if numbers is None or sys.platform != "linux" or sys.byteorder != "little" or sys.maxsize < 1 << 32:
         return None
-    # the kernel refuses a context for no events with EINVAL, if it has the call
+    # A kernel that has the call rejects a context for zero events with EINVAL.
     _LIBC.syscall(ctypes.c_long(numbers[0]), ctypes.c_long(0), ctypes.byref(ctypes.c_ulong(0)))
     return numbers if ctypes.get_errno() == errno.EINVAL else None
 
@@ -44,11 +44,11 @@ _MEMFD: Final = _works(lambda: os.close(os.memfd_create("probe", os.MFD_CLOEXEC)
 _MALLOPT: Final = getattr(_LIBC, "mallopt", None)
 _PRCTL: Final = getattr(_LIBC, "prctl", None)
 AIO: Final = _aio_numbers()
-"""The numbers of io_setup, io_destroy, io_getevents and io_submit. None: threads sync the files."""
+"""The numbers of io_setup, io_destroy, io_getevents and io_submit, or None if threads must sync files instead."""
 
 
 def missing() -> list[str]:
-    """The names of the calls whose fallbacks are in use."""
+    """Return the names of the calls whose fallbacks are in use."""
     found = {
         "RWF_NOWAIT": _NOWAIT,
         "sendfile": _SENDFILE,
@@ -75,13 +75,13 @@ def send_file(socket: int, fd: int, offset: int, length: int) -> int:
     """Send part of a file without a copy. Returns the number of bytes sent; the caller reads and writes the rest."""
     try:
         return os.sendfile(socket, fd, offset, length) if _SENDFILE else 0
-    except OSError:  # the socket is full, or the transport will find out what is wrong with it
+    except OSError:  # the socket is full, or the transport will report the error
         return 0
 
 
 @contextlib.contextmanager
 def memory_file(data: bytes) -> Iterator[str]:
-    """A path from which this process can read ``data`` once, and which is on no disk.
+    """Yield a path from which this process can read ``data`` once, without writing it to any disk.
 
     The fallback is a pipe, which usually holds 64 KiB. Raises OSError.
     """
@@ -100,12 +100,12 @@ def memory_file(data: bytes) -> Iterator[str]:
 
 
 def tune_allocator(parameter: int, value: int) -> None:
-    """mallopt(3). Does nothing with a C library that lacks it."""
+    """Call mallopt(3), if the C library has it."""
     if _MALLOPT is not None:
         _MALLOPT(parameter, value)
 
 
 def signal_on_parent_death(number: int) -> None:
-    """Have this process signalled when the thread that started it ends. Without prctl(2) it outlives its parent."""
+    """Request a signal when the thread that started this process ends. Do nothing without prctl(2)."""
     if _PRCTL is not None:
         _PRCTL(_PR_SET_PDEATHSIG, number, 0, 0, 0)

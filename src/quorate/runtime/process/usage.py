@@ -1,7 +1,7 @@
-"""Numbers about this process and its host from the operating system (procfs(5), getrusage(2)).
+"""Resource usage of this process and facts about its host, from procfs(5) and getrusage(2).
 
-Linux has all of them; on other systems a number that is unavailable is -1. They are read when metrics are requested,
-never on a hot path.
+Linux provides all values; elsewhere an unavailable one is -1. They are read when metrics are requested, never on a hot
+path.
 """
 
 import getpass
@@ -16,6 +16,7 @@ _MIB = 1 << 20
 
 
 def usage() -> ProcessUsage:
+    """Return the current resource usage of this process."""
     spent = resource.getrusage(resource.RUSAGE_SELF)
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     resident, virtual = _memory()
@@ -33,7 +34,7 @@ def usage() -> ProcessUsage:
 
 
 def host_environment() -> list[tuple[str, str]]:
-    """The host and the user, under the names that Java's system properties have for them."""
+    """Return facts about the host and the user, under the names of Java's system properties."""
     system = platform.uname()
     resident, _ = _memory()
     memory = _host_memory()
@@ -58,7 +59,7 @@ def host_environment() -> list[tuple[str, str]]:
 
 
 def _memory() -> tuple[int, int]:
-    """Resident and virtual bytes."""
+    """Return the resident and virtual memory size in bytes."""
     try:
         with open("/proc/self/statm") as file:
             virtual, resident = file.read().split()[:2]
@@ -69,7 +70,7 @@ def _memory() -> tuple[int, int]:
 
 
 def _disk() -> tuple[int, int]:
-    """Bytes read and written."""
+    """Return the bytes read from and written to disk."""
     found = {}
     try:
         with open("/proc/self/io") as file:
@@ -84,7 +85,7 @@ def _disk() -> tuple[int, int]:
 def _started() -> float:
     try:
         with open("/proc/self/stat") as file:
-            # the command's name, in brackets, may hold blanks; the start time is the 20th field after it
+            # The command name, in parentheses, may contain spaces. The start time is the 20th field after it.
             ticks = int(file.read().rpartition(")")[2].split()[19])
         with open("/proc/stat") as file:
             boot = next(int(line.split()[1]) for line in file if line.startswith("btime "))
@@ -95,14 +96,14 @@ def _started() -> float:
 
 def _open_files() -> int:
     try:
-        # the listing itself holds one open
+        # The listing itself uses one descriptor.
         return len(os.listdir("/proc/self/fd")) - 1
     except OSError:
         return -1
 
 
 def _host_memory() -> dict[str, int]:
-    """/proc/meminfo in bytes; empty where there is none."""
+    """Return the values of /proc/meminfo in bytes, or {} if it does not exist."""
     found: dict[str, int] = {}
     try:
         with open("/proc/meminfo") as file:

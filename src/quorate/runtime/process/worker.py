@@ -1,12 +1,12 @@
-"""A thread that does work for an event loop, one piece after the other, however busy the loop is.
+"""A worker thread that runs jobs for an event loop in order, and is not starved by a busy loop.
 
-The thread shares the interpreter with the loop. CPython passes its lock to a waiting thread only after that thread has
-waited for a whole switch interval in which the holder never released the lock. A loop releases it for an instant at
-every poll. Measured, a loop with turns of 0.1 ms starved a thread for up to two seconds.
+The thread shares the GIL with the loop. CPython hands the GIL to a waiting thread only after a whole switch interval in
+which the holder never released it. A loop releases it briefly at every poll. In measurements, a loop with iterations of
+0.1 ms starved a thread for up to two seconds.
 
-So when a worker has had work for more than a millisecond, the switch interval is set to its minimum and the worker's
-timers are exact. Its request for the lock is then always made and always honoured. While the loop has time the interval
-stays long, because with a short one the two threads take the lock from each other all the time.
+So when a job has been pending for more than a millisecond, the switch interval is set to its minimum; the worker also
+has no timer slack. Its request for the GIL is then always made and always honored. Otherwise the interval stays long,
+because with a short one the two threads constantly take the GIL from each other.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ Value = TypeVar("Value")
 
 
 class Worker:
-    """Its thread starts with the first work."""
+    """A job queue whose thread starts with the first job."""
 
     __slots__ = ("_given", "_loop", "_name", "_queue", "_taken_back", "_thread", "_watched")
 
@@ -36,10 +36,10 @@ class Worker:
         self._given = 0
         self._taken_back = 0
         self._watched = -1
-        """``_taken_back`` at the last look, -1 while the worker is not watched."""
+        """The value of ``_taken_back`` at the last check, or -1 while the worker is not being watched."""
 
     def do(self, work: Callable[[], Value], done: Callable[[Value], None]) -> None:
-        """Have ``work``, which must not raise, done on the thread, and ``done`` called on the loop with what it returns."""
+        """Run ``work``, which must not raise, on the thread. Then call ``done`` with its result on the event loop."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
@@ -50,13 +50,13 @@ class Worker:
             self._loop.call_later(_WATCH_S, self._watch)
 
     def close(self) -> None:
-        """Wait until all is done, and end the thread."""
+        """Wait for all jobs, and stop the thread."""
         if self._thread is not None:
             self._queue.put(None)
             self._thread.join()
 
     def _watch(self) -> None:
-        """Hurry the thread if it has handed nothing back since the last look."""
+        """Shorten the switch interval if no job has completed since the last check."""
         if self._taken_back == self._given:
             self._watched = -1
             _hurry(self, False)
@@ -69,7 +69,7 @@ class Worker:
         _exact_timers()
         while (given := self._queue.get()) is not None:
             work, done = given
-            # the loop may be closed already when a process ends in a hurry; then nobody waits for the result
+            # The loop may already be closed if the process is exiting. The result is then no longer needed.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._take_back, done, work())
 
@@ -82,13 +82,13 @@ _hurried: set[int] = set()
 
 
 def _hurry(worker: Worker, wanted: bool) -> None:
-    """Shorten the switch interval while any worker wants it."""
+    """Keep the switch interval short while any worker needs that."""
     if wanted != (id(worker) in _hurried):
         (_hurried.add if wanted else _hurried.discard)(id(worker))
         sys.setswitchinterval(_SHORT_INTERVAL_S if _hurried else _LONG_INTERVAL_S)
 
 
 def _exact_timers() -> None:
-    """Ask the kernel to end this thread's timed waits on time instead of up to 50 us late (see the module's text)."""
+    """Remove this thread's timer slack, so that its timed waits end on time instead of up to 50 us late."""
     with contextlib.suppress(OSError), open(f"/proc/{threading.get_native_id()}/timerslack_ns", "w") as file:
         file.write("1")

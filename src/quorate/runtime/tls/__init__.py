@@ -1,1 +1,1 @@
-"""TLS contexts, Java key stores and encrypted streams."""
+"""TLS contexts and Java key stores. The encrypted stream is in ``runtime.net.tls_stream``."""

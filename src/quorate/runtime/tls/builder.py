@@ -58,14 +58,14 @@ def _source(settings: TlsSettings) -> Source:
 
 
 def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequence[str]) -> ssl.SSLContext:
-    """``context``, which from now on offers no more than these. ``protocols``: of PROTOCOLS. ``suites``: Java's names; OpenSSL's choice if there are none.
+    """Restrict ``context`` to ``protocols`` and ``suites`` (Java names; empty for OpenSSL's defaults), and return it.
 
     Raises UsageError if no suite is left.
     """
     allowed = list(protocols)
     if suites:
         others = [openssl_suite(suite) for suite in suites if suite not in SUITES_1_3]
-        # Python cannot choose among the suites of TLS 1.3: it is offered if all of them are wanted
+        # Python cannot select individual TLS 1.3 suites, so TLS 1.3 is offered only if all of them are listed.
         if not SUITES_1_3.issubset(suites) and TLS_1_3 in allowed:
             allowed.remove(TLS_1_3)
         try:
@@ -75,7 +75,8 @@ def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequen
                 allowed.remove(TLS_1_2)
     if not allowed:
         raise UsageError(
-            f"the cipher suites (ssl.ciphersuites) leave none for {' and '.join(protocols)}; TLS 1.3 needs all of {', '.join(sorted(SUITES_1_3))}"
+            f"the cipher suites (ssl.ciphersuites) leave none for {' and '.join(protocols)}; TLS 1.3 needs all of "
+            f"{', '.join(sorted(SUITES_1_3))}"
         )
     context.minimum_version = ssl.TLSVersion.TLSv1_2 if TLS_1_2 in allowed else ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3 if TLS_1_3 in allowed else ssl.TLSVersion.TLSv1_2

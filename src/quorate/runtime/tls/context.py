@@ -1,7 +1,7 @@
-"""TLS for the ports of a process: its certificate, the certificates that it trusts, and new files without a restart.
+"""SSL contexts whose certificates are reloaded without a restart.
 
-An environment that is ``secured`` listens and connects with TLS and is otherwise the same. So no protocol needs to know
-about TLS.
+An environment returned by ``secured`` listens and connects with TLS, and is otherwise the same. So no protocol needs to
+know about TLS.
 """
 
 import logging
@@ -19,18 +19,18 @@ _log = logging.getLogger(__name__)
 
 _POLL_INTERVAL = 1000 * MILLISECOND
 _HOSTS = ("DNS", "IP Address")
-"""Names in a certificate that are hosts'."""
+"""The kinds of subject alternative names that identify a host."""
 _MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}
 
 
 class Source(Protocol):
-    """Files with a certificate, its key, and the authorities that this process believes."""
+    """A set of files with a certificate, its key and the trusted CAs."""
 
     @property
     def paths(self) -> Sequence[str]: ...
 
     def load(self, context: ssl.SSLContext) -> None:
-        """Raises UsageError, which names the file."""
+        """Load the files into ``context``. Raises UsageError, which names the file."""
 
 
 class PemSource:
@@ -60,10 +60,10 @@ class PemSource:
 
 
 class Tls:
-    """The TLS contexts of a process, all with the certificates of one source."""
+    """A group of SSL contexts that share the certificates of one source."""
 
     def __init__(self, source: Source, refused: Callable[[], None] = lambda: None) -> None:
-        """``refused`` is called for each connection that is refused during its handshake."""
+        """Create an empty group. ``refused`` is called for each incoming connection whose handshake fails."""
         self._source = source
         self._seen = self._fingerprint()
         self._contexts: list[_Context] = []
@@ -71,9 +71,13 @@ class Tls:
         self._refused = refused
 
     def context(self, make: Callable[[], ssl.SSLContext], clients: frozenset[str] = frozenset()) -> ssl.SSLContext:
-        """What ``make`` returns, with the certificates. It follows them when the files change. Raises UsageError.
+        """Return the context from ``make``, with the certificates loaded. It is rebuilt when they are reloaded.
 
-        ``clients``: hosts of which a client's certificate must name one; empty if it may name anything.
+        Args:
+            clients: If not empty, a client's certificate must name one of these hosts.
+
+        Raises:
+            UsageError: A file cannot be loaded.
         """
 
         def filled() -> ssl.SSLContext:
@@ -92,7 +96,7 @@ class Tls:
         self._refused()
 
     def _fingerprint(self) -> list[tuple[int, int]]:
-        """Changes when a file does, or its permissions."""
+        """Return a value that changes when a file or its permissions change."""
         found = []
         for path in self._source.paths:
             try:
@@ -103,14 +107,14 @@ class Tls:
         return found
 
     def follow(self, env: Environment) -> None:
-        """Take up the files when they change, for the connections from then on."""
+        """Poll the files, and reload them for new connections when they change."""
         seen = self._fingerprint()
         if seen != self._seen:
             self._seen = seen
             try:
                 renewed = [context.make() for context in self._contexts]
             except UsageError as error:
-                _log.error("the certificates changed and are not taken up: %s", error)
+                _log.error("the certificates changed but could not be reloaded: %s", error)
             else:
                 for context, current in zip(self._contexts, renewed, strict=True):
                     context.current = current
@@ -123,7 +127,7 @@ class Tls:
 
 
 class _Context(ssl.SSLContext):
-    """Stands for ``current``, which is replaced when the certificates change: a listener keeps the context that it began with."""
+    """A proxy for ``current``, which is replaced on reload. A listener keeps the context that it started with."""
 
     make: Callable[[], ssl.SSLContext]
     current: ssl.SSLContext
@@ -139,7 +143,7 @@ class _Context(ssl.SSLContext):
 
 
 class _Accepted(ssl.SSLObject):
-    """A connection that was accepted. It reports a handshake that fails."""
+    """The server side of a TLS connection. It reports failed handshakes and verifies the client's host name."""
 
     port: Tls
     clients: frozenset[str]
@@ -157,7 +161,10 @@ class _Accepted(ssl.SSLObject):
             return
         names = _hosts_of(certificate)
         if not any(_same_host(host.lower(), name) for host in self.clients for name in names):
-            reason = f"the certificate is for {', '.join(names) or 'no host'}, expected one of {', '.join(sorted(self.clients))}"
+            reason = (
+                f"the certificate is for {', '.join(names) or 'no host'}, expected one of "
+                f"{', '.join(sorted(self.clients))}"
+            )
             self.port.refused(reason)
             rejection = ssl.SSLError(reason)
             rejection.reason = reason
@@ -165,14 +172,14 @@ class _Accepted(ssl.SSLObject):
 
 
 def _hosts_of(certificate: dict[str, Any]) -> list[str]:
-    """The common name counts only in a certificate that has no alternative name of a host."""
+    """Return the certificate's host names. The common name counts only if no alternative name identifies a host."""
     names = [name for kind, name in certificate.get("subjectAltName", ()) if kind in _HOSTS]
     common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
     return [name.lower() for name in names or common[-1:]]
 
 
 def _same_host(host: str, name: str) -> bool:
-    """``name`` is that of a certificate. It may begin with ``*`` for one label of a host's name, but not for a part of an address."""
+    """Return whether a certificate's ``name`` matches ``host``. A leading ``*`` matches one label, never an address."""
     address = _address(host)
     if address:
         return address == _address(name)
@@ -181,7 +188,7 @@ def _same_host(host: str, name: str) -> bool:
 
 
 def _address(text: str) -> bytes:
-    """Empty if ``text`` is not an IP address."""
+    """Return the packed IP address, or ``b""`` if ``text`` is not one."""
     try:
         return ip_address(text).packed
     except ValueError:
@@ -189,29 +196,35 @@ def _address(text: str) -> bytes:
 
 
 def accepting(client_certificates: str = NONE) -> ssl.SSLContext:
-    """For a port. ``client_certificates``: NONE, OPTIONAL or REQUIRED."""
+    """Return a server context without certificates. ``client_certificates`` is NONE, OPTIONAL or REQUIRED."""
     context = _plain_context(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = _MODES[client_certificates]
     return context
 
 
 def connecting() -> ssl.SSLContext:
-    """For connections to other members. The system's authorities are not believed."""
+    """Return a context without certificates for connecting to other members. It does not trust the system's CAs."""
     return _plain_context(ssl.PROTOCOL_TLS_CLIENT)
 
 
 def _plain_context(protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    # a certificate that the files name is believed, whether or not they name its issuer
+    # A certificate in the trusted files is trusted even if its issuer is not.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
 def client_context(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
-    """For a client: the authorities that it trusts (the system's if none is named), and the certificate that it shows.
+    """Return a context for a client program.
 
-    Raises UsageError.
+    Args:
+        authority: The file of trusted CAs. If it is empty, the system's CAs are trusted.
+        certificate: The client's own certificate, if any.
+        key: The certificate's key, if it is in a separate file.
+
+    Raises:
+        UsageError: A file cannot be loaded.
     """
     path = authority
     try:
@@ -225,20 +238,21 @@ def client_context(authority: str = "", certificate: str = "", key: str = "") ->
 
 
 def _no_password() -> str:
-    """Instead of OpenSSL's question on the terminal."""
+    """Return an empty password, so that OpenSSL does not prompt on the terminal."""
     return ""
 
 
 def load_error(error: OSError, path: str) -> UsageError:
+    """Return the exception for a certificate file that cannot be loaded."""
     if not isinstance(error, ssl.SSLError):
         return UsageError(f"{path} or its key: {(error.strerror or str(error)).lower()}")
     return UsageError(f"{path}: {describe_ssl_error(error) or 'holds no PEM that OpenSSL can read'}")
 
 
 def describe_ssl_error(error: ssl.SSLError) -> str:
-    """OpenSSL's word for it."""
+    """Return OpenSSL's reason as a short phrase."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate is not accepted: {error.verify_message.lower()}"
     if error.reason == "KEY_VALUES_MISMATCH":
-        return "the key is another certificate's"
+        return "the key does not match the certificate"
     return (error.reason or "").replace("_", " ").lower()

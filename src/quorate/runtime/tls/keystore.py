@@ -1,9 +1,10 @@
-"""TLS as Java programs are told of it: key stores and trust stores, names of protocols and of cipher suites.
+"""Java key stores and trust stores, of type JKS, PKCS12 or PEM.
 
-A store is a file of type JKS, PKCS12 or PEM. Java reads JKS and PKCS12 under either name, since ``keytool`` writes PKCS12 into
-files that are called ``.jks``; so does this module. PKCS12 needs the package ``cryptography``.
+Like Java, this module reads JKS and PKCS12 under either type name, because ``keytool`` writes PKCS12 into files named
+``.jks``. PKCS12 needs the package ``cryptography``.
 
-Sources: sun.security.provider.JavaKeyStore and KeyProtector (the format JKS), KeyStoreFileType and PemReader of Apache ZooKeeper.
+Sources: sun.security.provider.JavaKeyStore and KeyProtector (the JKS format), and Apache ZooKeeper's KeyStoreFileType
+and PemReader.
 """
 
 import hmac
@@ -25,13 +26,13 @@ _SHA1_BYTES = 20
 
 class _Content(NamedTuple):
     key: bytes
-    """PEM: the private key and its chain of certificates; empty if there is none."""
+    """The private key and its certificate chain in PEM, or empty if there is no key."""
     trusted: bytes
-    """DER: the certificates that the owner of the file believes, one after the other."""
+    """The trusted certificates in DER, concatenated."""
 
 
 class KeyStoreSource:
-    """A key store and a trust store. A :class:`quorate.runtime.tls.context.Source`."""
+    """A :class:`quorate.runtime.tls.context.Source` that reads a key store and a trust store."""
 
     def __init__(self, keys: StoreFile, trusted: StoreFile | None) -> None:
         self._keys = keys
@@ -56,8 +57,8 @@ class KeyStoreSource:
 
 
 def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> None:
-    """OpenSSL takes keys from files only. This one is in memory, belongs to this process and has no name on any disk."""
-    from quorate.runtime.process import syscalls  # it loads ctypes, which reading a configuration does not need
+    """Load a key through an anonymous in-memory file, because OpenSSL reads keys only from files."""
+    from quorate.runtime.process import syscalls  # imported late because it loads ctypes
 
     try:
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
@@ -77,14 +78,14 @@ def _bytes(path: str) -> bytes:
 
 
 def _password(file: StoreFile) -> str:
-    """As Apache ZooKeeper's SecretUtils reads it: one newline at the end does not count."""
+    """Return the store's password. As in Apache ZooKeeper's SecretUtils, one trailing newline is ignored."""
     if not file.password_file:
         return file.password
     return _bytes(file.password_file).decode("utf-8", "replace").removesuffix("\n")
 
 
 def _read(file: StoreFile, password: str) -> _Content:
-    """Raises UsageError."""
+    """Read a store of any type. Raises UsageError."""
     data = _bytes(file.path)
     if file.kind == PEM:
         return _Content(data, _certificates(data, file.path))
@@ -101,7 +102,7 @@ def _certificates(pem: bytes, path: str) -> bytes:
     try:
         return b"".join([ssl.PEM_cert_to_DER_cert(block.decode("ascii")) for block in blocks])
     except ValueError:
-        raise UsageError(f"{path}: holds a certificate that is no PEM") from None
+        raise UsageError(f"{path}: holds a certificate that is not valid PEM") from None
 
 
 def _pem(label: str, der: bytes) -> bytes:
@@ -130,7 +131,7 @@ def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
     if store.key is None or store.cert is None:
         return _Content(b"", b"".join([other.certificate.public_bytes(der) for other in others]))
     key = store.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    # certificates of the key's chain have no name of their own; to show them is not to believe them
+    # The certificates of the key's chain have no alias. They are presented to peers, but not trusted.
     chain = [store.cert, *[other for other in others if other.friendly_name is None]]
     named = [other for other in others if other.friendly_name is not None]
     return _Content(
@@ -143,7 +144,7 @@ def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
 
 
 class _JksReader:
-    """Fields of Java's DataOutputStream."""
+    """Reads the fields written by Java's DataOutputStream."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -168,7 +169,7 @@ class _JksReader:
 
 
 def _read_jks(data: bytes, password: str) -> _Content:
-    """Raises ValueError."""
+    """Parse a JKS file. Raises ValueError."""
     secret = password.encode("utf-16-be")
     content, digest = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
     if not hmac.compare_digest(sha1(secret + b"Mighty Aphrodite" + content).digest(), digest):
@@ -179,8 +180,8 @@ def _read_jks(data: bytes, password: str) -> _Content:
     key, trusted = b"", b""
     for _ in range(reader.number()):
         is_key = reader.number() == 1
-        reader.text()  # its alias
-        reader.take(8)  # and when it was made
+        reader.text()  # the alias
+        reader.take(8)  # the creation time
         if not is_key:
             trusted += reader.certificate(version)
             continue
@@ -193,7 +194,7 @@ def _read_jks(data: bytes, password: str) -> _Content:
 
 
 def _unprotected(protected: bytes, secret: bytes) -> bytes:
-    """The key, which is hidden by a stream of digests that begins with a salt."""
+    """Decrypt a JKS key, which is XORed with a chain of SHA-1 digests that starts from a salt."""
     data = elements(elements(protected)[0].content)[1].content
     salt, hidden, check = data[:_SHA1_BYTES], data[_SHA1_BYTES:-_SHA1_BYTES], data[-_SHA1_BYTES:]
     stream, digest = b"", salt
@@ -203,5 +204,5 @@ def _unprotected(protected: bytes, secret: bytes) -> bytes:
     size = len(hidden)
     key = (int.from_bytes(hidden) ^ int.from_bytes(stream[:size])).to_bytes(size)
     if not hmac.compare_digest(sha1(secret + key).digest(), check):
-        raise ValueError("the private key has another password than the store")
+        raise ValueError("the private key has a different password than the store")
     return key
