@@ -37,7 +37,7 @@ def test_found_runs_pass_and_still_meet_their_bug() -> None:
     found_again("txn")
     with (
         bugs("txn")["forgotten-means-aborted"].applied(),
-        pytest.raises(AssertionError, match="aborted, and it is not"),
+        pytest.raises(AssertionError, match="got 'aborted', but the branches are"),
     ):
         found_again("txn")
 

@@ -81,7 +81,7 @@ class NodeVolumes(Volumes):
                 disk.restore_speed()
 
     def open_disk(self, folder: str) -> VirtualDisk:
-        """Return an unused disk on ``folder``. This implements ``kafka.node.Disks``."""
+        """Return an unused disk on ``folder``. This implements ``kafka.log_dir_checks.Disks``."""
         self._opened[folder] += 1
         return self._by_folder[folder][self._opened[folder] - 1]
 

@@ -40,6 +40,7 @@ class ExpiringInstance:
         self._learned: dict[int, int] = {}
         """For each node, the last time that it saw the record written or received a forwarded heartbeat."""
         self._fast_reads_since = 0
+        """The time since which all reads at healthy nodes were fast."""
         self._pending_reads: set[int] = set()
         """The nodes that have not responded to the latest read."""
 
