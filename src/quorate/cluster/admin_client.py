@@ -22,8 +22,8 @@ _LEADER_SECONDS = 40.0
 """The time to wait for a leader to be elected, or to respond."""
 _PAUSE_SECONDS = 0.2
 _NO_LEADER = 503
-_WRONG = 400
-_AGAIN = "then run the same command again to resume"
+_BAD_REQUEST = 400
+_RETRY_HINT = "then run the same command again to resume"
 
 
 def sockets(path: str) -> list[str]:
@@ -107,10 +107,12 @@ class AdminClient:
             reason = response.get("error", "") if isinstance(response, dict) else str(response)
             if status == _NO_LEADER:
                 return None
-            raise QuorateError(f"group {group}: {reason}" if status == _WRONG else f"group {group}: {reason}; {_AGAIN}")
+            raise QuorateError(
+                f"group {group}: {reason}" if status == _BAD_REQUEST else f"group {group}: {reason}; {_RETRY_HINT}"
+            )
 
         if self._until(attempt, self._seconds + _LEADER_SECONDS) is None:
-            raise QuorateError(f"group {group}: {reason}; {_AGAIN}")
+            raise QuorateError(f"group {group}: {reason}; {_RETRY_HINT}")
 
     def _request(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:
         """Send a request to the first reachable member, and return the status and body. Raises QuorateError."""

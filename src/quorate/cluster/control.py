@@ -156,7 +156,7 @@ class ControlServer:
             request = json.loads(line)
             if not isinstance(request, dict):
                 raise ValueError(request)
-            found = self._do(str(request.pop("do", "")), request)
+            found = self._dispatch(str(request.pop("do", "")), request)
         except UsageError as error:
             client.response({"error": str(error)})
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
@@ -172,7 +172,7 @@ class ControlServer:
 
     # ---- Commands
 
-    def _do(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[dict[str, Any]]:
+    def _dispatch(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[dict[str, Any]]:
         """Execute a command. Return its result, or a condition to wait for and its description. Raises UsageError."""
         if what == "members":
             return [self._describe(child) for child in self._children.values()]

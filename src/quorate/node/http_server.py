@@ -31,7 +31,7 @@ def create_http_server(
         env,
         OriginCheck(hosts, _HOSTS_SETTING).protect(route),
         max_body=consul.max_body,
-        larger=consul.larger,
+        on_oversize=consul.larger,
         idle_ms=_IDLE_MS,
         max_connections=_CONNECTIONS_MAX,
         backlog=backlog,

@@ -56,11 +56,11 @@ class KafkaProcess:
         shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
         self._serves = False
         self._metrics: Listener | None = None
-        self._worlds = Transports(env)
+        self._transports = Transports(env)
         config.security.key_source = self._keys
         try:
-            self._worlds = _worlds(env, config)
-            self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._worlds, self._unusable)
+            self._transports = _transports(env, config)
+            self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self.node.start()
@@ -147,7 +147,7 @@ class KafkaProcess:
     def _close(self) -> None:
         if self._metrics is not None:
             self._metrics.close()
-        self._worlds.close()
+        self._transports.close()
         for disk in self._disks:
             disk.close()
         for lock in self._locks:
@@ -171,14 +171,14 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
         yield OpenPort(*config.metrics, "read metrics", "quorate.metrics.address on 127.0.0.1")
 
 
-def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
+def _transports(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
     protocols = {config.controller_protocol, *(listener.protocol for listener in config.listeners)}
     if protocols.isdisjoint(("SSL", "SASL_SSL")):
         return Transports(env)
     # Imported on demand, to keep start-up fast.
-    from quorate.node.kafka_tls import SecureWorlds
+    from quorate.node.kafka_tls import TlsTransports
 
-    return SecureWorlds(env, config)
+    return TlsTransports(env, config)
 
 
 def lock(folder: str) -> int:

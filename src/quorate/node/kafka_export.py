@@ -62,16 +62,16 @@ def export(config: ServerConfig) -> str:
         if read_meta_properties(top) is None:
             # This is a dedicated metadata directory, in which Quorate writes no meta.properties.
             identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
-            _carry_out(
+            _execute(
                 top, loop, [Write(PROPERTIES, 0, [pack_meta_properties(identity, now_ms)]), Sync(PROPERTIES), Sync("")]
             )
         part = f"{_OURS}/export"
-        _carry_out(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
+        _execute(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
         # Apache's old files would interfere. They move aside together with Quorate's log, where neither program reads
         # them.
         old = [each for each in theirs.list("") if not os.path.isdir(f"{theirs.root}/{each}")]
         moves = [Rename(each, f"{_OURS}/before-{each}") for each in old]
-        _carry_out(
+        _execute(
             theirs,
             loop,
             [*moves, Rename(part, name), Sync(""), Rename(_OURS, f"{_OURS}-{image.offset + 1}-{epoch}"), Sync("")],
@@ -99,7 +99,7 @@ def _agree(
     )
     disk.make_folder(folder)
     path = f"{folder}/{own.name}"
-    _carry_out(disk, loop, [Remove(path), Write(path, 0, [snapshot]), Sync(path)])
+    _execute(disk, loop, [Remove(path), Write(path, 0, [snapshot]), Sync(path)])
     chosen = kafka_export_offers.choose(disk.list(folder), config.voters, f"{config.metadata_dir}/{folder}")
     path = f"{folder}/{chosen.name}"
     snapshot = disk.read(path, 0, disk.size(path))
@@ -141,7 +141,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
     return image, epoch_of(found.accepted, sids)
 
 
-def _carry_out(disk: FileDisk, loop: asyncio.AbstractEventLoop, operations: Sequence[Operation]) -> None:
+def _execute(disk: FileDisk, loop: asyncio.AbstractEventLoop, operations: Sequence[Operation]) -> None:
     """Execute disk operations and wait for them. Raises StorageError."""
     ended: asyncio.Future[StorageError | None] = loop.create_future()
     disk.submit(operations, ended.set_result)

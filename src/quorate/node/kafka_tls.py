@@ -14,7 +14,7 @@ _CLIENTS = {"none": NONE, "requested": OPTIONAL, "required": REQUIRED}
 _SECURE = ("SSL", "SASL_SSL")
 
 
-class SecureWorlds(Transports):
+class TlsTransports(Transports):
     """Transports with TLS, whose certificates are reloaded when the files change. Raises UsageError."""
 
     def __init__(self, env: AsyncioEnvironment, config: ServerConfig) -> None:
@@ -51,7 +51,7 @@ class SecureWorlds(Transports):
             TlsSettings(keys, trusted, _CLIENTS[clients], tuple(protocols), tuple(suites), server_names)
         )
         self._tls.append(tls)
-        tls.follow(self._process)
+        tls.watch(self._process)
         return self._process.secured(tls.server(), tls.client())
 
     def _store(self, listener: str, name: str) -> StoreFile | None:

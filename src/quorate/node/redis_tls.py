@@ -24,7 +24,7 @@ class RedisTls:
             raise ConfigError("tls-port needs tls-cert-file and tls-key-file", file)
         ports = ContextBuilder(_settings(config, file, outgoing=False))
         links = ContextBuilder(_settings(config, file, outgoing=True))
-        self.followed = (ports, links)
+        self.watched = (ports, links)
         try:
             self.accepting = ports.server()
             self.connecting = links.client() if tls.replication else None

@@ -70,14 +70,18 @@ class RegistryPart:
         if access.enabled and config.credentials:
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
         page = Page(env, backend, config.page)
-        self._show = access.protect(lambda request: page.route(request) or not_found(), _sees_all)
-        self._lease = access.protect(self._eureka)
-        self._hear = access.protect(self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted)
-        self._names = (
+        self._dashboard_router = access.protect(lambda request: page.route(request) or not_found(), _sees_all)
+        self._eureka_router = access.protect(self._eureka)
+        self._peer_router = access.protect(
+            self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted
+        )
+        self._dns = (
             DnsListener(env, backend, queries, access.anonymous, *split_host_port(config.dns)) if config.dns else None
         )
         # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
-        self.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._lease(request), BODY_MAX)
+        self.endpoints[EUREKA] = Endpoint(
+            "GET,POST,PUT,DELETE", lambda request, rest: self._eureka_router(request), BODY_MAX
+        )
         self.registry.start()
         env.advancing.append(self.registry.health.unheard)
         env.advanced.append(self.registry.health.age)
@@ -85,12 +89,12 @@ class RegistryPart:
     def route(self, request: Request) -> Response | Pending:
         """Handle a request that is not part of Consul's API."""
         if request.path.startswith(EUREKA):
-            return self._lease(request)
-        return self._hear(request) if request.path in PATHS else self._show(request)
+            return self._eureka_router(request)
+        return self._peer_router(request) if request.path in PATHS else self._dashboard_router(request)
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        if self._names is not None:
-            self._names.close()
+        if self._dns is not None:
+            self._dns.close()
         self._eureka.stop()
         self.registry.stop(stopped)
 

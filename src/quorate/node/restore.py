@@ -48,7 +48,7 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
 
 
-def _empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
+def _require_empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
     """Raise UsageError if ``folder`` contains anything other than ``but``."""
     try:
         there = sorted(set(os.listdir(folder)) - set(but))
@@ -58,7 +58,7 @@ def _empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
         raise UsageError(f"{folder} holds {there[0]}: a backup is restored to an empty data folder")
 
 
-def _stopped(members: Sequence[tuple[str, int]]) -> None:
+def _require_stopped(members: Sequence[tuple[str, int]]) -> None:
     """Raise UsageError if any of the members is running.
 
     A running member and a restored one would form one cluster, and one of them would lose its data.
@@ -75,7 +75,7 @@ def _stopped(members: Sequence[tuple[str, int]]) -> None:
 
 
 @contextmanager
-def _whole(data_dir: str, name: str) -> Iterator[str]:
+def _atomic_folder(data_dir: str, name: str) -> Iterator[str]:
     """Yield a temporary directory, then atomically move its subdirectory ``name`` into ``data_dir``.
 
     The files belong to the owner of ``data_dir``, even if root restores them.
@@ -92,8 +92,8 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     """Restore a ZooKeeper member. Zxids and versions are bumped ``times`` times, so that no two restores share any."""
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
-        _empty(os.path.join(folder, FOLDER), ())
-    _stopped([(server.election.host, server.election.port) for server in config.servers])
+        _require_empty(os.path.join(folder, FOLDER), ())
+    _require_stopped([(server.election.host, server.election.port) for server in config.servers])
     if not os.path.isdir(os.path.join(backup, FOLDER)):
         raise UsageError(f"{backup} has no folder {FOLDER}, expected a backup of an ensemble")
     with opened(backup) as disk:
@@ -105,7 +105,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     assert tree is not None
     for _ in range(times):
         tree.renew()
-    with _whole(config.data_dir, FOLDER) as folder:
+    with _atomic_folder(config.data_dir, FOLDER) as folder:
         write(folder, tree)
     return f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
 
@@ -115,8 +115,8 @@ def _kv(file: str, backup: str, times: int) -> str:
     config = nodeconfig.load(file).kv
     if config is None:
         raise UsageError(f"{file}: there is no table kv, whose data could be restored")
-    _empty(config.data_dir)
-    _stopped([split_host_port(member.addresses[PEER]) for member in config.members])
+    _require_empty(config.data_dir)
+    _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     found: list[tuple[int, int, KvStateMachine]] = []
     with opened(backup) as disk:
         groups = [str(number) for number in range(1, len(config.shards) + 1)]
@@ -140,11 +140,11 @@ def _kv(file: str, backup: str, times: int) -> str:
             machine = restorer.machine
             for command in commands:
                 machine.apply(command)
-            _belongs(machine, config, number)
+            _check_key_range(machine, config, number)
             for _ in range(times):
                 renew(machine)
             found.append((number, index, machine))
-    with _whole(config.data_dir, "groups") as folder:
+    with _atomic_folder(config.data_dir, "groups") as folder:
         asyncio.run(_write(folder, config, found))
     keys = sum(len(machine.store.current) for _, _, machine in found)
     return (
@@ -153,7 +153,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     )
 
 
-def _belongs(machine: KvStateMachine, config: KvConfig, number: int) -> None:
+def _check_key_range(machine: KvStateMachine, config: KvConfig, number: int) -> None:
     """Raise UsageError if the shard has a key outside its configured range."""
     start, end = config.shards[number - 1], (*config.shards, b"")[number]
     for key in machine.store.current:

@@ -95,8 +95,8 @@ class SentinelProcess:
             config.my_id = os.urandom(20).hex()
             self._state.save_now()
         log.info("Sentinel ID is %s", config.my_id)
-        for tls in self._tls.followed if self._tls is not None else ():
-            tls.follow(env)
+        for tls in self._tls.watched if self._tls is not None else ():
+            tls.watch(env)
         exposure.warn(open_ports(config, self._clients.users.open))
         self._monitor.start()
         env.report_role(_ROLE)
@@ -155,7 +155,7 @@ class SentinelProcess:
         self._scripts.stop()
         self._resolver.close()
         self._worker.close()
-        for tls in self._tls.followed if self._tls is not None else ():
+        for tls in self._tls.watched if self._tls is not None else ():
             tls.close()
         stopped()
 
@@ -252,4 +252,4 @@ class _Process(ServerProcess):
                 return (error.strerror or str(error)).lower()
             return ""
 
-        self._worker.do(write, done)
+        self._worker.submit(write, done)

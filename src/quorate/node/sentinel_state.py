@@ -37,7 +37,7 @@ class StateFile:
             self._note(*result)
             done(result[0])
 
-        self._worker.do(lambda: self._replaced(text), written)
+        self._worker.submit(lambda: self._replaced(text), written)
 
     def save_now(self) -> None:
         """Write the current configuration and wait. Failures are logged."""

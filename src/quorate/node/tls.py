@@ -27,7 +27,7 @@ class NodeTls:
             tls = self._tls = ContextBuilder(settings)
             self.clients = env.secured(tls.server(), None)
             self.members = env.secured(tls.server(REQUIRED), tls.client())
-            tls.follow(env)
+            tls.watch(env)
 
     def close(self) -> None:
         if self._tls is not None:

@@ -118,16 +118,18 @@ class MemberProcess:
         env, config = self._env, self._config
         clients = members = env
         secured = None
-        how = config.secure
-        if how is not None:
-            context = self._follow(ContextBuilder(how, self._refused)).server()
+        tls_settings = config.secure
+        if tls_settings is not None:
+            context = self._watch(ContextBuilder(tls_settings, self._refused)).server()
             secured = env.secured(context, None)
             clients = env.secured(context, None, allow_plaintext=True) if config.port_unification else env
-        how = config.members_tls
-        if how is not None:
-            tls = self._follow(ContextBuilder(how))
+        tls_settings = config.members_tls
+        if tls_settings is not None:
+            tls = self._watch(ContextBuilder(tls_settings))
             if config.ssl_quorum or config.quorum_port_unification:
-                hosts = frozenset([server.quorum.host for server in config.servers] if how.client_names else [])
+                hosts = frozenset(
+                    [server.quorum.host for server in config.servers] if tls_settings.client_names else []
+                )
                 calling = tls.client() if config.ssl_quorum else None
                 accepted = tls.server(hosts=hosts)
                 members = env.secured(accepted, calling, config.quorum_port_unification)
@@ -136,9 +138,9 @@ class MemberProcess:
                 self._admin = env.secured(context, None, allow_plaintext=not config.admin_https)
         return Ports(clients, secured, members)
 
-    def _follow(self, tls: ContextBuilder) -> ContextBuilder:
+    def _watch(self, tls: ContextBuilder) -> ContextBuilder:
         self._tls.append(tls)
-        tls.follow(self._env)
+        tls.watch(self._env)
         return tls
 
     def _refused(self) -> None:
@@ -214,8 +216,8 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
         yield OpenPort(host, port, "read metrics", "metricsProvider.httpHost=127.0.0.1")
 
 
-def _needs_certificate(how: TlsSettings | None) -> bool:
-    return how is not None and how.client_certificates == REQUIRED
+def _needs_certificate(tls_settings: TlsSettings | None) -> bool:
+    return tls_settings is not None and tls_settings.client_certificates == REQUIRED
 
 
 def _warn_of_passwords(config: MemberConfig) -> None:

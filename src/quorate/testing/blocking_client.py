@@ -19,7 +19,7 @@ class BlockingClient:
     def __init__(self) -> None:
         self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster has ended"))
 
-    def do(self, work: Callable[[AsyncioEnvironment], Coroutine[Any, Any, Value]]) -> Value:
+    def run(self, work: Callable[[AsyncioEnvironment], Coroutine[Any, Any, Value]]) -> Value:
         """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError after 20 s."""
 
         async def run() -> Value:

@@ -43,7 +43,7 @@ class Kafka(Service):
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """Return the broker that leads a partition. Raises ClusterError if there is none."""
-        for found in self._client.do(self._topics):
+        for found in self._client.run(self._topics):
             for led in found["partitions"]:
                 if (found["name"], led["partition_index"]) == (topic, partition) and led["leader_id"] > 0:
                     return self[led["leader_id"]]
@@ -65,7 +65,7 @@ class Kafka(Service):
                     response = await self._request(env, address, Api.DELETE_GROUPS, 2, request)
                     _check(response["results"], "group_id", ErrorCode.GROUP_ID_NOT_FOUND)
 
-        self._client.do(work)
+        self._client.run(work)
 
 
 def _check(results: list[Message], name: str, gone: ErrorCode) -> None:

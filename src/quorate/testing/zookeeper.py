@@ -37,7 +37,7 @@ class ZooKeeper(Service):
             async with session(env, self.hosts, id, password):
                 """No request is needed."""
 
-        self._client.do(work)
+        self._client.run(work)
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, removing expired TTL nodes and empty containers, and expiring sessions without a client.
@@ -58,7 +58,7 @@ class ZooKeeper(Service):
                 async with session(env, address):
                     """No request is needed."""
 
-        self._client.do(work)
+        self._client.run(work)
 
     def reset(self) -> None:
         """Delete all znodes except those of the servers and the registry."""
@@ -73,7 +73,7 @@ class ZooKeeper(Service):
                             f"the ensemble cannot be emptied: it returned the error codes {sorted(codes)}"
                         )
 
-        self._client.do(work)
+        self._client.run(work)
 
     async def _found(self, client: Client) -> list[str]:
         """Return the paths of all znodes to delete, parents first."""

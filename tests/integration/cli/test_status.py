@@ -134,7 +134,7 @@ def test_a_member_is_asked_only_what_it_understands(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Servers log each request that is none of theirs, and health checks come for ever."""
-    monkeypatch.setattr(status, "_GUESS", 10.0)
+    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
     asked: list[bytes] = []
 
     def answer(word: bytes) -> bytes:
@@ -149,7 +149,7 @@ def test_a_member_is_asked_only_what_it_understands(
 def test_a_member_whose_service_is_known_is_not_asked_everything_again(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status, "_GUESS", 10.0)
+    monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
     asked: list[bytes] = []
 
     def redis(word: bytes) -> bytes:

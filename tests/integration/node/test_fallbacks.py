@@ -114,10 +114,10 @@ def test_key_stores_load(missing: str, tmp_path: Path) -> None:
     code = """
 import socket, ssl, sys
 from quorate.runtime.process import syscalls
-from quorate.runtime.tls.keystore import Stores
+from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.security.tls_settings import StoreFile
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-Stores(StoreFile(sys.argv[1], "PEM"), None).load(context)
+KeyStoreSource(StoreFile(sys.argv[1], "PEM"), None).load(context)
 context.wrap_socket(socket.socket(fileno=0), server_side=True).sendall(", ".join(syscalls.missing()).encode())
 """
     context = ssl.create_default_context()

@@ -101,13 +101,13 @@ def test_mistakes_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytes
 WATCHED = """
 import os, sys
 from quorate.security.tls_settings import StoreFile
-from quorate.runtime.tls.keystore import Stores
+from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.runtime.tls.context import accepting
 context = accepting()
-Stores(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
+KeyStoreSource(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
 written = []
 sys.addaudithook(lambda event, seen: written.append(seen) if event == "open" and seen[2] & (os.O_WRONLY | os.O_RDWR) else None)
-Stores(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
+KeyStoreSource(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
 print([path for path, *_ in written if not isinstance(path, int)])
 """
 

@@ -113,7 +113,7 @@ def test_the_command_says_what_was_visited(capsys: pytest.CaptureFixture[str]) -
 )
 def test_the_command_says_which_bound_ended_it(bound: str, value: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explore", "zab", bound, value]) == 0
-    assert f"no violation in what was visited; {bound} ended it" in capsys.readouterr().out
+    assert f"no violation in the visited states; stopped by {bound}" in capsys.readouterr().out
 
 
 def test_the_command_draws_a_violation_and_fails(

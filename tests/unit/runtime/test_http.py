@@ -325,10 +325,10 @@ def test_a_client_that_sends_too_much_can_read_why(head: bytes) -> None:
 
 
 def test_a_router_may_take_larger_bodies_or_refuse_them_in_its_own_words() -> None:
-    def larger(request: Request, size: int) -> Response | None:
+    def on_oversize(request: Request, size: int) -> Response | None:
         return None if request.path == "/large" and size <= 20 else Response(413, b"too large: %d" % size)
 
-    server = HttpServer(World(), echo, max_body=10, larger=larger)
+    server = HttpServer(World(), echo, max_body=10, on_oversize=on_oversize)
     client = Client(server)
     client.send("POST", "/large", b"x" * 20)
     assert client.receive()[0] == 200

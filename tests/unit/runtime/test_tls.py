@@ -77,5 +77,5 @@ def test_a_file_is_taken_up_though_it_keeps_its_time_of_modification(tls: Tls, t
         return trusted.stat().st_ctime_ns != before.st_ctime_ns
 
     wait_until(set_back, 30.0, "the file system's clock moves")
-    tls.follow(Mock(now=lambda: 0))
+    tls.watch(Mock(now=lambda: 0))
     assert not admits(port, certificate)

@@ -17,9 +17,9 @@ from quorate.verification.explorer.zab import Bounds, ZabSpace
 from quorate.verification.explorer.zab_trace_format import format_trace
 
 _WHY: Final = {
-    "states": "no violation in what was visited; --max-states ended it",
-    "depth": "no violation in what was visited; --depth ended it",
-    "time": "no violation in what was visited; --time-budget ended it",
+    "states": "no violation in the visited states; stopped by --max-states",
+    "depth": "no violation in the visited states; stopped by --depth",
+    "time": "no violation in the visited states; stopped by --time-budget",
 }
 
 

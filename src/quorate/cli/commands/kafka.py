@@ -1,4 +1,4 @@
-"""``quorate kafka SERVER.PROPERTIES``: one Kafka node in the foreground, from Kafka's own configuration file."""
+"""``quorate kafka SERVER.PROPERTIES``: runs one Kafka node in the foreground, from a Kafka configuration file."""
 
 import argparse
 import logging

@@ -126,7 +126,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return its exit status. Raises UsageError or QuorateError."""
     options = {"timeout": arguments.timeout, "tls": tls.context(arguments), "token": token_of(arguments)}
     if arguments.action == "register" and arguments.ttl:
-        return asyncio.run(_stay(aio.Client(address_of(arguments), **options), arguments))
+        return asyncio.run(_register_with_ttl(aio.Client(address_of(arguments), **options), arguments))
     action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
     with Client(address_of(arguments), **options) as client:
         return action(client, arguments)
@@ -153,7 +153,10 @@ def _show(client: Client, arguments: argparse.Namespace) -> int:
         for one in found:
             _print_json(asdict(one))
     else:
-        rows = [(one.id, _place(one), one.status, ",".join(one.tags), one.node, _why(one)) for one in found]
+        rows = [
+            (one.id, _format_address(one), one.status, ",".join(one.tags), one.node, _check_output(one))
+            for one in found
+        ]
         sys.stdout.write(table([("ID", "ADDRESS", "STATUS", "TAGS", "NODE", "OUTPUT"), *rows]))
     return 0
 
@@ -173,10 +176,10 @@ def _watch(client: Client, arguments: argparse.Namespace) -> int:
             there = {_key(one) for one in found}
             for one in before:
                 if _key(one) not in there:
-                    _print_line(f"{one.id}\t{_place(one)}\tgone")
+                    _print_line(f"{one.id}\t{_format_address(one)}\tgone")
             for one in found:
                 if one not in before:
-                    _print_line(f"{one.id}\t{_place(one)}\t{one.status}")
+                    _print_line(f"{one.id}\t{_format_address(one)}\t{one.status}")
         sys.stdout.flush()
         before = found
         if number == arguments.count:
@@ -193,7 +196,7 @@ def _register(client: Client, arguments: argparse.Namespace) -> int:
     return 0
 
 
-async def _stay(client: aio.Client, arguments: argparse.Namespace) -> int:
+async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) -> int:
     """Register an instance, and keep it alive until a signal arrives."""
     ended = asyncio.Event()
     async with client:
@@ -230,12 +233,12 @@ def _key(one: ServiceInstance) -> tuple[str, str, str]:
     return one.node, one.id, one.address
 
 
-def _why(one: ServiceInstance) -> str:
+def _check_output(one: ServiceInstance) -> str:
     """Return the first line of the failing check's output."""
     return "" if one.healthy else one.output.partition("\n")[0]
 
 
-def _place(one: ServiceInstance) -> str:
+def _format_address(one: ServiceInstance) -> str:
     host = f"[{one.address}]" if ":" in one.address else one.address
     return f"{host}:{one.port}" if one.port else host
 

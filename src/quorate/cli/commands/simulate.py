@@ -77,11 +77,11 @@ def run(arguments: argparse.Namespace) -> int:
             raise UsageError("--seed must not be negative")
         if arguments.seeds is not None:
             raise UsageError("--seed is one run and --seeds many: expected one of them")
-        return _one(arguments, simulation, changes)
+        return _run_one(arguments, simulation, changes)
     for name in ("trace", "trace_json", "shrink"):
         if getattr(arguments, name):
             raise UsageError(f"--{name.replace('_', '-')} is for one run: name it with --seed")
-    return _many(arguments, place, changes)
+    return _run_many(arguments, place, changes)
 
 
 def _changes(arguments: argparse.Namespace) -> dict[str, object]:
@@ -128,7 +128,7 @@ def parse_seeds(text: str) -> tuple[Iterable[int], int]:
     return (seed for each in ranges for seed in each), sum(map(len, ranges))
 
 
-def _many(arguments: argparse.Namespace, place: str, changes: dict[str, object]) -> int:
+def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, object]) -> int:
     budget = seconds("--time-budget", arguments.time_budget)
     seeds, count = parse_seeds(arguments.seeds or SEEDS_DEFAULT)
     workers = min(arguments.workers or len(os.sched_getaffinity(0)), count)
@@ -219,7 +219,7 @@ class _Progress:
 # ---- One run
 
 
-def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[str, object]) -> int:
+def _run_one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[str, object]) -> int:
     seed: int = arguments.seed
     guarded = GuardedSimulation(simulation)
     options = options_with(simulation, seed, changes)

@@ -1,4 +1,4 @@
-"""``quorate zookeeper ZOO.CFG``: one member in the foreground, from Apache ZooKeeper's own configuration file."""
+"""``quorate zookeeper ZOO.CFG``: runs one member in the foreground, from an Apache ZooKeeper configuration file."""
 
 import argparse
 import logging

@@ -99,7 +99,7 @@ class HttpConnection:
         elif self._server.slicer.full():
             self._postpone(data)
         else:
-            self._take(data)
+            self._process(data)
 
     def _postpone(self, data: bytes) -> None:
         if self._finished:
@@ -111,7 +111,7 @@ class HttpConnection:
 
     def _handle_deferred(self) -> None:
         deferred, self._deferred = self._deferred, []
-        self._take(b"".join(deferred))
+        self._process(b"".join(deferred))
         if self._counted:
             self._count()
         self._resume_reading()
@@ -130,7 +130,7 @@ class HttpConnection:
             if self._connection is not None:
                 self._connection.resume_reading()
 
-    def _take(self, data: bytes) -> None:
+    def _process(self, data: bytes) -> None:
         if self._finished:
             return
         if self._parser is None:
@@ -142,7 +142,7 @@ class HttpConnection:
             from quorate.net.http.parser import RequestParser
 
             assert self._connection is not None, "data comes only while connected"
-            self._parser = RequestParser(self._connection.peer, self._server.max_body, self._server.larger)
+            self._parser = RequestParser(self._connection.peer, self._server.max_body, self._server.on_oversize)
         self._parser.feed(data)
         if self._pending is not None or self._turn:
             self._stop_reading()
@@ -310,9 +310,9 @@ class HttpConnection:
         """Defer further parsing to a later event loop iteration if the time slice is used up."""
         if self._server.slicer.full():
             self._turn = True
-            self._server.slicer.wait(self._take_turn)
+            self._server.slicer.wait(self._resume_parsing)
 
-    def _take_turn(self) -> None:
+    def _resume_parsing(self) -> None:
         self._turn = False
         self._run()
         self._resume_reading()

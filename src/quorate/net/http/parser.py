@@ -34,14 +34,14 @@ class InvalidRequestError(Exception):
 
 
 class RequestParser:
-    """The parser of one connection. It rejects a body of more than ``max_body`` bytes unless ``larger`` accepts it."""
+    """The parser of one connection. It rejects a body of more than ``max_body`` bytes unless ``on_oversize`` accepts it."""
 
-    __slots__ = ("_body", "_chunks", "_h11", "_larger", "_max_body", "_peer", "_request")
+    __slots__ = ("_body", "_chunks", "_h11", "_max_body", "_on_oversize", "_peer", "_request")
 
-    def __init__(self, peer: tuple[str, int], max_body: int, larger: OversizeHandler | None) -> None:
+    def __init__(self, peer: tuple[str, int], max_body: int, on_oversize: OversizeHandler | None) -> None:
         self._peer = peer
         self._max_body = max_body
-        self._larger = larger
+        self._on_oversize = on_oversize
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
         self._request: h11.Request | None = None
         """The request that is being read or handled."""
@@ -115,8 +115,8 @@ class RequestParser:
         rejection: Response | None = error_response(
             413, f"request body too large: expected at most {self._max_body} bytes"
         )
-        if self._larger is not None:
-            rejection = self._larger(_decode(self._request, b"", self._peer), size)
+        if self._on_oversize is not None:
+            rejection = self._on_oversize(_decode(self._request, b"", self._peer), size)
         if rejection is not None:
             raise InvalidRequestError(rejection, sending=not self._h11.they_are_waiting_for_100_continue)
 

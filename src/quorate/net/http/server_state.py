@@ -42,10 +42,10 @@ class ServerState:
         "environment",
         "heads",
         "idle",
-        "larger",
         "limiter",
         "max_body",
         "max_connections",
+        "on_oversize",
         "router",
         "slicer",
         "waiting",
@@ -57,7 +57,7 @@ class ServerState:
         router: Router,
         *,
         max_body: int = MAX_BODY_BYTES,
-        larger: OversizeHandler | None = None,
+        on_oversize: OversizeHandler | None = None,
         idle_ms: int = IDLE_MS,
         max_connections: int = 256,
         backlog: Backlog | None = None,
@@ -68,7 +68,7 @@ class ServerState:
         """Deferred responses, except those of blocking queries, which have their own timers."""
         self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
-        self.larger = larger
+        self.on_oversize = on_oversize
         self.idle = idle_ms * MILLISECOND
         self.max_connections = max_connections
         self.connections = 0

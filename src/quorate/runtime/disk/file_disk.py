@@ -126,7 +126,7 @@ class DiskFile:
         if length <= _INLINE_BYTES and self.file.in_memory(offset, length):
             self._loop.call_soon(done, read())
         else:
-            self._reader.do(read, done)
+            self._reader.submit(read, done)
 
     def peek(self, offset: int, length: int) -> Piece | None:
         return self.file.peek(offset, length)
@@ -432,7 +432,7 @@ class FileDisk:
                 return failure(full, error)
             return None
 
-        self._remover.do(remove, removed)
+        self._remover.submit(remove, removed)
 
     def _forget(self, path: str, folder: bool) -> None:
         """Drop a discarded path from both caches. A later write would otherwise go to the removed file."""
@@ -517,7 +517,7 @@ class FileDisk:
             error = self._writer_error = self._execute(batch, self._sync_now)
             return error
 
-        self._writer.do(work, self._finished)
+        self._writer.submit(work, self._finished)
 
 
 def _complete(batch: Sequence[_Submission], error: StorageError | None) -> None:

@@ -69,7 +69,7 @@ class BackgroundSyncer:
                 else:
                     self._in_flight[self._next] = flush
                     continue
-            self._worker.do(_sync(flush.file), self._completion(flush))
+            self._worker.submit(_sync(flush.file), self._completion(flush))
 
     def _completion(self, flush: _Flush) -> Flushed:
         def complete(error: OSError | None) -> None:

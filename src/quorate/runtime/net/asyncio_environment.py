@@ -189,7 +189,7 @@ class AsyncioEnvironment:
         except asyncio.CancelledError:
             stream.abort()
             raise
-        stream.given_up(reason)
+        stream.abandon(reason)
         if stream.made:
             return
         try:

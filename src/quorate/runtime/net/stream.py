@@ -209,7 +209,7 @@ class Stream(asyncio.BaseProtocol):
     async def ready(self) -> None:
         """Wait until an outgoing connection has been passed to its handler. Raises OSError."""
 
-    def given_up(self, reason: str) -> None:
+    def abandon(self, reason: str) -> None:
         """Abandon a connection attempt, which may have succeeded just as it timed out.
 
         uvloop then closes the transport without calling ``connection_lost``. asyncio calls it, and that call is

@@ -43,7 +43,7 @@ class UrlCache:
         if not self._reading:
             self._reading = True
             self._timer.cancel()
-            self._worker.do(self._try, self._end)
+            self._worker.submit(self._try, self._end)
 
     def _try(self) -> bytes | Exception:
         try:

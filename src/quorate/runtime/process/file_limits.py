@@ -1,7 +1,7 @@
 """The process's limit on open files and connections (``ulimit -n``).
 
 Clients must not use up all descriptors: a member stops if its log cannot open the next file, and is isolated if it
-cannot connect to its peers. So clients are rejected when ``KEPT`` or fewer descriptors are left, and connections to
+cannot connect to its peers. So clients are rejected when ``RESERVED`` or fewer descriptors are left, and connections to
 member ports when half as many are left. Many clients may connect at once, before the first can be rejected. For that
 case, a few descriptors are held open as a reserve for files.
 """
@@ -13,7 +13,7 @@ import resource
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-KEPT: Final = 32
+RESERVED: Final = 32
 """The descriptors kept for files and member connections. With a low limit, a quarter of it is kept."""
 _HELD: Final = 8
 _held: list[int] = []
@@ -33,7 +33,7 @@ def for_clients() -> int:
     The kernel assigns the lowest free number, so a higher one means that few are left.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return 1 << 31 if limit == resource.RLIM_INFINITY else limit - min(KEPT, limit // 4)
+    return 1 << 31 if limit == resource.RLIM_INFINITY else limit - min(RESERVED, limit // 4)
 
 
 def for_members() -> int:
@@ -42,7 +42,7 @@ def for_members() -> int:
     Those need a limit too, because any host can connect there.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return 1 << 31 if limit == resource.RLIM_INFINITY else limit - min(KEPT, limit // 4) // 2
+    return 1 << 31 if limit == resource.RLIM_INFINITY else limit - min(RESERVED, limit // 4) // 2
 
 
 def for_files() -> int:

@@ -26,27 +26,27 @@ Value = TypeVar("Value")
 class Worker:
     """A job queue whose thread starts with the first job."""
 
-    __slots__ = ("_given", "_loop", "_name", "_queue", "_taken_back", "_thread", "_watched")
+    __slots__ = ("_completed", "_loop", "_name", "_queue", "_submitted", "_thread", "_watched")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         self._loop = loop
         self._name = name
         self._thread: threading.Thread | None = None
         self._queue: SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]] | None] = SimpleQueue()
-        self._given = 0
-        self._taken_back = 0
+        self._submitted = 0
+        self._completed = 0
         self._watched = -1
-        """The value of ``_taken_back`` at the last check, or -1 while the worker is not being watched."""
+        """The value of ``_completed`` at the last check, or -1 while the worker is not being watched."""
 
-    def do(self, work: Callable[[], Value], done: Callable[[Value], None]) -> None:
+    def submit(self, work: Callable[[], Value], done: Callable[[Value], None]) -> None:
         """Run ``work``, which must not raise, on the thread. Then call ``done`` with its result on the event loop."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
-        self._given += 1
+        self._submitted += 1
         self._queue.put((work, done))
         if self._watched < 0:
-            self._watched = self._taken_back
+            self._watched = self._completed
             self._loop.call_later(_WATCH_S, self._watch)
 
     def close(self) -> None:
@@ -57,12 +57,12 @@ class Worker:
 
     def _watch(self) -> None:
         """Shorten the switch interval if no job has completed since the last check."""
-        if self._taken_back == self._given:
+        if self._completed == self._submitted:
             self._watched = -1
             _hurry(self, False)
             return
-        _hurry(self, self._watched == self._taken_back)
-        self._watched = self._taken_back
+        _hurry(self, self._watched == self._completed)
+        self._watched = self._completed
         self._loop.call_later(_WATCH_S, self._watch)
 
     def _work(self) -> None:
@@ -71,10 +71,10 @@ class Worker:
             work, done = given
             # The loop may already be closed if the process is exiting. The result is then no longer needed.
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._take_back, done, work())
+                self._loop.call_soon_threadsafe(self._complete, done, work())
 
-    def _take_back(self, done: Callable[[Any], None], result: object) -> None:
-        self._taken_back += 1
+    def _complete(self, done: Callable[[Any], None], result: object) -> None:
+        self._completed += 1
         done(result)
 
 

@@ -106,7 +106,7 @@ class Tls:
                 found.append((0, 0))
         return found
 
-    def follow(self, env: Environment) -> None:
+    def watch(self, env: Environment) -> None:
         """Poll the files, and reload them for new connections when they change."""
         seen = self._fingerprint()
         if seen != self._seen:
@@ -119,7 +119,7 @@ class Tls:
                 for context, current in zip(self._contexts, renewed, strict=True):
                     context.current = current
                 _log.info("new certificates are in use")
-        self._timer = env.call_at(env.now() + _POLL_INTERVAL, lambda: self.follow(env))
+        self._timer = env.call_at(env.now() + _POLL_INTERVAL, lambda: self.watch(env))
 
     def close(self) -> None:
         if self._timer is not None:
