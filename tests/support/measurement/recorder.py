@@ -59,7 +59,7 @@ class Recorder:
             "quorate.common.toml": {"Table.__init__": self._table},
             "quorate.sentinel.config.file": {"_Line.__new__": self._directive},
             "quorate.kafka.config.definitions": {"check_topic": self._topic},
-            "quorate.cli.main": {"_say": self._error},
+            "quorate.cli.main": {"_report": self._error},
         }
         """By module and function: what is called, with the result and the arguments, after the function returns."""
         sys.meta_path.insert(0, self)
