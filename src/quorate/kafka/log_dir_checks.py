@@ -1,6 +1,6 @@
-"""The checks of ``log.dirs`` and ``metadata.log.dir`` at start-up: which node and cluster the folders belong to.
+"""The start-up checks of ``log.dirs`` and ``metadata.log.dir``: the node and the cluster that the folders belong to.
 
-Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also refuses a folder that was never
+Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also rejects a folder that was never
 formatted. Quorate formats such a folder, unless the folder holds partitions.
 """
 
@@ -26,11 +26,14 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 Disks = Callable[[str], LogDisk]
-"""Returns a disk on a folder, which is made if it is missing. Each call returns a new disk with its own queue."""
+"""Returns a disk on a folder, which is created if it is missing. Each call returns a new disk with its own queue."""
 
 
 class StorageDirectory(NamedTuple):
-    """``identity`` is new if the folder has no ``meta.properties``. ``failure``: why it is unusable, else empty."""
+    """A log or metadata directory.
+
+    ``identity`` is new if it has no ``meta.properties``. ``failure`` says why it is unusable, and is otherwise empty.
+    """
 
     path: str
     disk: LogDisk
@@ -39,7 +42,11 @@ class StorageDirectory(NamedTuple):
 
 
 class StorageDirectories:
-    """``logs``: the entries of ``log.dirs``, in order. ``metadata``: a controller's ``metadata.log.dir``, else None.
+    """The node's directories, checked against each other and against the configuration.
+
+    Attributes:
+        logs: The entries of ``log.dirs``, in order.
+        metadata: A controller's ``metadata.log.dir``, and otherwise None.
 
     Args:
         unusable: Log directories that the process could not create or lock, with the reasons.
@@ -68,7 +75,8 @@ class StorageDirectories:
         if config.broker and failures.keys() >= set(config.log_dirs):
             raise StorageError(f"no log directory can be used: {'; '.join(failures.values())}")
         if self._with_partitions and not self._found:
-            # beside a known folder it is a new disk to which partitions were moved; their topic ids are checked later
+            # Next to a known folder, it would be a new disk to which partitions were moved. Their topic ids are checked
+            # later.
             raise UsageError(
                 f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
                 " is unknown: restore the file, or move the partitions away"
@@ -84,7 +92,9 @@ class StorageDirectories:
         self.metadata = folders[config.metadata_dir] if config.controller else None
 
     def format_metadata_folder(self, failed: Callable[[str], None]) -> None:
-        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so as for any log directory."""
+        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so because it is a log
+        directory.
+        """
         folder = self.metadata
         if folder is None or folder.path in self._found or (self._config.broker and folder in self.logs):
             return
@@ -140,14 +150,18 @@ class StorageDirectories:
         return cluster_id
 
     def _require_metadata(self, disks: Disks) -> None:
-        """The only controller cannot get its metadata from another node: it would begin an empty cluster."""
+        """Raise UsageError if the only controller has partitions but no metadata.
+
+        It cannot get the metadata from another node, and would start an empty cluster.
+        """
         root = self._config.metadata_dir
         if not self._with_partitions or disks(f"{root}/{member.FOLDER}").list(""):
             return
         if not _apache_files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
             raise UsageError(
                 f"{self._with_partitions[0]} holds partitions, but the only controller finds no metadata in"
-                f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the partitions away"
+                f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the "
+                "partitions away"
             )
 
     def _new_identity(self) -> MetaProperties:
@@ -159,11 +173,11 @@ def _holds_metadata(disk: Disk) -> bool:
 
 
 def _apache_files(names: list[str]) -> list[str]:
-    """Apache Kafka's segments and snapshots among the names in ``__cluster_metadata-0``."""
+    """Return Apache Kafka's segments and snapshots among the file names in ``__cluster_metadata-0``."""
     return [name for name in names if name.endswith((".log", ".checkpoint"))]
 
 
 def _new_cluster(config: "ServerConfig") -> str:
-    """The id of a cluster that was never formatted. All its nodes compute the same one."""
+    """Return the id for a cluster that was never formatted. All its nodes compute the same one."""
     voters = ",".join(sorted(f"{host}:{port}" for host, port in config.voters.values()))
     return id_text(blake2b(voters.encode(), digest_size=16).digest())

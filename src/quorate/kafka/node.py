@@ -1,6 +1,6 @@
-"""One Kafka node: a controller, a broker, or both, composed of their parts.
+"""One Kafka node: a controller, a broker, or both. Mirrors Kafka's ``KafkaRaftServer`` and ``BrokerServer``.
 
-It does no I/O of its own: ``node.kafka`` gives it real disks and connections, ``simulation.kafka`` virtual ones.
+It does no I/O of its own. ``node.kafka`` gives it real disks and connections, and ``simulation.kafka`` virtual ones.
 """
 
 from collections.abc import Callable, Mapping
@@ -47,16 +47,29 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _SHUTDOWN_TIME = 5_000 * MILLISECOND
-"""For so long a broker that stops waits until others lead what it led. Nobody may be left to lead when a whole cluster stops."""
+"""The time for which a stopping broker waits until other brokers have taken over its leaderships.
+
+When a whole cluster stops, no broker may be left to take over.
+"""
 
 
 class KafkaNode:
-    """Construction recovers the metadata; ``start`` the logs, and then it serves.
+    """A Kafka node. The constructor recovers the metadata. ``start`` recovers the logs, and then the node serves.
 
-    ``failed(reason)`` is called when the node must stop. ``ready()`` is called when the broker may serve, and again after each time that it was fenced and when another
-    controller leads; for a node that is a controller only, when a controller leads. Raises UsageError, StorageError, CorruptionError.
+    Args:
+        env: The clock, the timers and the network.
+        disks: Returns a disk on a folder.
+        config: The node's configuration.
+        failed: Called with the reason when the node must stop.
+        ready: Called when the broker may serve, and again each time it is unfenced or the active controller changes. On
+            a controller-only node, it is called when there is an active controller.
+        worlds: The transports of the listeners. By default, all use ``env``.
+        unusable: Log directories that the process could not create or lock, with the reasons. They start offline.
 
-    ``unusable``: log directories that the process could not create or lock, with the reasons. They start offline.
+    Raises:
+        UsageError: The configuration is invalid, or does not match the directories.
+        StorageError: The directories cannot be read.
+        CorruptionError: The metadata is damaged.
     """
 
     def __init__(
@@ -95,20 +108,20 @@ class KafkaNode:
             self.broker = Broker(self)
 
     def _role_changed(self) -> None:
-        """Another controller leads, or none."""
+        """Call ``ready`` if there is an active controller after the change, and this node serves."""
         serves = not self.config.broker or (self.broker is not None and self.broker.connections.serving)
         if serves and self.metadata.leader >= 0:
             self._ready()
 
     def start(self) -> None:
-        """Raises UsageError if a port is unavailable; StorageError, CorruptionError."""
+        """Start the node. Raises UsageError if a port is unavailable, StorageError or CorruptionError."""
         self.folders.format_metadata_folder(self._failed)
         self.metadata.start()
         if self.broker is not None:
             self.broker.start()
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        """A controlled shutdown: others lead what this broker led, and its logs are closed, before ``stopped`` is called."""
+        """Shut down cleanly. ``stopped`` is called when the leaderships have moved and the logs are closed."""
 
         def end() -> None:
             self.metadata.stop()
@@ -121,7 +134,7 @@ class KafkaNode:
 
 
 class Broker:
-    """The broker of a node."""
+    """The broker of a node. It builds the logs, replicas, coordinators and handlers, and starts and stops them."""
 
     def __init__(self, node: KafkaNode) -> None:
         env, config, metadata = node.env, node.config, node.metadata
@@ -130,7 +143,7 @@ class Broker:
         self._node = node
         self._listeners: list[Listener] = []
         self._unconfirmed: list[Callable[[], None]] = []
-        """Callbacks of ``_confirm`` from directories that opened before the others."""
+        """The callbacks of ``_confirm`` from directories that opened before the others."""
         topics = TopicConfigs(config, metadata.image)
         self.directories = [
             LogDirectory(
@@ -190,7 +203,7 @@ class Broker:
         self.connections.login_max_bytes = sasl.max_bytes
         self.connections.principals = config.security.principals()
         if authorizing:
-            # most nodes do without, and start sooner then
+            # Imported here, so that the many nodes without an authorizer start faster.
             from quorate.kafka.apis.authorization.rules import guard
             from quorate.kafka.security.authorizer import Authorizer
 
@@ -202,12 +215,13 @@ class Broker:
             metadata.listen(listener)
 
     def epoch(self) -> int:
-        """Of this process's registration; -1 before."""
+        """Return the broker epoch of this process's registration, or -1 before it has registered."""
         return -1 if self.lifecycle is None else self.lifecycle.epoch
 
-    # ---- life
+    # ---- start-up and shutdown
 
     def start(self) -> None:
+        """Open the log directories. Then bind the listeners, and register with the controller."""
         left = len(self.directories)
 
         def opened(directory: LogDirectory, error: StorageError | None) -> None:
@@ -228,7 +242,7 @@ class Broker:
                 directory.open(partial(opened, directory))
 
     def _serve(self) -> None:
-        """Raises UsageError if a port is unavailable."""
+        """Bind the listeners, and register the broker. Raises UsageError if a port is unavailable."""
         config = self.config
         endpoints: dict[str, Endpoint] = {}
         for listener in config.listeners:
@@ -284,17 +298,18 @@ class Broker:
             self._node._failed(reason)
         elif self.lifecycle is not None:
             self.lifecycle.directory_failed(folder.identity.directory_id)
-            # later, because the failure may be found in the middle of a replica's work
+            # Drop them in a later turn, because the failure may be found in the middle of a replica's work.
             self.env.call_soon(self.replicas.drop_offline)
 
     def stop(self, stopped: Callable[[], None]) -> None:
+        """Run a controlled shutdown, close the logs, and then call ``stopped``."""
         if self.lifecycle is None:
             self._close(stopped)
         else:
             self.lifecycle.shut_down(lambda: self._close(stopped))
 
     def _close(self, stopped: Callable[[], None]) -> None:
-        log.info("this broker serves no more; its logs are being closed")
+        log.info("this broker has stopped serving, and is closing its logs")
         epoch = self.epoch()
         for listener in self._listeners:
             listener.close()

@@ -1,6 +1,7 @@
-"""Topics that are made because a client asks for them: those of a Metadata request, and the brokers' own, at their first use.
+"""Creates topics on first use: those named in a Metadata request, and the internal topics.
 
-Kafka answers such a request with an error at first, and the client asks again. Ours answers when the topic is there.
+Mirrors Kafka's ``AutoTopicCreationManager``. Kafka first responds with an error, and the client retries. Quorate delays
+the response until the topic exists.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,19 +17,19 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 log = getLogger(__name__)
 
 TIMEOUT: Final = 3_000 * MILLISECOND
-"""For so long a client waits for its topics."""
+"""The longest time that a client waits for its topics."""
 _CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
-"""Made by another client in the meantime is as good as made by us."""
+"""The results that count as success. Another client may have created the topic in the meantime."""
 
 
 class _DelayedCreation:
-    """A client that waits for topics. A deadlines.Waiting."""
+    """An operation in the purgatory: a client that waits for topics."""
 
     __slots__ = ("_then", "completed", "names")
 
     def __init__(self, names: set[str], then: Callable[[], None]) -> None:
         self.names = names
-        """Those that are not in the image yet, and may come."""
+        """The topics to wait for, without those whose creation has failed."""
         self.completed = False
         self._then = then
 
@@ -38,11 +39,11 @@ class _DelayedCreation:
 
 
 class AutoTopicCreationManager:
-    """A controller.MetadataListener, to be told after those that do something with a new topic."""
+    """Sends CreateTopics, and waits for the topics. It must get metadata changes after the users of a new topic."""
 
     def __init__(self, metadata: MetadataSource, deadlines: Purgatory) -> None:
         self.custom_topics: dict[str, Message] = {}
-        """Rows of CreateTopics, by name, for topics that are not made with the default settings."""
+        """CreateTopics entries, by name, for topics that do not get the default settings."""
         self._image = metadata.image
         self._controllers = metadata.controllers
         self._deadlines = deadlines
@@ -50,7 +51,7 @@ class AutoTopicCreationManager:
         self._in_flight: set[str] = set()
 
     def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
-        """Make topics. ``then`` is called when those are there that can be made, or when that takes too long."""
+        """Create topics. ``then`` is called when all that can be created exist, or after the timeout."""
         waiting = _DelayedCreation(set(names), then)
         self._waiting.append(waiting)
         self._deadlines.add(TIMEOUT, waiting)
@@ -62,13 +63,13 @@ class AutoTopicCreationManager:
         def created(response: Message | KafkaError) -> None:
             self._in_flight.difference_update(wanted)
             if isinstance(response, KafkaError):
-                log.warning("%s cannot be made: %s", ", ".join(wanted), response)
+                log.warning("cannot create topic %s: %s", ", ".join(wanted), response)
                 failed = set(wanted)
             else:
                 failed = {row["name"] for row in response["topics"] if row["error_code"] not in _CREATED}
                 for row in response["topics"]:
                     if row["name"] in failed:
-                        log.info("%s cannot be made: %s", row["name"], row["error_message"])
+                        log.info("cannot create topic %s: %s", row["name"], row["error_message"])
             for each in self._waiting:
                 each.names -= failed
             self._complete_ready()
@@ -83,7 +84,7 @@ class AutoTopicCreationManager:
             self._complete_ready()
 
     def _complete_ready(self) -> None:
-        """Tell those who need not wait any more."""
+        """Complete the operations whose topics exist."""
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             if each.completed:

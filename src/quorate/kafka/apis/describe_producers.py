@@ -1,4 +1,4 @@
-"""DescribeProducers: the idempotent producers that a partition's log knows, and their open transactions."""
+"""DescribeProducers (version 0, KIP-664): a partition's idempotent producers, and their open transactions."""
 
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -8,6 +8,8 @@ _MESSAGES = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "This server does not host th
 
 
 class DescribeProducersApi:
+    """The DescribeProducers handler."""
+
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
 

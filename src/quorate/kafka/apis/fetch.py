@@ -1,7 +1,8 @@
-"""Fetch: how consumers read, and how followers replicate.
+"""Fetch (versions 4 to 17; KIP-227, KIP-320, KIP-392), by which consumers read and followers replicate.
 
-A fetch looks at the partitions that may have something to tell, finds their batches in the files, and sends many straight from there, or a few in one write with the rest of the answer. If there is less than the client wants, it
-waits until a replica wakes it, or until its time is up.
+A fetch polls the partitions that may have changed, and locates their batches in the files. It sends large results
+directly from the files, and copies small ones into a single write with the rest of the response. If there are fewer
+bytes than the client wants, the fetch waits until a replica wakes it or its timeout expires.
 """
 
 from collections.abc import Callable
@@ -37,18 +38,23 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 _FOLLOWER_READS_FROM: Final = 11
-"""From this version on a consumer may read from any replica (KIP-392)."""
+"""From this version on, a consumer may read from any replica (KIP-392)."""
 _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
-"""Errors whose answer has an empty list of aborted transactions, not none."""
+"""The errors for which the list of aborted transactions is empty instead of null."""
 _PARTITIONS_PER_TURN: Final = 200
-"""Partitions that are looked at in one turn of the loop."""
+"""The number of partitions to poll in one turn of the event loop."""
 _COPIED_MAX: Final = 1 << 15
-"""Bytes of records that are copied into an answer. Each part of a file takes two more sends, and each send wakes the client."""
+"""The maximum bytes of records to copy into a response.
+
+Each file slice takes two more sends, and each send wakes the client.
+"""
 _BY_RACK: Final = "RackAwareReplicaSelector"
 
 
 class FetchApi:
+    """The Fetch handler."""
+
     def __init__(
         self, env: Environment, config: "ServerConfig", replicas: ReplicaManager, quotas: ClientQuotaManager
     ) -> None:
@@ -57,7 +63,7 @@ class FetchApi:
         self.quotas = quotas
         self.deadlines: Purgatory = replicas.deadlines
         self.max_bytes: int = config.get("fetch.max.bytes")
-        """Of an answer to a consumer, whatever it asks for."""
+        """The maximum size of a response to a consumer, whatever it requests."""
         self._by_rack = (config.get("replica.selector.class") or "").endswith(_BY_RACK)
         self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
@@ -68,7 +74,7 @@ class FetchApi:
     def fetch(self, request: Request) -> None:
         requested = read_fetch_request(request.header, request.frame, request.body_offset)
         if requested.replica_id >= 0 and not request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
-            # followers' sessions have no limit, so only real followers get one
+            # The number of follower sessions is not limited, so only authorized followers get one.
             requested.session_id, requested.session_epoch = 0, FINAL_EPOCH
         try:
             session, incremental = self._sessions.of(request.connection, requested, request.header.version)
@@ -82,7 +88,7 @@ class FetchApi:
         DelayedFetch(self, request, requested, session, incremental).begin()
 
     def preferred_read_replica(self, request: Request, replica: PartitionReplica, offset: int, rack: str) -> int:
-        """A replica in the client's rack, where it should read instead of here; -1 if it may stay (KIP-392)."""
+        """Return a replica in the client's rack that it should read from, or -1 to stay here (KIP-392)."""
         brokers = self.replicas.image.brokers
         own = brokers.get(self.replicas.broker)
         if not (self._by_rack and rack and replica.partition.leading) or own is None or own.rack == rack:
@@ -98,7 +104,11 @@ class FetchApi:
         return -max(near)[1] if near else -1
 
     def _refresh_idle_partitions(self, session: FetchSession) -> None:
-        """A follower that asks for nothing new still has everything: idle partitions have to hear of that now and then, or it would drop out of their in-sync replicas."""
+        """Periodically mark all of a follower's partitions as ready.
+
+        A follower that sends no new offset for a partition is still caught up. Idle partitions must record that from
+        time to time, or the follower would drop out of their ISR.
+        """
         now = self.env.now()
         if now - session.refreshed_at > self._refresh_interval:
             session.refreshed_at = now
@@ -106,7 +116,7 @@ class FetchApi:
 
 
 class DelayedFetch:
-    """One request under way. A deadlines.Waiting."""
+    """A Fetch request in progress, and an operation in the purgatory. Mirrors Kafka's ``DelayedFetch``."""
 
     __slots__ = (
         "_api",
@@ -138,27 +148,28 @@ class DelayedFetch:
         self._session = session
         self._incremental = incremental
         self._found: dict[CachedPartition, FetchedPartition] = {}
-        """What each partition has to tell, as of the last look at it."""
+        """The result of each partition, as of its last poll."""
         self._slices: dict[CachedPartition, FileSlice] = {}
         self._size = 0
-        """Bytes of these."""
+        """The total bytes of ``_slices``."""
         self._must_respond = False
-        """Something is found that the client has to know at once."""
+        """True if a result must reach the client immediately."""
         self._to_poll: list[CachedPartition] = []
-        """Those that are to be looked at, the next one last."""
+        """The partitions that remain to be polled. The next one is last."""
         self._polling = False
         self._awaited: CachedPartition | None = None
         """The partition whose log is being read."""
         self._max_offset = 0
-        """Where that log ends for this client."""
+        """The offset up to which this client may read that log."""
         self._reading_inline = False
         self._omitted: list[CachedPartition] = []
-        """Those for which there was no room."""
+        """The partitions that did not fit into the response."""
         self._expired = False
         self._scheduled = False
         self.completed = False
 
     def begin(self) -> None:
+        """Poll the partitions, and respond or start to wait. An earlier fetch of the same session ends first."""
         session = self._session
         if session.pending_fetch is not None:
             session.pending_fetch.cancel()
@@ -170,7 +181,7 @@ class DelayedFetch:
             self._api.deadlines.add(max(self._fetch_request.max_wait_ms, 0) * MILLISECOND, self)
 
     def cancel(self) -> None:
-        """The client is gone, or asks again on another connection."""
+        """Respond now, because the client has disconnected or has sent another request in this session."""
         if not self.completed:
             self._guarded(self._respond)
 
@@ -180,6 +191,7 @@ class DelayedFetch:
             self._try_complete()
 
     def wake(self) -> None:
+        """Poll again in a later turn, because a partition has changed."""
         if not (self._scheduled or self.completed):
             self._scheduled = True
             self._api.env.call_soon(self._retry)
@@ -189,10 +201,10 @@ class DelayedFetch:
         if not (self.completed or self._polling):
             self._try_complete()
 
-    # ---- looking
+    # ---- polling
 
     def _try_complete(self) -> None:
-        """Look at everything that is ready."""
+        """Poll all ready partitions, and respond if the fetch is satisfied."""
         self._polling = True
         ready = self._session.ready
         self._to_poll = list(ready)
@@ -216,7 +228,7 @@ class DelayedFetch:
         left = len(to_poll) - _PARTITIONS_PER_TURN
         while to_poll:
             if len(to_poll) == left:
-                self._api.env.call_soon(self._continue)  # others have their turn
+                self._api.env.call_soon(self._continue)  # Yield to the event loop.
                 return
             cached = to_poll.pop()
             before = self._slices.pop(cached, None)
@@ -232,14 +244,14 @@ class DelayedFetch:
                 self._must_respond = True
                 continue
             if reads:
-                return  # the log has to read first, and calls back
+                return  # The log is reading, and will call back.
         self._polling = False
         enough = self._size >= self._fetch_request.min_bytes or self._must_respond or self._omitted
         if enough or self._expired or self._fetch_request.max_wait_ms <= 0 or not self._session.cached_partitions:
             self._respond()
 
     def _check(self, cached: CachedPartition) -> bool:
-        """Look at one partition; whether its log has to read before it can tell. Raises KafkaError for what its client has to know."""
+        """Poll one partition. Return True if its log is still reading. Raises KafkaError with the partition's error."""
         api, session, requested = self._api, self._session, cached.requested
         replicas = api.replicas
         topic = requested.topic
@@ -316,9 +328,10 @@ class DelayedFetch:
         return self._request.authorize(READ, TOPIC, topic)
 
     def _on_follower_fetch(self, replica: PartitionReplica, requested: FetchPartition) -> DivergingEpoch | None:
-        """Raises KafkaError."""
+        """Pass a follower's position to the replication core. Raises KafkaError if the core rejects it."""
         request = self._fetch_request
-        # an offset of the metadata; the leader refuses every later fetch with a lower one
+        # The broker epoch is a metadata offset. Check it, because the leader rejects every later fetch with a lower
+        # one.
         check_offset("broker epoch", request.replica_epoch, -1, self._api.env.wall_ms)
         try:
             return replica.partition.on_fetch(
@@ -340,7 +353,8 @@ class DelayedFetch:
         if isinstance(result, KafkaError):
             code = result.code
             if isinstance(result, DamageError) and cached.replica is not None and cached.replica.partition.replaceable:
-                code = ErrorCode.KAFKA_STORAGE_ERROR  # clients look for the leader again, which will be another replica
+                # Clients then look up the leader again, which will be another replica.
+                code = ErrorCode.KAFKA_STORAGE_ERROR
             self._found[cached] = FetchedPartition(cached.requested.topic, cached.requested.partition, code)
             self._must_respond = True
             if cached.replica is not None and result.code not in EXPECTED_ERRORS:
@@ -353,10 +367,10 @@ class DelayedFetch:
         if not self._reading_inline:
             self._continue()
 
-    # ---- answering
+    # ---- the response
 
     def _throttled(self) -> bool:
-        """Whether the client is over its quota: then it is told to wait, and gets nothing until then."""
+        """Return whether the client exceeds its quota. If so, send it an empty response with the throttle time."""
         request, quotas, session = self._request, self._api.quotas, self._session
         wait = 0 if session.follower else quotas.record(CONSUMER, request, self._size)
         if not wait:
@@ -378,18 +392,18 @@ class DelayedFetch:
             if not self._incremental or cached in slices or self._has_changed(cached, found)
         ]
         if len(included) > 1:
-            # partitions of one topic have to be together
+            # The partitions of one topic must be adjacent.
             order: dict[str | bytes, int] = {}
             for cached in included:
                 order.setdefault(cached.requested.topic, len(order))
             included.sort(key=lambda cached: order[cached.requested.topic])
         rows: list[FetchedPartition] = []
         files: list[FileSlice] = []
-        # next time the partitions that were left out come first
+        # The omitted partitions come first in the next fetch.
         session.ready.update(dict.fromkeys(self._omitted))
         for cached in included:
             found = self._found[cached]
-            # a client that is told of an error, or to cut its log, heeds nothing else
+            # A client that gets an error or a diverging epoch ignores the other fields.
             accepted = not found.error_code and found.diverging is None
             cached.sent_high_watermark = found.high_watermark if accepted else -1
             cached.sent_log_start = found.log_start_offset if accepted else -1
@@ -427,7 +441,7 @@ class DelayedFetch:
 
     def _end(self) -> None:
         self.completed = True
-        self._slices.clear()  # they keep files open, and the deadlines may keep this object for long
+        self._slices.clear()  # The slices keep files open, and the purgatory may keep this object for a long time.
         session = self._session
         if session.pending_fetch is self:
             session.pending_fetch = None
@@ -436,7 +450,7 @@ class DelayedFetch:
 
 
 def _joined(parts: list[Part]) -> list[Part]:
-    """The answer as one part, if all its records are in memory."""
+    """Join the response into one part, if all its records are in memory."""
     pieces: list[Piece] = []
     for part in parts:
         piece = part if isinstance(part, bytes) else part.file.peek(part.position, part.length)

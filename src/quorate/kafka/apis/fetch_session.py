@@ -1,9 +1,13 @@
-"""Fetch sessions (KIP-227): the broker remembers which partitions a client fetches, and each request and answer only says what has changed.
+"""Fetch sessions (KIP-227). Mirrors Kafka's ``FetchSession`` and ``FetchSessionCache``.
 
-A session ends with its client's connection. Kafka's lives on, but no client goes on with one after its connection was lost.
+The broker remembers which partitions a client fetches, so each request and response carries only the changes.
 
-A session also remembers which of its partitions are *ready*, that is, may have something to tell. Replicas add theirs when they change. So a fetch costs as
-much as there is to tell, however many idle partitions there are.
+A session ends with its client's connection. Kafka keeps it, but no client continues a session after losing its
+connection.
+
+A session also tracks which of its partitions are *ready*, which means that they may have changed. A replica marks its
+partition as ready when it changes. So the cost of a fetch depends on the changes, and not on the number of idle
+partitions.
 """
 
 from typing import TYPE_CHECKING, Protocol
@@ -19,15 +23,15 @@ if TYPE_CHECKING:
     from quorate.kafka.replication.replica import PartitionReplica
 
 FINAL_EPOCH = -1
-"""In a request: no session, or the end of one."""
+"""The session epoch of a request that wants no session, or closes one."""
 _EVICTION_TIME = 120_000 * MILLISECOND
-"""A session that was not used for so long makes room for another one (``min.incremental.fetch.session.eviction.ms``)."""
+"""The idle time after which a session may be evicted (``min.incremental.fetch.session.eviction.ms``)."""
 _EPOCH_MAX = (1 << 31) - 1
 _PER_CONNECTION = 4
-"""Sessions. A client needs one; the oldest makes room for a new one."""
+"""The maximum sessions of one connection. A client needs only one. A new session evicts the oldest."""
 
 Key = tuple[str | bytes, int]
-"""A topic's name or id as the client names it, and a partition's number."""
+"""A topic's name or id, as the client sends it, and a partition index."""
 
 
 class PendingFetch(Protocol):
@@ -39,19 +43,19 @@ class PendingFetch(Protocol):
 
 
 class CachedPartition:
-    """One partition that a client fetches. A replica.Reader."""
+    """One partition of a fetch session. It is a ``LogWaiter`` of the partition's replica."""
 
     __slots__ = ("replica", "requested", "sent_end", "sent_high_watermark", "sent_log_start", "session")
 
     def __init__(self, session: "FetchSession", requested: FetchPartition) -> None:
         self.session = session
         self.requested = requested
-        """Where the client wants to go on, as it said last."""
+        """The client's latest fetch position and limits."""
         self.replica: PartitionReplica | None = None
-        """That wakes this one; None if this broker has none."""
+        """The replica that wakes this partition, or None if this broker has none."""
         self.sent_high_watermark = -1
         self.sent_log_start = -1
-        """As the client had them last; -1 makes the next answer say them."""
+        """The values that the client last received. With -1, the next response includes them."""
 
     def wake(self) -> None:
         session = self.session
@@ -60,14 +64,14 @@ class CachedPartition:
             session.pending_fetch.wake()
 
     def notify(self) -> None:
-        """There is something to tell, but nothing to read: the next answer will have it."""
+        """Mark the partition as ready. Only an eager session is woken, because there are no new records."""
         if self.session.eager:
             self.wake()
         else:
             self.session.ready[self] = None
 
     def follow(self, replica: "PartitionReplica | None") -> None:
-        """Be woken by this replica, and by no other."""
+        """Register with this replica, and unregister from the previous one."""
         if replica is self.replica:
             return
         if self.replica is not None:
@@ -78,7 +82,10 @@ class CachedPartition:
 
 
 class FetchSession:
-    """``id`` 0: it ends with its only request. ``follower``: a broker fetches, to replicate."""
+    """The partitions that one client fetches. With ``id`` 0, the session lasts for one request.
+
+    ``follower`` is true if the client is a broker that replicates.
+    """
 
     __slots__ = (
         "by_id",
@@ -97,23 +104,26 @@ class FetchSession:
     def __init__(self, id: int, follower: bool, by_id: bool) -> None:
         self.id = id
         self.epoch = 1
-        """Of the next request."""
+        """The session epoch of the next request."""
         self.follower = follower
         self.eager = False
-        """A follower that consumers read from: it is told at once how far its log is committed, not only with the next records."""
+        """True for a follower that consumers read from. It gets a new high watermark immediately, even without
+        records.
+        """
         self.by_id = by_id
-        """Topics are named by their ids (Fetch 13 and later)."""
+        """True if the client identifies topics by id (Fetch version 13 and later)."""
         self.cached_partitions: dict[Key, CachedPartition] = {}
         self.ready: dict[CachedPartition, None] = {}
         self.pending_fetch: PendingFetch | None = None
-        """The request that is under way."""
+        """The request in progress."""
         self.refreshed_at = 0
-        """When all partitions were last made ready, for a follower."""
+        """The time at which all partitions of a follower were last marked as ready."""
         self.used_at = 0
         self.connection: RequestChannel | None = None
-        """Over which it was used last."""
+        """The connection that last used the session."""
 
     def update(self, requested: FetchPartition) -> None:
+        """Add or update a partition, and mark it as ready."""
         key = (requested.topic, requested.partition)
         cached = self.cached_partitions.get(key)
         if cached is None:
@@ -136,23 +146,24 @@ class FetchSession:
 
 
 class FetchSessionCache:
-    """``max_sessions``: sessions kept for the clients (``max.incremental.fetch.session.cache.slots``)."""
+    """The broker's fetch sessions. ``max_sessions`` is ``max.incremental.fetch.session.cache.slots``."""
 
     def __init__(self, env: Environment, max_sessions: int) -> None:
         self._env = env
         self._max_sessions = max_sessions
         self._sessions: dict[int, FetchSession] = {}
-        """The one that was used least recently comes first."""
+        """The sessions by id, least recently used first."""
         self._owned: dict[RequestChannel, dict[int, None]] = {}
-        """The ids of each connection's sessions, the oldest first."""
+        """The ids of each connection's sessions, oldest first."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def of(self, connection: "RequestChannel", request: FetchRequest, version: int) -> tuple[FetchSession, bool]:
-        """The session that the request belongs to, with what it asks for, and whether only changes are to be told.
+        """Return the request's session, updated with its partitions, and whether the fetch is incremental.
 
-        Raises KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR.
+        Raises:
+            KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR.
         """
         epoch, by_id = request.session_epoch, version >= 13
         cacheable = all(len(requested.topic) <= NAME_MAX for requested in request.partitions)
@@ -180,7 +191,7 @@ class FetchSessionCache:
         return session, epoch > 0
 
     def _next(self, request: FetchRequest, by_id: bool) -> FetchSession:
-        """Raises KafkaError."""
+        """Return the session of an incremental request, and bump its epoch. Raises KafkaError as ``of`` does."""
         session = self._sessions.pop(request.session_id, None)
         if session is None:
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
@@ -194,7 +205,7 @@ class FetchSessionCache:
         return session
 
     def _new_id(self, follower: bool) -> int:
-        """0 if there is no room for another session. There always is for followers."""
+        """Return an id for a new session, or 0 if the cache is full. A follower always gets one."""
         if not follower and len(self._sessions) >= self._max_sessions:
             oldest = next(iter(self._sessions.values()), None)
             if oldest is None or self._env.now() - oldest.used_at < _EVICTION_TIME:

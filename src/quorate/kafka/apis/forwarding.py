@@ -1,4 +1,4 @@
-"""Requests that change the cluster: clients may send them to any broker, which passes them on to the leading controller."""
+"""Forwards requests that change the cluster to the active controller (KIP-590). Clients may send them to any broker."""
 
 from typing import Final
 
@@ -9,10 +9,12 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, KafkaError, Message
 
 _TIMEOUT: Final = 30_000 * MILLISECOND
-"""For requests that have no timeout of their own."""
+"""The timeout for requests that have none of their own."""
 
 
 class ForwardingManager:
+    """The handler of all forwarded APIs, like Kafka's class of the same name."""
+
     def __init__(self, controllers: ControllerClient) -> None:
         self._controllers = controllers
 

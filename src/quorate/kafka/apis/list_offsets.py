@@ -1,4 +1,7 @@
-"""Where a log begins, ends, and was at a time: ListOffsets and OffsetForLeaderEpoch. Only leaders answer."""
+"""ListOffsets (versions 1 to 11; KIP-79, KIP-207) and OffsetForLeaderEpoch (2 to 4; KIP-101, KIP-279).
+
+Only the leader of a partition serves them.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -15,15 +18,20 @@ MAX_TIMESTAMP: Final = -3
 EARLIEST_LOCAL: Final = -4
 LATEST_TIERED: Final = -5
 EARLIEST_PENDING_UPLOAD: Final = -6
-"""Special timestamps of ListOffsets. Without tiered storage the earliest local offset is the earliest one, and the last two have none."""
+"""The special timestamps of ListOffsets.
+
+Without tiered storage, the earliest local offset is the earliest offset, and the last two have no offset.
+"""
 _CONSUMER: Final = -1
-"""The ``replica_id`` of whoever is no broker, and sees committed records only."""
+"""The ``replica_id`` of a client that is not a broker. It sees only committed records."""
 _READ_COMMITTED: Final = 1
 
 OffsetCallback = Callable[[TimestampAndOffset | KafkaError], None]
 
 
 class ListOffsetsApis:
+    """The handlers of ListOffsets and OffsetForLeaderEpoch."""
+
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
 
@@ -83,7 +91,7 @@ class ListOffsetsApis:
 
 
 class _PendingResponse:
-    """The answers for the partitions of one ListOffsets request. They come in any order."""
+    """Collects the results of one ListOffsets request, which arrive in any order."""
 
     __slots__ = ("_request", "missing", "topics")
 
@@ -112,7 +120,7 @@ class _PendingResponse:
 def _find_offset(
     replica: PartitionReplica, timestamp: int, consumer: bool, stable: bool, found: OffsetCallback
 ) -> None:
-    """``stable``: only of transactions that are over. Raises KafkaError."""
+    """Look up the offset for a timestamp. With ``stable``, stop at the last stable offset. Raises KafkaError."""
     log, partition = replica.log, replica.partition
     if timestamp == LATEST:
         end = partition.latest() if consumer else log.end_offset
@@ -126,7 +134,7 @@ def _find_offset(
         return
 
     def committed(result: TimestampAndOffset | KafkaError) -> None:
-        """A consumer is not told of a record that may still be lost."""
+        """Hide an uncommitted record from a consumer, because it may still be lost."""
         end = log.last_stable_offset if stable else partition.high_watermark
         if consumer and isinstance(result, TimestampAndOffset) and result.offset >= end:
             try:

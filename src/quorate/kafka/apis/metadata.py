@@ -1,7 +1,9 @@
-"""What clients ask of the cluster's metadata: Metadata, DescribeCluster and DescribeTopicPartitions, all answered from this broker's image.
+"""Metadata (versions 0 to 13), DescribeCluster (0 to 2, KIP-700) and DescribeTopicPartitions (0, KIP-966).
 
-A topic that a client asks for and that may be made (``auto.create.topics.enable``) is made before the answer. Kafka answers UNKNOWN_TOPIC_OR_PARTITION at first and lets the client ask
-again; ours saves it that wait.
+All three are served from this broker's metadata image.
+
+With ``auto.create.topics.enable``, a requested topic is created before the response is sent. Kafka first responds with
+UNKNOWN_TOPIC_OR_PARTITION, and the client retries. Quorate saves the client that delay.
 """
 
 from typing import TYPE_CHECKING
@@ -18,18 +20,20 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 INTERNAL = frozenset(("__consumer_offsets", "__transaction_state", "__share_group_state"))
-"""Topics of the brokers' own."""
+"""The names of the internal topics."""
 OPERATIONS_OMITTED = -(1 << 31)
-"""The authorized operations of whoever did not ask for them."""
+"""The value of an authorized-operations field that the client did not request."""
 CLUSTER_OPERATIONS = 8096
 TOPIC_OPERATIONS = 3576
-"""Bits of all operations on a cluster and on a topic: without an authorizer everybody may do everything."""
+"""The bits of all operations on a cluster and on a topic. Without an authorizer, every operation is allowed."""
 _BY_ID = 12
-"""From this version on a topic can be asked for by its id."""
+"""From this version on, a request can identify a topic by its id."""
 _NO_TOPIC_ID = bytes(16)
 
 
 class MetadataApis:
+    """The handlers that describe the cluster's brokers and topics."""
+
     def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: AutoTopicCreationManager) -> None:
         self._metadata = metadata
         self._image = metadata.image
@@ -52,7 +56,7 @@ class MetadataApis:
             self._respond(request, [self._topic(request, topic) for topic in self._image.topics.values()])
             return
         if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in requested):
-            # versions 10 and 11 have ids, and no broker that serves them
+            # Versions 10 and 11 have the id field, but no broker supports it there.
             rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in requested]
             self._respond(request, rows)
             return
@@ -78,17 +82,20 @@ class MetadataApis:
         )
 
     def _controller(self) -> int:
-        """The broker that clients send changes to. Any broker passes them on; best is the one that leads the controllers."""
+        """Return the broker that clients should send changes to.
+
+        Any broker forwards them, but the one on the active controller's node is best.
+        """
         leader = self._metadata.leader
         if leader in self._image.brokers and not self._image.brokers[leader].fenced:
             return leader
         return next((broker.id for broker in self._image.brokers.values() if not broker.fenced), -1)
 
     def _requested_topic(self, request: Request, row: Message) -> Message:
-        """One topic that the request names, by name or id."""
+        """Return the entry of one topic that the request identifies by name or id."""
         name, topic_id = row["name"], row.get("topic_id", _NO_TOPIC_ID)
         if not name and topic_id != _NO_TOPIC_ID:
-            name = None  # the Java client sends an empty name with an id
+            name = None  # The Java client sends an empty name with an id.
         topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
         if topic is not None:
             return self._topic(request, topic)
@@ -143,7 +150,8 @@ class MetadataApis:
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE
                     if endpoint_type == 2
                     else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
-                    "error_message": "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another type",
+                    "error_message": "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another "
+                    "type",
                 }
             )
             return
@@ -167,7 +175,10 @@ class MetadataApis:
     # ---- DescribeTopicPartitions
 
     def describe_topic_partitions(self, request: Request) -> None:
-        """Topics sorted by name, some partitions at a time; ``next_cursor`` is the first one that is not in the answer."""
+        """Handle DescribeTopicPartitions: one page, sorted by topic name.
+
+        ``next_cursor`` is the first omitted partition.
+        """
         message, image = request.message, self._image
         cursor = message.get("cursor")
         named = sorted({row["name"] for row in message["topics"]}) or sorted(image.topics)
@@ -201,7 +212,7 @@ class MetadataApis:
 
 
 def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[Message]:
-    """Brokers as Metadata has them, those that are reached on ``listener``."""
+    """Return the Metadata entries of the brokers that have ``listener``."""
 
     def row(broker: BrokerRegistration) -> Message:
         endpoint = broker.listeners[listener]
@@ -215,13 +226,13 @@ def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[M
 
 
 def endpoint(broker: BrokerRegistration, listener: str) -> tuple[int, str, int, str | None]:
-    """Id, host, port and rack, as answers to Produce and Fetch name leaders."""
+    """Return a broker's id, host, port and rack, as Produce and Fetch responses name a leader."""
     address = broker.listeners[listener]
     return broker.id, address.host, address.port, broker.rack
 
 
 def _offline(image: MetadataImage, state: PartitionState) -> list[int]:
-    """The replicas whose broker is fenced or unknown, or whose log directory has failed."""
+    """Return the replicas whose broker is fenced or unknown, or whose log directory has failed."""
     return [
         replica
         for replica in state.replicas

@@ -1,4 +1,7 @@
-"""Produce: batches are validated and appended, and the response leaves when every partition has a result."""
+"""Produce (versions 3 to 13; KIP-98, KIP-890, KIP-951).
+
+The batches are validated and appended. The response is sent when every partition has a result.
+"""
 
 from collections import deque
 from functools import partial
@@ -26,24 +29,27 @@ from quorate.kafka.replication.replica import ReplicationTimeoutError
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 SLICE: Final = 10 * MILLISECOND
-"""For so long one request appends before the loop has a turn. Validation stops within a batch."""
+"""The time for which one request may append before it yields to the event loop. Validation can pause within a batch."""
 HELD_MAX: Final = 4 << 20
-"""Decompressed bytes that any request may keep between turns of the loop. Larger batches are validated one at a time."""
+"""The decompressed bytes that any request may keep between turns. Larger batches are validated one at a time."""
 _ACKS: Final = (-1, 0, 1)
 _CURRENT_LEADER_FROM: Final = 10
-"""From this version on an answer NOT_LEADER_OR_FOLLOWER names the new leader (KIP-951)."""
+"""From this version on, a NOT_LEADER_OR_FOLLOWER response names the new leader (KIP-951)."""
 _TV2_FROM: Final = 12
-"""From this version on the producer follows ``transaction.version`` 2: its partitions are added to the transaction by their leaders (KIP-890)."""
+"""From this version on, the producer uses ``transaction.version`` 2 (KIP-890).
+
+The leaders then add their partitions to the transaction.
+"""
 _ZSTD_FROM: Final = 7
 """Clients that use an older version cannot read zstd (KIP-110)."""
 _ATTRIBUTES_AT: Final = 22
-"""The low byte of a batch's attributes."""
+"""The position of the low byte of a batch's attributes."""
 _PRODUCER: Final = Struct(">qh")
 _PRODUCER_AT: Final = 43
 
 
 class ProduceApi:
-    """``trust_headers``: see :class:`ClientBatch`."""
+    """The Produce handler. See :class:`ClientBatch` for ``trust_headers``."""
 
     def __init__(
         self,
@@ -106,7 +112,7 @@ class ProduceApi:
         operation.request.connection.defer(partial(self._continue, operation, requested, seen))
 
     def _validate(self, operation: "_DelayedProduce", batch: ClientBatch, until: int) -> bool:
-        """Returns whether the validation has finished by the time ``until``."""
+        """Return whether the validation has finished by the time ``until``."""
         while batch.step():
             if self.replicas.env.now() >= until:
                 operation.validating = batch
@@ -128,7 +134,9 @@ class ProduceApi:
         requested: ProduceRequest,
         until: int,
     ) -> bool:
-        """Returns False if the validation must continue in a later turn. Raises KafkaError."""
+        """Validate and append one batch. Return False if validation must continue in a later turn. Raises
+        KafkaError.
+        """
         topic = produced.topic
         if isinstance(topic, bytes):
             known = self.replicas.image.topic_ids.get(topic)
@@ -180,7 +188,7 @@ class ProduceApi:
 
 
 class _DelayedProduce:
-    """One request under way."""
+    """A Produce request in progress. Mirrors Kafka's ``DelayedProduce``."""
 
     __slots__ = ("_acks", "_api", "_missing", "appended", "queued", "request", "results", "validating")
 
@@ -195,10 +203,10 @@ class _DelayedProduce:
         self.validating: ClientBatch | None = None
         """That partition's batch, if its validation has begun."""
         self.queued = False
-        """The request is in the queue for large batches."""
+        """True while the request is in the queue for large batches."""
 
     def stored(self, result: ProduceResult, outcome: LogAppendInfo | KafkaError) -> None:
-        """What became of one partition's batch."""
+        """Record the result of one partition's batch, and respond if it was the last."""
         appended: LogAppendInfo | None
         if isinstance(outcome, KafkaError):
             appended = outcome.appended if isinstance(outcome, ReplicationTimeoutError) else None
@@ -225,7 +233,7 @@ class _DelayedProduce:
             request.connection.mute(wait)
         if self._acks == 0:
             if any(result.error_code for result in self.results):
-                # there is no answer that could say so
+                # With acks=0 there is no response that could report the error.
                 request.connection.close()
             request.send(())
             return
@@ -233,7 +241,7 @@ class _DelayedProduce:
         request.send((write_produce_response(request.header, self.results, wait // MILLISECOND, nodes),))
 
     def _leaders(self) -> list[tuple[int, str, int, str | None]] | None:
-        """Where the client should turn to for partitions that are led elsewhere."""
+        """Add the current leader to the results of partitions that are led elsewhere, and return those endpoints."""
         nodes: dict[int, tuple[int, str, int, str | None]] = {}
         for result in self.results:
             if result.error_code != ErrorCode.NOT_LEADER_OR_FOLLOWER or isinstance(result.topic, bytes):

@@ -1,4 +1,4 @@
-"""CreateAcls and DeleteAcls: what is stored of access control."""
+"""CreateAcls and DeleteAcls on the controller. Mirrors Kafka's ``AclControlManager``."""
 
 from quorate.kafka.controller.result_builder import ResultBuilder, result
 from quorate.kafka.metadata.acls import (
@@ -20,6 +20,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 
 def create(builder: ResultBuilder, request: Message) -> Message:
+    """Handle CreateAcls. An ACL that already exists succeeds without a record."""
     there = set(builder.image.acls.values())
     results = []
     for row in request["creations"]:
@@ -37,7 +38,7 @@ def create(builder: ResultBuilder, request: Message) -> Message:
 
 
 def _check(acl: Acl) -> None:
-    """Raises KafkaError."""
+    """Raise KafkaError if the ACL is invalid."""
     why = ""
     if acl.type == CLUSTER and acl.name != CLUSTER_NAME:
         why = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
@@ -52,7 +53,10 @@ def _check(acl: Acl) -> None:
     elif acl.permission not in (DENY, ALLOW):
         why = "Invalid permissionType UNKNOWN"
     elif ":" not in acl.principal:
-        why = f"Could not parse principal from `{acl.principal}` (no colon is present separating the principal type from the principal name)"
+        why = (
+            f"Could not parse principal from `{acl.principal}` (no colon is present separating the principal type "
+            "from the principal name)"
+        )
     elif not acl.host:
         why = "Host pattern cannot be null or empty"
     if why:
@@ -60,6 +64,7 @@ def _check(acl: Acl) -> None:
 
 
 def delete(builder: ResultBuilder, request: Message) -> Message:
+    """Handle DeleteAcls: remove every ACL that matches a filter."""
     gone: dict[bytes, None] = {}
     results = []
     for wanted in request["filters"]:

@@ -1,4 +1,7 @@
-"""Who is in sync, and who leads: AlterPartition, ElectLeaders, and the periodic return of preferred leaders."""
+"""AlterPartition (versions 2 and 3; KIP-497, KIP-903): the controller commits the ISR changes that leaders propose.
+
+Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``.
+"""
 
 from quorate.kafka.controller.partition_change import Election
 from quorate.kafka.controller.result_builder import ResultBuilder
@@ -10,7 +13,7 @@ ANY_EPOCH = -1
 
 
 def alter(builder: ResultBuilder, request: Message) -> Message:
-    """AlterPartition (versions 2 and 3): leaders tell who is in sync. Raises KafkaError for a broker that is not this one any more."""
+    """Handle AlterPartition. Raises KafkaError (STALE_BROKER_EPOCH) unless the sender is the registered process."""
     broker = builder.broker(request["broker_id"], request["broker_epoch"]).id
     responses = []
     for wanted in request["topics"]:
@@ -50,7 +53,7 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, wanted: Messa
     else:
         new = builder.change(topic, number, state, builder.rules(topic, state), isr=isr, recovering=recovering) or state
         if new.leader != broker:
-            # the end of a reassignment took the lead from it: it has to learn who leads
+            # The change completed a reassignment that moved the leadership. The broker has to learn the new leader.
             raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)
     return {
         "partition_index": number,
@@ -66,16 +69,16 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, wanted: Messa
 def _remove_damaged(
     builder: ResultBuilder, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...]
 ) -> PartitionState:
-    """Take a damaged replica out of the ISR and the eligible replicas, unless no other replica could lead then.
+    """Remove a damaged replica from the ISR and the ELR, unless no other replica could lead then.
 
-    A leader that is alone in sync may name its ``successor``. A new leader epoch begins in any case, so that the leader
-    forgets how far the damaged replica had come.
+    A leader that is alone in the ISR may name its ``successor``. The leader epoch is bumped in any case, so that the
+    leader forgets the damaged replica's position.
     """
     state = topic.partitions[number]
     isr = tuple(replica for replica in state.isr if replica != broker) or successor
     eligible = [replica for replica in state.elr if replica != broker]
     if builder.unclean(topic):
-        # while they are away, any replica would be elected
+        # While the eligible replicas are inactive, any replica would be elected.
         eligible = [replica for replica in eligible if builder.is_active(replica)]
     rules = builder.rules(topic, state, Election.ONLINE)
     if not isr and state.elr and not rules.elr:
@@ -93,10 +96,13 @@ def _remove_damaged(
 def _check(
     state: PartitionState, broker: int, wanted: Message, isr: tuple[int, ...], recovering: bool, damaged: bool
 ) -> None:
-    """The order matters: it tells a leader what to do next. Source: ``validateAlterPartitionData``."""
+    """Validate the request as Kafka's ``validateAlterPartitionData`` does.
+
+    The order of the checks matters, because the error tells the leader what to do next.
+    """
     leader_epoch, partition_epoch = wanted["leader_epoch"], wanted["partition_epoch"]
     if leader_epoch > state.leader_epoch or partition_epoch > state.partition_epoch:
-        # it knows more than this controller, which must have lost its lead
+        # The broker has newer state than this controller, which must have lost its leadership.
         error = ErrorCode.NOT_CONTROLLER
     elif leader_epoch < state.leader_epoch:
         error = ErrorCode.FENCED_LEADER_EPOCH

@@ -1,10 +1,13 @@
-"""Which brokers are alive, as the leading controller knows it: in its memory, not in the log.
+"""The brokers' sessions on the active controller, kept in memory only. Mirrors Kafka's ``BrokerHeartbeatManager``.
 
-A broker is fenced when no heartbeat has come for ``broker.session.timeout.ms``. Mostly it goes faster: when a process dies, its connections end. A broker that does not come back within
-``GRACE`` is taken for dead. Members of the controllers' group notice a silent member too, as after a SIGSTOP or when a cable is cut; that counts after ``SILENCE``.
+A broker is fenced when no heartbeat has arrived for ``broker.session.timeout.ms``. Usually it happens sooner, because
+the connections of a dead process close. A broker that does not reconnect within ``GRACE`` counts as dead. The members
+of the quorum also detect a silent member, as after a SIGSTOP or a network partition. Such a broker is fenced after
+``SILENCE``.
 
-Fencing is always safe for data: a broker that lives after all leads nothing for a moment, and returns with its next heartbeat. But on a machine with too little CPU all of them might come and
-go for ever. So after each broker that was fenced and lived, the others get twice as long to come back, up to eight times ``GRACE``.
+Fencing is always safe for data. A broker that is alive after all loses its leaderships briefly, and returns with its
+next heartbeat. But on a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false
+alarm doubles the grace period, up to eight times ``GRACE``.
 """
 
 from collections.abc import Callable
@@ -13,17 +16,19 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.metadata.image import MetadataImage
 
 GRACE = 200 * MILLISECOND
-"""A broker that lives dials again, and sends a heartbeat, within some milliseconds."""
+"""The time for a broker to reconnect. A live broker reconnects and sends a heartbeat within milliseconds."""
 SILENCE = 2_500 * MILLISECOND
-"""More than between two heartbeats, so that a broker that can reach this controller is not fenced."""
+"""Longer than the heartbeat interval, so that a broker that can reach this controller is not fenced."""
 _GRACE_MAX = 8 * GRACE
 _GRACE_RESET_TIME = 60_000 * MILLISECOND
-"""After so long without a false alarm, ``GRACE`` holds again."""
+"""The time without a false alarm after which the grace period returns to ``GRACE``."""
 NEVER = -1
 
 
 class BrokerSession:
-    """Times are nanoseconds. ``dropped``: the broker's connection ended, and nothing was heard since."""
+    """One broker's session. ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect to the next
+    contact.
+    """
 
     __slots__ = ("deadline", "dropped")
 
@@ -33,17 +38,22 @@ class BrokerSession:
 
 
 class BrokerHeartbeatManager:
+    """Tracks the session deadline of each broker. ``timeout`` is the session timeout in nanoseconds."""
+
     def __init__(self, timeout: int) -> None:
         self._timeout = timeout
         self._sessions: dict[int, BrokerSession] = {}
         self._fenced: set[int] = set()
-        """Brokers that were silent."""
+        """The brokers that were fenced because their session expired."""
         self._grace = GRACE
         self._false_alarm_at = 0
 
     def begin(self, now: int, image: MetadataImage, missing: Callable[[int], int | None]) -> None:
-        """This controller leads from now on. It gives every broker a whole session, for it does not know when the leader before it heard of them; but not to those that are ``missing``
-        (``ControllerService``)."""
+        """Start the sessions when this controller becomes active.
+
+        Every broker gets a full session, because its last contact with the previous leader is unknown. The exception is
+        a broker for which ``missing`` returns a grace period (see ``QuorumController``).
+        """
         self._sessions = {id_: BrokerSession(now + self._timeout) for id_ in image.brokers}
         for id_ in image.brokers:
             grace = missing(id_)
@@ -54,7 +64,7 @@ class BrokerHeartbeatManager:
         self._sessions.clear()
 
     def touch(self, now: int, broker: int, *, new: bool = False) -> None:
-        """``new``: by another process than before."""
+        """Renew the broker's session. ``new`` is true if the contact comes from a new process."""
         if broker in self._fenced:
             self._fenced.discard(broker)
             if not new:
@@ -62,12 +72,12 @@ class BrokerHeartbeatManager:
         self._sessions[broker] = BrokerSession(now + self._timeout)
 
     def fenced(self, broker: int) -> None:
-        """Because of its silence."""
+        """Record that the broker was fenced because its session expired."""
         self._sessions.pop(broker, None)
         self._fenced.add(broker)
 
     def dropped(self, now: int, broker: int, grace: int = 0) -> None:
-        """``grace``: how long the broker has to come back, if that is longer than usual."""
+        """Shorten the session after a disconnect. ``grace`` applies if it is longer than the current grace period."""
         if now - self._false_alarm_at >= _GRACE_RESET_TIME:
             self._grace = GRACE
         grace = max(grace, self._grace)
@@ -77,19 +87,19 @@ class BrokerHeartbeatManager:
             session.deadline = min(session.deadline, now + grace)
 
     def alive(self, now: int, broker: int) -> bool:
-        """Whether the broker's process must be taken to run. Another process may take the number of one that does not."""
+        """Return whether the broker's process counts as running. If not, another process may register with its id."""
         session = self._sessions.get(broker)
         return session is not None and not session.dropped and now < session.deadline
 
     def find_stale(self, now: int, image: MetadataImage) -> int | None:
-        """One broker that has to be fenced."""
+        """Return one unfenced broker whose session has expired, or None."""
         for id_, session in self._sessions.items():
             if session.deadline <= now and id_ in image.brokers and not image.brokers[id_].fenced:
                 return id_
         return None
 
     def deadline(self, image: MetadataImage) -> int:
-        """When to look again; NEVER if nothing is to be watched."""
+        """Return the time at which the next session of an unfenced broker expires, or NEVER."""
         return min(
             (
                 session.deadline

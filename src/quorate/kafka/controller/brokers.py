@@ -1,6 +1,7 @@
-"""What the controllers do about brokers: register, fence, unfence, let stop, forget.
+"""Broker registration, fencing, controlled shutdown and log directories. Mirrors Kafka's ``ClusterControlManager``.
 
-A fenced broker leads nothing and is in no ISR. Each of these functions adds the records to a :class:`ResultBuilder`; those that answer a request return the answer.
+A fenced broker leads no partition and is in no ISR. Each function adds its records to a :class:`ResultBuilder`. Those
+that handle a request return the response.
 """
 
 from quorate.kafka.controller.result_builder import ResultBuilder
@@ -11,14 +12,14 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 FENCE, UNFENCE = 1, -1
 SHUTTING_DOWN = 1
-"""Values in a BrokerRegistrationChangeRecord."""
+"""The values of the fields of a BrokerRegistrationChangeRecord."""
 
 _SUPPORTED_WITHOUT = {"metadata.version": (1, 1)}
-"""What a broker supports of a feature that it does not name; (0, 0) of any other."""
+"""The supported range of a feature that a broker does not list. For any other feature it is (0, 0)."""
 
 
 def register(builder: ResultBuilder, request: Message) -> Message:
-    """BrokerRegistration: a broker's process has started, or has something new to tell of itself. Raises KafkaError."""
+    """Handle BrokerRegistration, from a new process or one that updates its registration. Raises KafkaError."""
     image = builder.image
     id_, incarnation = request["broker_id"], request["incarnation_id"]
     if request["cluster_id"] != image.cluster_id:
@@ -27,7 +28,7 @@ def register(builder: ResultBuilder, request: Message) -> Message:
             f"Expected cluster ID {image.cluster_id}, but got cluster ID {request['cluster_id']}",
         )
     if request["seen_metadata_offset"] > image.offset:
-        # The controllers have lost metadata, or run on a backup. Their topics and settings would destroy newer data.
+        # The controllers have lost metadata, or run on a backup. Their topics and configs would destroy newer data.
         raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"Broker {id_} has seen newer metadata than the controllers.")
     known = image.brokers.get(id_)
     same = known is not None and known.incarnation == incarnation
@@ -77,7 +78,7 @@ def _check_directories(builder: ResultBuilder, id_: int, directories: list[bytes
 
 
 def _check_features(builder: ResultBuilder, features: list[Message]) -> None:
-    """A broker must be able to do what the cluster has decided on."""
+    """Raise KafkaError unless the broker supports every finalized feature level."""
     supported = {
         feature["name"]: (feature["min_supported_version"], feature["max_supported_version"]) for feature in features
     }
@@ -96,24 +97,25 @@ def _change(builder: ResultBuilder, broker: BrokerRegistration, **fields: object
 
 
 def fence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
+    """Fence the broker, and remove it from every leadership and ISR."""
     builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
     _change(builder, broker, fenced=FENCE)
 
 
 def unfence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
-    """It may lead what nobody leads."""
+    """Unfence the broker. It may become the leader of partitions that have none."""
     _change(builder, broker, fenced=UNFENCE)
     builder.update_leaders_and_isr(lambda state: state.leader < 0, back=broker.id)
 
 
 def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:
-    """Others take over what it leads; it serves until they do."""
+    """Start a controlled shutdown. The broker serves until other brokers have taken over its leaderships."""
     _change(builder, broker, in_controlled_shutdown=SHUTTING_DOWN)
     builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
 
 
 def lose_directories(builder: ResultBuilder, broker: BrokerRegistration, lost: list[bytes]) -> bool:
-    """Some of its log directories have failed: others take over what was there. False if that was known already."""
+    """Move leaderships and ISRs off the broker's failed log directories. Return False if the failure was known."""
     left = [directory for directory in broker.directories if directory not in lost]
     gone = set(broker.directories).difference(left)
     if not gone:
@@ -127,19 +129,19 @@ def lose_directories(builder: ResultBuilder, broker: BrokerRegistration, lost: l
 
 
 def unregister(builder: ResultBuilder, request: Message) -> Message:
-    """UnregisterBroker. Raises KafkaError."""
+    """Handle UnregisterBroker. Raises KafkaError if the broker is not registered."""
     id_ = request["broker_id"]
     broker = builder.image.brokers.get(id_)
     if broker is None:
         raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker ID {id_} is not currently registered")
-    # whoever comes back under this number may have another disk
+    # A broker that later registers with this id may have another disk.
     builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
     builder.add("UnregisterBrokerRecord", {"broker_id": id_, "broker_epoch": broker.epoch})
     return {"error_code": ErrorCode.NONE, "error_message": None}
 
 
 def assign_directories(builder: ResultBuilder, request: Message) -> Message:
-    """AssignReplicasToDirs: a broker tells in which directory a replica is. Raises KafkaError."""
+    """Handle AssignReplicasToDirs (KIP-858), which reports the directory of each replica. Raises KafkaError."""
     broker = builder.broker(request["broker_id"], request["broker_epoch"])
     response = []
     for directory in request["directories"]:

@@ -1,6 +1,7 @@
-"""Settings that are stored in the metadata: AlterConfigs, IncrementalAlterConfigs, UpdateFeatures, blocks of producer ids.
+"""AlterConfigs and IncrementalAlterConfigs on the controller. Mirrors Kafka's ``ConfigurationControlManager``.
 
-Brokers check what is meant for brokers before they pass it on (``admin``); all values are checked here, because tools may ask a controller directly.
+Brokers validate broker configs before they forward them (``apis.admin.alter_configs``). All values are validated here
+as well, because tools can send requests directly to a controller.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,19 +17,20 @@ from quorate.kafka.protocol.varints import STRING_MAX
 log = getLogger(__name__)
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
-"""Operations of IncrementalAlterConfigs."""
+"""The operations of IncrementalAlterConfigs."""
 _Changes = dict[str, str | None]
-"""New values by name; None takes the setting away."""
+"""New values by config name. None deletes the config."""
 
 
 def creation_settings(builder: ResultBuilder, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
-    """Of a new topic. Raises KafkaError (INVALID_CONFIG)."""
+    """Validate and return the configs of a new topic. Raises KafkaError (INVALID_CONFIG)."""
     settings = {row["name"]: row["value"] for row in wanted}
     _check_topic(topic, settings)
     return settings
 
 
 def effective_settings(builder: ResultBuilder, settings: dict[str, str]) -> list[Message]:
+    """Return all config entries of a new topic, including the defaults, for the CreateTopics response."""
     return definitions.topic_entries(settings, builder.image.config(BROKER, ""), builder.get)
 
 
@@ -41,14 +43,14 @@ def _check_topic(topic: str, settings: _Changes) -> None:
     for name, value in given.items():
         definition = definitions.topic()[name]
         served = definition.internal or any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms)
-        # the coordinator sets this, as Kafka's does, and never compresses its records
+        # The coordinator sets this, as Kafka's does, and never compresses its records.
         served = served or (topic, name, value) == ("__transaction_state", "compression.type", "uncompressed")
         if not served and definition.parse(value) != definition.default:
             log.warning("topic %s: %s is a setting of Kafka's that has no effect here", topic, name)
 
 
 def alter(builder: ResultBuilder, request: Message) -> Message:
-    """AlterConfigs: what is not named goes back to its default."""
+    """Handle AlterConfigs. A config that the request does not list returns to its default."""
 
     def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
         return {
@@ -60,7 +62,7 @@ def alter(builder: ResultBuilder, request: Message) -> Message:
 
 
 def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
-    """IncrementalAlterConfigs."""
+    """Handle IncrementalAlterConfigs."""
 
     def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
         now = builder.image.config(type_, name)
@@ -150,8 +152,9 @@ def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes)
 def clear_elr(builder: ResultBuilder, topic_name: str, min_isr: str | None) -> None:
     """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
 
-    Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the value.
-    An empty ``topic_name`` stands for all topics, and None for an inherited value. Kafka empties every ELR (KIP-966).
+    Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the
+    value. An empty ``topic_name`` stands for all topics. A ``min_isr`` of None stands for an inherited value. Kafka
+    empties every ELR (KIP-966).
     """
     topics = builder.image.topics
     for topic in [topics[topic_name]] if topic_name else topics.values():
@@ -175,7 +178,7 @@ def _check_broker(builder: ResultBuilder, name: str, changes: _Changes) -> None:
         if value is not None and key in definitions.broker():
             definitions.parse_broker(key, value)
     if MIN_ISR in changes and builder.image.features.get(ELR_FEATURE, 0):
-        # all controllers must agree on who is eligible
+        # All controllers must agree on which replicas are eligible.
         if name:
             why = f"Broker-level {MIN_ISR} cannot be altered while ELR is enabled."
         elif changes[MIN_ISR] is None:

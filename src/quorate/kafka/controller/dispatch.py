@@ -1,4 +1,4 @@
-"""What the leading controller does with each request: from a request and an image to records and an answer."""
+"""The active controller's table of handlers. Each turns a request and an image into records and a response."""
 
 from collections.abc import Callable
 
@@ -36,11 +36,15 @@ HANDLERS: dict[Api, Callable[[ResultBuilder, Message], Message]] = {
     Api.CREATE_ACLS: acls.create,
     Api.DELETE_ACLS: acls.delete,
 }
-"""They raise KafkaError for a failure that is not that of a part of the request."""
+"""The handlers by API. They raise KafkaError if the whole request fails, as opposed to one of its items."""
 
 
 def handle(builder: ResultBuilder, api: Api, request: Message) -> Message:
-    """The answer; the draft has the records. Raises KafkaError, and then no record counts."""
+    """Run the handler, and return the response. The records are in ``builder``.
+
+    Raises:
+        KafkaError: The request has failed, and the caller must discard the records.
+    """
     response = HANDLERS[api](builder, request)
     if request.get("validate_only"):
         builder.records.clear()

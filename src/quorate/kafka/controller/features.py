@@ -10,7 +10,7 @@ UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
 
 
 def update_features(builder: ResultBuilder, request: Message) -> Message:
-    """UpdateFeatures: all of them or none."""
+    """Handle UpdateFeatures. Either all updates are applied, or none."""
     kept = len(builder.records)
     try:
         for row in request["feature_updates"]:
@@ -64,7 +64,10 @@ def _update_feature(builder: ResultBuilder, name: str, level: int, how: int) -> 
 
 
 def _unify_min_isr(builder: ResultBuilder) -> None:
-    """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
+    """Give the cluster one default ``min.insync.replicas``, as Kafka does.
+
+    Leaders and controllers must agree on which replicas are eligible.
+    """
     image = builder.image
     record = {"resource_type": BROKER, "name": MIN_ISR}
     if MIN_ISR not in image.config(BROKER, ""):

@@ -5,13 +5,13 @@ from quorate.kafka.controller.result_builder import ResultBuilder, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 PREFERRED, UNCLEAN = 0, 1
-"""Types of elections that a client may ask for."""
+"""The election types of ElectLeaders."""
 ELECTIONS_MAX = 1000
-"""Leaders that one turn of the periodic balance moves."""
+"""The maximum number of leaders that one round of balancing moves."""
 
 
 def elect(builder: ResultBuilder, request: Message) -> Message:
-    """ElectLeaders. Without a list all partitions are meant, and those that need no election are left out of the answer."""
+    """Handle ElectLeaders. Without a list it covers all partitions, and omits those that need no election."""
     kind = request["election_type"]
     if kind not in (PREFERRED, UNCLEAN):
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {kind}")
@@ -50,7 +50,7 @@ def _elect(builder: ResultBuilder, name: str, number: int, kind: int) -> KafkaEr
 
 
 def balance_leaders(builder: ResultBuilder) -> bool:
-    """Give partitions back to their preferred leaders. True if there may be more to do."""
+    """Move leaderships back to the preferred replicas. Return True if there may be more to move."""
     for topic, number, state in builder.partitions(lambda state: state.leader != state.replicas[0]):
         builder.change(topic, number, state, builder.rules(topic, state, Election.PREFERRED))
         if len(builder.records) >= ELECTIONS_MAX:
@@ -59,7 +59,7 @@ def balance_leaders(builder: ResultBuilder) -> bool:
 
 
 def elect_unclean_leaders(builder: ResultBuilder) -> None:
-    """Elect leaders for partitions that have none, where settings have changed to allow it."""
+    """Elect leaders for leaderless partitions whose configs now allow an unclean election."""
     for topic, number, state in builder.partitions(lambda state: state.leader < 0):
         if builder.unclean(topic):
             builder.change(topic, number, state, builder.rules(topic, state, Election.UNCLEAN))

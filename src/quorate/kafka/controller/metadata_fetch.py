@@ -1,7 +1,10 @@
-"""How nodes that are no controllers get the metadata: Fetch and FetchSnapshot on a controller's port.
+"""Fetch and FetchSnapshot on the controller listener, by which broker-only nodes get the metadata.
 
-The two requests are Kafka's, for partition 0 of ``__cluster_metadata``. Any controller answers them from what it has applied, which is chosen for good. What travels in their ``kafka.metadata.records`` is
-ours: entries of our log, each after the offset of its first record (i64) and its length (u32), or a part of a snapshot (``snapshot``).
+Both are Kafka's requests, for partition 0 of ``__cluster_metadata``. Any controller serves them from the entries that
+it has applied, which are committed.
+
+The payload has Quorate's own format. For Fetch it is log entries, each preceded by the offset of its first record (i64)
+and its length (u32). For FetchSnapshot it is a part of a snapshot (``kafka.metadata.snapshot``).
 """
 
 from collections import deque
@@ -19,11 +22,11 @@ TOPIC = "__cluster_metadata"
 TOPIC_ID = bytes(15) + b"\x01"
 ENTRY = Struct(">qI")
 KEPT_BYTES = 4 << 20
-"""Of entries; a node that lacks more gets a snapshot."""
+"""The bytes of recent entries to keep. A node that is further behind gets a snapshot."""
 PART_BYTES = 1 << 20
-"""Of a snapshot, or of entries but for the first one, in one answer."""
+"""The maximum bytes of a snapshot or of entries in one response. The first entry may exceed it."""
 KRAFT_SNAPSHOT = -1
-"""Instead of a snapshot's end: what Apache Kafka left in this controller's folder (``kafka.quorum.initial_state``)."""
+"""The snapshot end offset that requests Apache Kafka's metadata on this controller (``quorum.initial_state``)."""
 _WAIT_MAX_MS = 5_000
 
 
@@ -37,7 +40,10 @@ class _DelayedFetch:
 
 
 class MetadataFetchApis:
-    """``leader()``: the controller that leads, -1 for none. ``voters()``: the addresses of all by their numbers."""
+    """The handlers of Fetch and FetchSnapshot.
+
+    ``leader()`` returns the active controller, or -1. ``voters()`` returns the controllers' addresses by node id.
+    """
 
     def __init__(
         self,
@@ -51,33 +57,35 @@ class MetadataFetchApis:
         self._leader = leader
         self._voters = voters
         self._entries: deque[tuple[int, bytes]] = deque()
-        """The newest ones, each with the offset of its first record."""
+        """The most recent entries, each with the offset of its first record."""
         self._bytes = 0
         self._waiting: dict[_DelayedFetch, None] = {}
         self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
-        """Epoch and end of Kafka's log, and a snapshot of it; empty if there is none."""
+        """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty if there is no such
+        log.
+        """
         self._snapshot: tuple[int, bytes] = (-1, b"")
-        """The offset after it, and all of it."""
+        """The end offset and the data of the cached snapshot."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.FETCH: self._fetch, Api.FETCH_SNAPSHOT: self._fetch_snapshot}
 
-    # ---- what the controller tells
+    # ---- calls from the controller
 
     def applied(self, first: int, entry: bytes) -> None:
-        """An entry is in the image; ``first``: the offset of its first record."""
+        """Keep an entry that was applied to the image. ``first`` is the offset of its first record."""
         self._entries.append((first, entry))
         self._bytes += len(entry)
         while self._bytes > KEPT_BYTES and len(self._entries) > 1:
             self._bytes -= len(self._entries.popleft()[1])
 
     def replaced(self) -> None:
-        """The image came from a snapshot."""
+        """Drop the kept entries, because the image was replaced by a snapshot."""
         self._entries.clear()
         self._bytes = 0
 
     def flush(self) -> None:
-        """All of a batch is applied."""
+        """Complete the waiting fetches that have data now. Called after a batch of entries is applied."""
         waiting, self._waiting = self._waiting, {}
         for fetch in waiting:
             if fetch.offset <= self._image.offset:
@@ -94,7 +102,7 @@ class MetadataFetchApis:
             if topic["topic_id"] == TOPIC_ID or topic["topic"] == TOPIC:
                 offset = max((row["fetch_offset"] for row in topic["partitions"]), default=-1)
         if offset < 0:
-            raise RemoteProtocolError(f"controllers have partition 0 of {TOPIC} alone")
+            raise RemoteProtocolError(f"Fetch: a controller serves only partition 0 of {TOPIC}")
         if offset <= self._image.offset:
             self._respond(request, offset)
             return
@@ -137,7 +145,7 @@ class MetadataFetchApis:
         )
 
     def _since(self, offset: int) -> bytes:
-        """Entries from ``offset`` on, which is where one begins."""
+        """Return the encoded entries from ``offset`` on, which must be the start of an entry."""
         found: list[bytes] = []
         size = 0
         for first, entry in self._entries:
@@ -152,14 +160,14 @@ class MetadataFetchApis:
         try:
             wanted = request.message["topics"][0]["partitions"][0]
         except IndexError:
-            raise RemoteProtocolError("a snapshot of nothing is asked for") from None
+            raise RemoteProtocolError("FetchSnapshot: the request has no partition, expected one") from None
         end, position = wanted["snapshot_id"]["end_offset"], wanted["position"]
         if end == KRAFT_SNAPSHOT:
             epoch, end, data = self.kraft_snapshot
             self._respond_with_snapshot(request, epoch, end, data, position)
             return
         if position == 0 and self._snapshot[0] != end:
-            # the newest will do: what it has more is not asked for again
+            # A newer snapshot than requested is fine. The node does not fetch its extra records again.
             self._snapshot = (self._image.offset + 1, b"".join(snapshot(self._image)))
         cached_end, data = self._snapshot
         if position and cached_end != end:

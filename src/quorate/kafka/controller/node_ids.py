@@ -1,4 +1,4 @@
-"""Nodes are numbered from 0 (``node.id``), members of a Paxos group from 1: node 0 has the last number there."""
+"""Maps node ids (``node.id``, from 0) to Paxos member ids (from 1). Node 0 gets the highest member id."""
 
 from quorate.kafka.metadata.image import NO_LEADER
 
@@ -6,9 +6,10 @@ _ZERO = 0xFFFF
 
 
 def sid_of(node: int) -> int:
+    """Return the Paxos member id of a node."""
     return node or _ZERO
 
 
 def node_of(sid: int) -> int:
-    """NO_LEADER for 0, which is no member."""
+    """Return the node id of a Paxos member, or NO_LEADER for 0, which is not a member id."""
     return sid % _ZERO if sid else NO_LEADER

@@ -1,12 +1,15 @@
-"""How a partition changes: who leads it, who is in sync, and when a reassignment is done.
+"""The rules for a partition's next leader, ISR and eligible leader replicas (ELR), and for the end of a reassignment.
 
-Rules of Apache Kafka 4.4 (``PartitionChangeBuilder``, KIP-966):
+They are those of ``PartitionChangeBuilder`` in Apache Kafka 4.4 (KIP-966):
 
-- A leader stays for as long as it may lead. Else the first replica that is in sync takes over; with no replica in sync, the first eligible one (ELR).
-- With neither, the last leader takes over when it comes back, though it may have lost its tail. Any other replica does so only where the topic allows unclean elections. Both are
-  *unclean*: the leader is the only one in sync, and ``recovering``.
-- While fewer replicas than ``min.insync.replicas`` are in sync, nothing new is committed. Who leaves the ISR then still has all that is committed, and is kept as eligible.
-- A reassignment is done when all replicas that stay are in sync.
+- A leader stays for as long as it may lead. Otherwise the first replica in the ISR takes over. If the ISR is empty, the
+  first replica in the ELR does.
+- If both are empty, the last known leader takes over when it returns, although it may have lost the end of its log. Any
+  other replica takes over only if the topic allows unclean elections. Both cases are *unclean*: the ISR is only the
+  leader, and the partition is ``recovering``.
+- While the ISR is smaller than ``min.insync.replicas``, no new record is committed. A replica that leaves the ISR then
+  still has all committed records, and goes into the ELR.
+- A reassignment is complete when all target replicas are in the ISR.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -17,17 +20,26 @@ from quorate.kafka.metadata.partition_state import PartitionState
 
 
 class Election(IntEnum):
+    """The kind of leader election."""
+
     ONLINE = 0
     """Keep the leader if it may lead."""
     PREFERRED = 1
-    """The first replica, if it may lead."""
+    """Elect the first replica if it may lead."""
     UNCLEAN = 2
-    """As ONLINE; and rather a replica that lacks records than none."""
+    """Like ONLINE, but elect a replica that may lack records rather than have no leader."""
 
 
 class ChangeRules:
-    """What a change has to keep to. ``acceptable``: whether this broker may lead this partition as far as brokers and directories go. ``min_isr``: the topic's, at most its number of replicas.
-    ``elr``: whether the cluster has eligible leader replicas. ``directory``: where a broker puts a new replica."""
+    """The constraints on a change of one partition.
+
+    Attributes:
+        acceptable: Tells whether the state of a broker and of its directory allow it to lead this partition.
+        min_isr: The topic's ``min.insync.replicas``, at most the number of replicas.
+        directory: Returns the directory in which a broker puts a new replica.
+        elr: Whether eligible leader replicas are enabled.
+        election: The kind of election.
+    """
 
     __slots__ = ("acceptable", "directory", "election", "elr", "min_isr")
 
@@ -60,10 +72,11 @@ def change(
     directories: Mapping[int, bytes] | None = None,
     new_epoch: bool = False,
 ) -> PartitionState | None:
-    """The partition with these values, and with all that follows from them; None if nothing changes.
+    """Return the partition with these target values and all their consequences, or None if nothing changes.
 
-    ``crashed``: brokers that may have lost records, and are eligible no more. ``directories``: of replicas that moved on their broker.
-    ``new_epoch``: begin a leader epoch even if the leader stays.
+    ``crashed`` are brokers that may have lost records, and are no longer eligible. ``directories`` are the new
+    directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader epoch even if the leader
+    stays.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment()
@@ -78,11 +91,12 @@ def change(
     if unclean:
         target.isr, target.elr = (leader,), ()
     elif not target.isr and not rules.elr:
-        # without eligible replicas, the last one in sync stays there: it alone may lead
+        # Without the ELR, the last in-sync replica stays in the ISR, because only it may lead.
         target.isr = old.isr
     new = PartitionState(
         leader,
-        # a replica that is no longer one must not be believed by a leader that has not heard of it
+        # Removing a replica bumps the epoch, so that a leader that has not seen the removal does not trust that
+        # replica.
         old.leader_epoch + (new_epoch or leader != old.leader or not set(old.replicas) <= set(target.replicas)),
         old.partition_epoch + 1,
         target.isr,
@@ -131,7 +145,7 @@ class _Target:
 
 
 def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[int, bool]:
-    """The leader, and whether its election is unclean."""
+    """Return the leader, and whether its election is unclean."""
 
     def may_lead(replica: int) -> bool:
         return replica in (target.isr or target.elr) and rules.acceptable(replica)
@@ -152,7 +166,9 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
 
 
 def _last_leader(old: PartitionState, leader: int, target: _Target, rules: ChangeRules) -> tuple[int, ...]:
-    """The last known leader of a leaderless partition, or another complete replica if it is unknown or removed."""
+    """Return the last known leader of a leaderless partition, or another complete replica if it is unknown or
+    removed.
+    """
     if leader != NO_LEADER or not rules.elr:
         return ()
     if target.isr:
@@ -169,7 +185,7 @@ def _directories(
 
 
 def _equal(old: PartitionState, new: PartitionState) -> bool:
-    """But for the partition epoch."""
+    """Return whether the states are equal except for the partition epoch."""
     return all(
         getattr(old, name) == getattr(new, name) for name in PartitionState.__slots__ if name != "partition_epoch"
     )

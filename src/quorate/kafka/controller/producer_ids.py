@@ -4,11 +4,11 @@ from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 ID_BLOCK = 1000
-"""Producer ids that a broker gets at once."""
+"""The number of producer ids in one block."""
 
 
 def allocate_producer_ids(builder: ResultBuilder, request: Message) -> Message:
-    """AllocateProducerIds: a block that no other broker ever gets. Raises KafkaError."""
+    """Allocate a block of ids that no other broker ever gets. Raises KafkaError."""
     broker = builder.broker(request["broker_id"], request["broker_epoch"])
     start = builder.image.next_producer_id
     if start > (1 << 63) - 1 - ID_BLOCK:

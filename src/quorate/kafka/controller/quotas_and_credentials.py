@@ -1,4 +1,4 @@
-"""What is stored about clients: their quotas and their SCRAM credentials."""
+"""Client quotas and SCRAM credentials. Mirrors Kafka's ``ClientQuotaControlManager`` and ``ScramControlManager``."""
 
 import hashlib
 import hmac
@@ -13,12 +13,12 @@ _IP_QUOTAS = {"connection_creation_rate"}
 _FRACTIONS = {"request_percentage", "controller_mutation_rate"}
 
 MECHANISMS = {1: ("SCRAM-SHA-256", "sha256"), 2: ("SCRAM-SHA-512", "sha512")}
-"""By their numbers: the name, and the hash function's."""
+"""The name and the hash function of each SCRAM mechanism, by its number."""
 ITERATIONS_MIN, ITERATIONS_MAX = 4096, 16384
 
 
 def alter_quotas(builder: ResultBuilder, request: Message) -> Message:
-    """AlterClientQuotas."""
+    """Handle AlterClientQuotas (KIP-546)."""
     responses = []
     for entry in request["entries"]:
         error = None
@@ -65,7 +65,10 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
 
 
 def alter_scram(builder: ResultBuilder, request: Message) -> Message:
-    """AlterUserScramCredentials. The client sends the salted password; what is stored does not let anybody log in with it (RFC 5802)."""
+    """Handle AlterUserScramCredentials (KIP-554).
+
+    The client sends the salted password. The keys that are stored are not sufficient to log in (RFC 5802).
+    """
     rows = [*request["deletions"], *request["upsertions"]]
     repeated = duplicates([row["name"] for row in rows])
     responses = []

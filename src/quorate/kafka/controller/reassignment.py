@@ -1,6 +1,7 @@
-"""Moving partitions to other brokers: AlterPartitionReassignments, ListPartitionReassignments.
+"""AlterPartitionReassignments (versions 0 and 1) and ListPartitionReassignments (version 0), from KIP-455.
 
-The new replicas are added first, and fetch everything. When all of them are in sync, the old ones go (``partition_change``).
+The new replicas are added first, and fetch the whole log. When all of them are in the ISR, the old ones are removed
+(``partition_change``).
 """
 
 from typing import Any
@@ -13,6 +14,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 
 def alter(builder: ResultBuilder, request: Message) -> Message:
+    """Handle AlterPartitionReassignments. A partition without a replica list cancels its reassignment."""
     responses = []
     may_resize = request["allow_replication_factor_change"]
     repeated = duplicates(
@@ -25,7 +27,7 @@ def alter(builder: ResultBuilder, request: Message) -> Message:
             error = None
             try:
                 if (topic["name"], number) in repeated:
-                    # each record is a difference from the same old state, so two of them do not add up
+                    # Each record is a difference from the same old state, so two records cannot be combined.
                     raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
                 _alter(builder, topic["name"], number, wanted["replicas"], may_resize)
             except KafkaError as raised:
@@ -55,14 +57,14 @@ def _alter(builder: ResultBuilder, name: str, number: int, replicas: list[int] |
         removing = sorted(set(state.replicas).difference(replicas))
         adding = sorted(set(replicas).difference(state.replicas))
         if state.adding:
-            # those of a reassignment that this one replaces are still to come
+            # The replicas that a replaced reassignment was adding still have to catch up.
             adding = sorted({*adding, *set(state.adding).intersection(replicas)})
         target = {"replicas": [*replicas, *removing], "removing": removing, "adding": adding}
     builder.change(topic, number, state, builder.rules(topic, state), **target)
 
 
 def _cancelled(builder: ResultBuilder, topic: TopicImage, number: int, state: PartitionState) -> dict[str, Any]:
-    """Back to the replicas of before."""
+    """Return the target that restores the replicas from before the reassignment."""
     if not state.adding and not state.removing:
         raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
     replicas = [replica for replica in state.replicas if replica not in state.adding]
@@ -71,20 +73,21 @@ def _cancelled(builder: ResultBuilder, topic: TopicImage, number: int, state: Pa
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT, "Invalid replica assignment: addingReplicas contains all replicas."
         )
-    # without a leader, the ISR is empty, and others have the committed records
+    # Without a leader, the ISR is empty, and the ELR or the last known leader has the committed records.
     complete = state.isr or state.elr or state.last_known_elr
     if complete and set(complete).isdisjoint(replicas):
         if not builder.unclean(topic):
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                f"Unable to revert partition assignment for {topic.name}:{number} because it would require an unclean leader election.",
+                f"Unable to revert partition assignment for {topic.name}:{number} because it would require an "
+                "unclean leader election.",
             )
         isr = replicas[:1] if state.isr else []
     return {"isr": isr, "replicas": replicas, "removing": (), "adding": ()}
 
 
 def list_(builder: ResultBuilder, request: Message) -> Message:
-    """What is under way, of all topics or of those that the client names."""
+    """Handle ListPartitionReassignments, for all topics or for those in the request."""
     image = builder.image
     wanted = request["topics"]
     if wanted is None:

@@ -1,7 +1,9 @@
-"""Where new partitions go: evenly over racks, and over the brokers of each.
+"""Places the replicas of new partitions evenly over the racks, and over the brokers of each rack.
 
-The rules are those of Apache Kafka's ``StripedReplicaPlacer``. Replicas of a partition take turns through the racks, and each rack's brokers take turns too; both begin one
-further with every partition. A fenced broker gets replicas, after those of its rack that are not; it leads none at first. When each leader's turn came once, the order is drawn anew.
+The rules are those of Kafka's ``StripedReplicaPlacer``. A partition's replicas go round-robin through the racks, and
+through the brokers of each rack. Both starting points advance by one with every partition. A fenced broker gets
+replicas only after the unfenced brokers of its rack, and is never the initial leader. After every broker has been a
+leader once, the order is shuffled.
 """
 
 from collections.abc import Iterable
@@ -12,7 +14,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
 class _BrokerList:
-    """Brokers that take turns. Within one partition each has one; the next partition begins with the next broker."""
+    """A round-robin list of brokers. Each is used once per partition, and the next partition starts one further."""
 
     __slots__ = ("_brokers", "_offset", "_round", "_taken")
 
@@ -59,10 +61,10 @@ class _Rack:
 
 
 class StripedReplicaPlacer:
-    """For the partitions of one request. Raises KafkaError (INVALID_REPLICATION_FACTOR) for more replicas than brokers."""
+    """Places the partitions of one request."""
 
     def __init__(self, brokers: Iterable[BrokerRegistration], random: Random) -> None:
-        """``brokers``: all that are registered; those that shut down, or whose directories are all cordoned, get nothing."""
+        """Start from all registered ``brokers``, skipping those that shut down or have all directories cordoned."""
         self._random = random
         self._racks: dict[str, _Rack] = {}
         self._usable = 0
@@ -82,11 +84,16 @@ class StripedReplicaPlacer:
         self._round = 0
 
     def place(self, replicas: int) -> tuple[int, ...]:
-        """The replicas of the next partition, its first leader in front."""
+        """Return the replicas of the next partition, with its initial leader first.
+
+        Raises:
+            KafkaError: INVALID_REPLICATION_FACTOR if there are too few brokers, or all are fenced.
+        """
         if replicas > self._usable:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICATION_FACTOR,
-                f"The target replication factor of {replicas} cannot be reached because only {self._usable} broker(s) are registered "
+                f"The target replication factor of {replicas} cannot be reached because only {self._usable} "
+                "broker(s) are registered "
                 "or some brokers have all their log directories cordoned.",
             )
         if not self._unfenced:
@@ -109,7 +116,7 @@ class StripedReplicaPlacer:
             rack = racks[turn % len(racks)]
             turn += 1
             if rack is leads and not passed:
-                # its turn was the leader's
+                # This rack has already supplied the leader.
                 passed = True
                 continue
             broker = rack.next(self._round)

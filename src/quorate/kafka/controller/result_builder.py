@@ -1,4 +1,6 @@
-"""What one request comes to, before it is in the log: records, made from an image that stays as it is."""
+"""Collects the metadata records that one request produces, like Kafka's ``ControllerResult``. The image is not
+changed.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from random import Random
@@ -18,7 +20,11 @@ NO_BROKER = NO_LEADER
 
 
 class ResultBuilder:
-    """``get``: ``ServerConfig.get`` of the leading controller. ``has_session``: whether a broker's process is known to be alive."""
+    """The records of one request, and the image and configs from which they are computed.
+
+    ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` tells whether a broker's process is known
+    to be alive.
+    """
 
     __slots__ = ("get", "has_session", "image", "random", "records")
 
@@ -36,13 +42,16 @@ class ResultBuilder:
 
     @property
     def next_offset(self) -> int:
-        """Of the next record that is added."""
+        """The offset of the next record that is added."""
         return self.image.offset + len(self.records) + 1
 
     # ---- settings
 
     def topic_value(self, topic: str, name: str) -> str:
-        """The text of a topic's setting that is called the same in a broker's file: the topic's, else the cluster's, else that of this controller's file."""
+        """Return a topic config that has the same name as its broker config, as text.
+
+        The topic's value comes first, then the cluster default, then this controller's configuration file.
+        """
         for type_, resource in ((TOPIC, topic), (BROKER, "")):
             found = self.image.config(type_, resource).get(name)
             if found is not None:
@@ -50,17 +59,21 @@ class ResultBuilder:
         return str(self.get(name))
 
     def min_isr(self, topic: TopicImage, state: PartitionState) -> int:
-        """A partition with fewer replicas than ``min.insync.replicas`` needs all of them. Kafka counts those of the topic's first partition, though its leaders count their own: where
-        the numbers differ, replicas that have all that is committed would be eligible no more."""
+        """Return the effective ``min.insync.replicas``, which is at most the partition's number of replicas.
+
+        Kafka's controller counts the replicas of the topic's first partition, although its leaders count their own.
+        Where these numbers differ, replicas that have all committed records would lose their eligibility.
+        """
         return min(int(self.topic_value(topic.name, MIN_ISR)), len(state.replicas))
 
     def unclean(self, topic: TopicImage) -> bool:
+        """Return whether the topic allows unclean leader elections."""
         return self.topic_value(topic.name, UNCLEAN).lower() == "true"
 
     # ---- brokers
 
     def broker(self, id_: int, epoch: int) -> BrokerRegistration:
-        """Raises KafkaError (STALE_BROKER_EPOCH) unless this process is registered."""
+        """Return the broker's registration. Raises KafkaError (STALE_BROKER_EPOCH) unless it has this epoch."""
         found = self.image.brokers.get(id_)
         if found is None:
             raise KafkaError(ErrorCode.STALE_BROKER_EPOCH, f"No broker registration found for broker id {id_}")
@@ -73,7 +86,7 @@ class ResultBuilder:
         return found is not None and found.active
 
     def default_directory(self, broker: int) -> bytes:
-        """Where the broker will put a new replica, as far as that is certain."""
+        """Return the directory in which the broker will put a new replica, or a reserved id if that is not certain."""
         found = self.image.brokers.get(broker)
         if found is None or not found.directories:
             return MIGRATING
@@ -94,7 +107,7 @@ class ResultBuilder:
         election: Election | None = None,
         active: Callable[[int], bool] | None = None,
     ) -> ChangeRules:
-        """``election``: by default what the topic's settings allow."""
+        """Return the rules for a change of this partition. ``election`` defaults to what the topic's configs allow."""
         active = active or self.is_active
 
         def acceptable(broker: int) -> bool:
@@ -106,7 +119,7 @@ class ResultBuilder:
             acceptable,
             self.min_isr(topic, state),
             self.default_directory,
-            # if the feature was disabled while the ISR was empty, only these rules still find the next leader
+            # If the feature was disabled while the ISR was empty, only the ELR rules can still find the next leader.
             elr=self.image.features.get(ELR_FEATURE, 0) > 0 or not state.isr,
             election=election,
         )
@@ -114,7 +127,7 @@ class ResultBuilder:
     def change(
         self, topic: TopicImage, number: int, state: PartitionState, rules: ChangeRules, **target: Any
     ) -> PartitionState | None:
-        """Record that the partition changes, as ``changes.change`` finds it. None if nothing does."""
+        """Add the record for ``partition_change.change``. Return the new state, or None if nothing changes."""
         new = change(state, rules, **target)
         if new is not None:
             self.records.append(change_record(topic.id, number, state, new))
@@ -128,7 +141,11 @@ class ResultBuilder:
         back: int = NO_BROKER,
         crashed: int = NO_BROKER,
     ) -> None:
-        """Find leaders and in-sync replicas anew, where a broker has stopped serving, serves again, or may have lost records."""
+        """Recompute the leader and the ISR of the partitions that ``where`` selects.
+
+        ``gone`` is a broker that stops serving, ``back`` one that serves again, and ``crashed`` one that may have lost
+        records.
+        """
         out = (gone, crashed)
 
         def active(broker: int) -> bool:
@@ -141,12 +158,13 @@ class ResultBuilder:
 
 
 def result(error: KafkaError | None = None) -> Message:
-    """The two fields that tell a client how its wish, or a part of it, went."""
+    """Return the ``error_code`` and ``error_message`` fields for a response or one of its items."""
     if error is None:
         return {"error_code": ErrorCode.NONE, "error_message": None}
     return {"error_code": error.code, "error_message": error.message}
 
 
 def duplicates(names: Sequence[Any]) -> Collection[Any]:
+    """Return the names that occur more than once."""
     seen: set[Any] = set()
     return {name for name in names if name in seen or seen.add(name)}  # type: ignore[func-returns-value]

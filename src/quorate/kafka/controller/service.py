@@ -1,8 +1,11 @@
-"""One controller: its copy of the metadata, and, while it leads, the requests that change it. Implements consensus.replicated.StateMachine.
+"""One controller: its copy of the metadata and, while it leads, the requests that change it.
 
-The leader decides, and the log says what was decided: an entry holds records, not requests. To decide the next request before the last one is in the log, the leader has a
-second image that is *ahead*: it contains what was proposed. When the lead is lost, the second image is dropped. So nobody else ever sees what was not chosen, and nothing has to
-be undone.
+Mirrors Kafka's ``QuorumController``, and implements ``StateMachine`` of ``consensus.state_machine``.
+
+The leader makes the decisions, and the log stores their results: an entry holds records, not requests. To handle the
+next request before the last one is committed, the leader has a second image that is *ahead*, because it includes the
+proposed records. That image is dropped when the leadership is lost. So no other component ever sees uncommitted state,
+and nothing has to be rolled back.
 """
 
 import logging
@@ -32,17 +35,20 @@ log = logging.getLogger(__name__)
 
 SECOND = 1000 * MILLISECOND
 _SNAPSHOT = bytes(4)
-"""Begins an entry that is a whole snapshot; a record is never empty."""
+"""The prefix of an entry that is a whole snapshot. It is unambiguous, because a record is never empty."""
 _STALL_TIME = 50 * MILLISECOND
 _LARGE = 1 << 16
-"""Bytes of an entry that takes milliseconds to unpack, such as one with thousands of partitions: it is done once."""
+"""The size in bytes from which an entry is decoded only once.
+
+Such an entry, for example with thousands of partitions, takes milliseconds to decode.
+"""
 _NOTHING: tuple[bytes, list[MetadataRecord]] = b"", []
 PENDING_MAX = 10_000
-"""Requests whose answers wait; more are refused until then."""
+"""The maximum number of requests that wait for their response. Further requests are rejected."""
 
 
 class _Batch:
-    """An entry that was proposed, what it says, and the answers that become true with it."""
+    """A proposed entry, its records, and the callbacks that wait for its commit."""
 
     __slots__ = ("callbacks", "payload", "records")
 
@@ -53,7 +59,7 @@ class _Batch:
 
 
 class QuorumController:
-    """``get``: ``ServerConfig.get``. ``missing``: how long (ns) a broker without a connection to this node has to come back, at least; None if it has one, or cannot be known. ``voters()``: the controllers' addresses by their numbers; of each there can only be one process."""
+    """The replicated state machine of the metadata. On the leader, it also handles requests and fences brokers."""
 
     def __init__(
         self,
@@ -66,7 +72,19 @@ class QuorumController:
         initial_state: Callable[[Callable[[bytes], None]], None],
         role_changed: Callable[[], None],
     ) -> None:
-        """``initial_state``: finds the snapshot that a new cluster begins with (``Origin.find``)."""
+        """Create the controller with an empty image.
+
+        Args:
+            env: The environment.
+            replica: This member's replica of the Paxos log.
+            cluster_id: The cluster's id.
+            get: ``ServerConfig.get``.
+            missing: Returns the minimum grace period in nanoseconds of a broker that has no connection to this node. It
+                returns None if the broker has one, or if that is unknown.
+            voters: Returns the controllers' addresses by node id. There can be only one process for each of these ids.
+            initial_state: Finds the snapshot that a new cluster begins with (``InitialState.find``).
+            role_changed: Called when the leadership changes.
+        """
         self.env = env
         self.replica = replica
         self.image = MetadataImage(cluster_id)
@@ -79,29 +97,31 @@ class QuorumController:
         self._role_changed = role_changed
         self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
-        """Requests that do not change the metadata, and who answers them on the leader."""
+        """The leader's handlers of requests that do not change the metadata."""
         self._delta = MetadataDelta()
         self._ahead: MetadataImage | None = None
         self._records: list[MetadataRecord] = []
         self._packed: list[bytes] = []
-        """The same, as the log has them."""
+        """The same records, encoded for the log."""
         self._callbacks: list[Callable[[bool], None]] = []
-        """Of requests that were decided and are not proposed."""
+        """The callbacks of requests that are decided but not yet proposed."""
         self._batches: deque[_Batch] = deque()
         self._checked = _NOTHING
-        """The last large entry that another member sent, and its records."""
+        """The last large entry that another member sent, and its decoded records."""
         self._ready: list[Callable[[], None]] = []
-        """Answers that leave once the listeners know."""
+        """The callbacks of committed requests. They run after the listeners have seen the change."""
         self._pending = 0
         self._scheduled = False
         self._timer: Timer | None = None
         self._timer_at = NEVER
         self._deferred = False
-        """This process was held up, and looks at the brokers' silence a moment later."""
+        """True if the session check was postponed once, because this process had stalled."""
         self._balance_at = NEVER
 
     def catch_up(self, then: Callable[[], None]) -> None:
-        """Call ``then`` when this member's image has all that was answered anywhere before, or when nobody can tell."""
+        """Call ``then`` when this member's image has all changes that were acknowledged before, or the read has
+        failed.
+        """
         self.replica.read(_Read(lambda _: then()))
 
     # ---- requests, on the leader
@@ -111,12 +131,15 @@ class QuorumController:
         return self._ahead is not None and self.replica.leading
 
     def request(self, api: Api, message: Message, callback: ResponseCallback) -> None:
-        """``callback`` is called once, maybe at once: with NOT_CONTROLLER if this member does not lead, or stops leading before it is certain."""
+        """Handle a request. ``callback`` is called once, possibly within this call.
+
+        It gets NOT_CONTROLLER if this member does not lead, or loses the leadership before the outcome is certain.
+        """
         if self._ahead is None or not self.replica.leading:
             callback(KafkaError(ErrorCode.NOT_CONTROLLER))
             return
         if self._pending >= PENDING_MAX:
-            callback(KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller has too much to do."))
+            callback(KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller has too many pending requests."))
             return
         if api in self.leader_handlers:
             self.leader_handlers[api](message, callback)
@@ -138,8 +161,8 @@ class QuorumController:
             response = error
             builder.records.clear()
         except Exception:
-            # nothing was changed: the request ends, and the controller goes on
-            log.exception("a bug of ours; the request is refused: %r", message)
+            # Nothing was changed, so only this request fails, and the controller continues.
+            log.exception("internal error in the controller; the request fails: %r", message)
             response = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
             builder.records.clear()
 
@@ -158,7 +181,10 @@ class QuorumController:
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)
 
     def _submit(self, builder: ResultBuilder, on_commit: Callable[[bool], None]) -> None:
-        """Propose the draft's records, with others of the same turn. ``on_commit(True)`` is called when they are chosen, and so is everything that the draft was made from."""
+        """Propose the builder's records, together with the others of this turn of the event loop.
+
+        ``on_commit(True)`` is called when they are committed, along with all the state that they were computed from.
+        """
         if builder.records:
             packed = pack_entry(builder.records)
             records = unpack_entry(packed)
@@ -174,7 +200,7 @@ class QuorumController:
         elif self._batches:
             self._batches[-1].callbacks.append(on_commit)
         else:
-            # nothing to be written, but somebody else may lead by now
+            # There is nothing to write, but another member may lead by now, so confirm the leadership.
             self.replica.read(_Read(on_commit))
 
     def _propose(self) -> None:
@@ -204,7 +230,8 @@ class QuorumController:
         caught_up = request["current_metadata_offset"] >= broker.epoch
         fenced, stop = broker.fenced, False
         if brokers.lose_directories(builder, broker, request["offline_log_dirs"]):
-            # A draft changes a partition only once, so all else waits for the next heartbeat, which follows soon.
+            # A builder changes a partition only once, so everything else waits for the next heartbeat, which follows
+            # soon.
             caught_up = False
         elif request["want_shut_down"]:
             leads = any(True for _ in builder.partitions(lambda state: state.leader == broker.id))
@@ -220,7 +247,7 @@ class QuorumController:
                 brokers.fence(builder, broker)
                 fenced = True
         elif broker.fenced and caught_up:
-            log.info("broker %d serves", broker.id)
+            log.info("unfencing broker %d", broker.id)
             brokers.unfence(builder, broker)
             fenced = False
         return {
@@ -232,27 +259,27 @@ class QuorumController:
         }
 
     def dropped(self, broker: int, grace: int = 0) -> None:
-        """A connection with that broker has ended. It is fenced if it does not come back soon (``BrokerHeartbeatManager.dropped``)."""
+        """Note that a broker's connection has closed. The broker is fenced unless it reconnects soon."""
         if self.leading:
             self._sessions.dropped(self.env.now(), broker, grace)
             self._arm()
 
     def _run_periodic_tasks(self) -> None:
-        """What a leader does by itself."""
+        """Fence the brokers whose session has expired, and run the periodic leader elections."""
         self._timer = None
         if not self.leading:
             return
         now = self.env.now()
         assert self._ahead is not None
         if now - self._timer_at >= _STALL_TIME and not self._deferred:
-            # heartbeats may have come meanwhile, and not been read
+            # This process has stalled. Heartbeats may have arrived meanwhile, and not been read yet.
             self._deferred = True
             self._timer_at = now + 10 * MILLISECOND
             self._timer = self.env.call_at(self._timer_at, self._run_periodic_tasks)
             return
         self._deferred = False
         while (stale := self._sessions.find_stale(now, self._ahead)) is not None:
-            log.warning("broker %d is silent and fenced", stale)
+            log.warning("fencing broker %d: its session has expired", stale)
             builder = self._new_builder()
             brokers.fence(builder, self._ahead.brokers[stale])
             self._sessions.fenced(stale)
@@ -270,7 +297,7 @@ class QuorumController:
         return int(self._get("leader.imbalance.check.interval.seconds")) * SECOND
 
     def _arm(self) -> None:
-        """One timer for whatever is due first."""
+        """Set the single timer for the earliest deadline."""
         assert self._ahead is not None
         due = min((at for at in (self._sessions.deadline(self._ahead), self._balance_at) if at != NEVER), default=NEVER)
         if due == NEVER or (self._timer is not None and self._timer_at <= due):
@@ -280,7 +307,7 @@ class QuorumController:
         self._timer_at = due
         self._timer = self.env.call_at(due, self._run_periodic_tasks)
 
-    # ---- consensus.replicated.StateMachine
+    # ---- the StateMachine interface
 
     def check(self, payload: bytes) -> None:
         if not payload.startswith(_SNAPSHOT):
@@ -321,7 +348,7 @@ class QuorumController:
         self._role_changed()
 
     def _lead(self) -> None:
-        log.info("this node leads the controllers")
+        log.info("this node is now the active controller")
         if self.image.offset < 0:
             self._initial_state(self._begin)
         else:
@@ -336,12 +363,14 @@ class QuorumController:
         return ahead
 
     def _begin(self, initial_state: bytes) -> None:
-        """A new cluster. ``initial_state``: what it begins with; nothing for an empty one."""
+        """Initialize a new cluster from the snapshot ``initial_state``, or with the bootstrap records if that is
+        empty.
+        """
         if not self.replica.leading or self.image.offset >= 0 or self._ahead is not None:
             return
         ahead = self._take_over()
         if initial_state:
-            log.info("the metadata that Apache Kafka left is taken over")
+            log.info("importing the metadata of Apache Kafka")
             ahead.replace_with(restore(initial_state, self.image.cluster_id))
             payload = _SNAPSHOT + initial_state
             self._batches.append(_Batch(payload, [], []))
@@ -399,7 +428,7 @@ class QuorumController:
     # ---- listeners
 
     def listen(self, listener: MetadataListener) -> None:
-        """Tell it of everything, and then of each change."""
+        """Add a listener. It first gets the whole image, in a later turn, and then each change."""
 
         def begin() -> None:
             self.listeners.append(listener)
@@ -417,7 +446,7 @@ class QuorumController:
 
 
 def replay_entry(image: MetadataImage, payload: bytes) -> None:
-    """What an entry of the log does to an image that nobody listens to. Raises RemoteProtocolError, CorruptionError."""
+    """Apply one log entry to an image that has no listeners. Raises RemoteProtocolError, CorruptionError."""
     if payload.startswith(_SNAPSHOT):
         image.replace_with(restore(payload[len(_SNAPSHOT) :], image.cluster_id))
     else:
@@ -425,7 +454,7 @@ def replay_entry(image: MetadataImage, payload: bytes) -> None:
 
 
 class _Read:
-    """The key of a question whether this member still leads."""
+    """The key of a linearizable read, which confirms that this member's state is current."""
 
     __slots__ = ("on_commit",)
 
@@ -438,4 +467,4 @@ def _bind_committed(callback: Callable[[bool], None]) -> Callable[[], None]:
 
 
 def _ignore(chosen: bool) -> None:
-    """The answer to what a leader does by itself."""
+    """Ignore the outcome of a change that the leader makes on its own."""

@@ -1,4 +1,7 @@
-"""Topics: CreateTopics, DeleteTopics, CreatePartitions. Codes and texts are Apache Kafka's."""
+"""CreateTopics (versions 2 to 7), DeleteTopics (1 to 6) and CreatePartitions (0 to 3).
+
+The error codes and messages are those of Kafka's ``ReplicationControlManager``.
+"""
 
 import re
 from collections.abc import Collection, Iterable, Sequence
@@ -15,7 +18,7 @@ NO_ID = bytes(16)
 METADATA_TOPIC = "__cluster_metadata"
 NAME_MAX = 249
 PARTITIONS_MAX = 10_000
-"""More partitions than that in one request are refused."""
+"""The maximum number of partitions that one request may create."""
 
 _NAME = re.compile(r"[A-Za-z0-9._-]+")
 _FENCED = "are fenced or in controlled shutdown."
@@ -24,7 +27,7 @@ _NO_TOPIC_ID = "This server does not host this topic ID."
 
 
 def check_name(name: str) -> None:
-    """Raises KafkaError (INVALID_TOPIC_EXCEPTION)."""
+    """Raise KafkaError (INVALID_TOPIC_EXCEPTION) unless ``name`` is a valid topic name."""
     if not name:
         why = "the empty string is not allowed"
     elif name in (".", ".."):
@@ -39,7 +42,7 @@ def check_name(name: str) -> None:
 
 
 def create(builder: ResultBuilder, request: Message) -> Message:
-    """CreateTopics. With ``validate_only`` the caller drops the records."""
+    """Handle CreateTopics. With ``validate_only``, the caller discards the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
     taken = {_in_metrics(name): name for name in builder.image.topics}
     responses = []
@@ -73,12 +76,12 @@ def create(builder: ResultBuilder, request: Message) -> Message:
 
 
 def _in_metrics(name: str) -> str:
-    """Two topics must not have the same name in metrics, where dots become underscores."""
+    """Return the topic's name in metrics, where dots become underscores. No two topics may share it."""
     return name.replace(".", "_")
 
 
 def _check_partition_limit(count: int, left: int) -> None:
-    """``left``: partitions that the request may still make. Raises KafkaError."""
+    """Raise KafkaError if ``count`` exceeds the partitions that the request may still create."""
     if count > left:
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION, f"Excessively large number of partitions per request: at most {PARTITIONS_MAX}."
@@ -115,7 +118,9 @@ def _create(builder: ResultBuilder, wanted: Message, left: int) -> tuple[Message
 
 
 def new_id(builder: ResultBuilder) -> bytes:
-    """A random UUID (version 4) whose text begins with no ``-``, which tools would take for an option."""
+    """Return an unused random UUID (version 4). Its text never starts with ``-``, which tools would read as an
+    option.
+    """
     while True:
         drawn = bytearray(builder.random.randbytes(16))
         drawn[6] = drawn[6] & 0x0F | 0x40
@@ -152,7 +157,7 @@ def _place(builder: ResultBuilder, count: int, factor: int) -> list[PartitionSta
     found = []
     for _ in range(count):
         replicas = placer.place(factor)
-        # the first one is active, or there is none
+        # The first replica is active, or ``place`` would have failed.
         found.append(_new(builder, replicas, [replica for replica in replicas if builder.is_active(replica)]))
     return found
 
@@ -194,7 +199,11 @@ def _manual_partition(builder: ResultBuilder, number: int, replicas: list[int], 
 
 
 def check_assignment(builder: ResultBuilder, replicas: list[int], factor: int | None) -> None:
-    """``factor``: how many there have to be, None if that is free. Raises KafkaError (INVALID_REPLICA_ASSIGNMENT)."""
+    """Validate a manual assignment. ``factor`` is the required number of replicas, or None for any.
+
+    Raises:
+        KafkaError: INVALID_REPLICA_ASSIGNMENT.
+    """
     why = ""
     if not replicas:
         why = "an empty replica list."
@@ -217,7 +226,11 @@ def check_assignment(builder: ResultBuilder, replicas: list[int], factor: int | 
 
 
 def delete(builder: ResultBuilder, request: Message) -> Message:
-    """DeleteTopics, by names (``topic_names``, to version 5) or by names and ids (``topics``). Raises KafkaError."""
+    """Handle DeleteTopics, by name (``topic_names``, up to version 5) or by name or id (``topics``).
+
+    Raises:
+        KafkaError: TOPIC_DELETION_DISABLED.
+    """
     if not builder.get("delete.topic.enable"):
         raise KafkaError(ErrorCode.TOPIC_DELETION_DISABLED)
     wanted = [(name, NO_ID) for name in request["topic_names"]]
@@ -257,7 +270,7 @@ def _to_delete(builder: ResultBuilder, name: str | None, topic_id: bytes, repeat
 
 
 def create_partitions(builder: ResultBuilder, request: Message) -> Message:
-    """CreatePartitions. With ``validate_only`` the caller drops the records."""
+    """Handle CreatePartitions. With ``validate_only``, the caller discards the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
     responses = _repeated(repeated)
     left = PARTITIONS_MAX
@@ -297,7 +310,8 @@ def _added(builder: ResultBuilder, topic: TopicImage, wanted: Message, left: int
     if len(assignments) != more:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"Attempted to add {more} additional partition(s), but only {len(assignments)} assignment(s) were specified.",
+            f"Attempted to add {more} additional partition(s), but only {len(assignments)} assignment(s) were "
+            "specified.",
         )
     return [
         _manual_partition(builder, current + index, assignment["broker_ids"], factor)

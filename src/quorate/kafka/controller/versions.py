@@ -1,4 +1,4 @@
-"""In which versions nodes ask their controllers. All members of a cluster know them, also while it is upgraded."""
+"""The API versions that nodes send to the controller. Every node supports them, also during a rolling upgrade."""
 
 from quorate.kafka.protocol import Api
 

@@ -1,16 +1,16 @@
-"""What the coordinators of groups and of transactions have in common: each keeps its state in a compacted topic of the brokers' own, and a broker coordinates what
-belongs to the partitions that it leads.
+"""The group coordinator, the transaction coordinator, and the runtime that they share.
 
-====================  ==========================================================================================
-module                what it does
-====================  ==========================================================================================
-``transaction_verification``         which producers may open a transaction in a partition; its leader asks their coordinator
-``find_coordinator``           FindCoordinator: which broker coordinates a key; makes the topics at their first use
-``shards``           the partitions that this broker leads, each with its state
-``loader``           reads such a partition when this broker begins to lead it
-``writer``           writes into it
-``broker_client``             connections to the other brokers
-====================  ==========================================================================================
+Each coordinator keeps its state in a compacted internal topic. A broker coordinates the groups and transactional ids of
+the partitions that it leads. The state changes only when the record of the change is committed, so the next coordinator
+reads from the log whatever this one has reported to clients.
 
-State changes when the record that says so is committed: what a coordinator tells its clients, its successor reads in the log.
+* ``service``: builds both coordinators for one broker.
+* ``group``, ``transaction``: the two coordinators.
+* ``find_coordinator``: FindCoordinator, which also creates the internal topics on first use.
+* ``internal_topics``: the internal topics, and the partition that a key belongs to.
+* ``shards``: the partitions that this broker leads, each with its state.
+* ``loader``: reads such a partition when this broker becomes its leader.
+* ``writer``: appends records to such a partition.
+* ``transaction_verification``: a partition leader's check with the coordinator before a producer opens a transaction.
+* ``broker_client``: connections to the brokers.
 """

@@ -1,4 +1,4 @@
-"""Connections to the brokers of the cluster, this one included: for what coordinators and the leaders of partitions ask of one another."""
+"""Connections to the cluster's brokers, including this one, for requests between coordinators and partition leaders."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
@@ -15,8 +15,10 @@ ResponseCallback = Callable[[Message | None], None]
 
 
 class BrokerClient:
+    """Sends requests to brokers, over one connection to each on the inter-broker listener."""
+
     def __init__(self, env: Environment, config: "ServerConfig", image: MetadataImage, purpose: str) -> None:
-        """``purpose``: a part of the client id, for the other broker's log."""
+        """Create the client. ``purpose`` becomes part of the client id, for the other broker's log."""
         self._env = env
         self._image = image
         self._listener = config.inter_broker_listener
@@ -25,7 +27,10 @@ class BrokerClient:
         self._connections: dict[int, NodeConnection] = {}
 
     def send(self, broker: int, api: Api, version: int, message: Message, callback: ResponseCallback) -> None:
-        """``callback``, never called at once, gets the answer; None if there is none: the request may have been carried out or not."""
+        """Send a request. ``callback`` gets the response, and is never called within this call.
+
+        It gets None if there is no response. The request may or may not have been executed then.
+        """
         found = self._image.brokers.get(broker)
         endpoint = None if found is None else found.listeners.get(self._listener)
         if endpoint is None:
@@ -54,13 +59,16 @@ Task = TypeVar("Task")
 
 
 class RequestBatcher(Generic[Task]):
-    """Tasks for brokers. At most one request to each is under way; what comes meanwhile leaves together with the next one, so that much work at the same time costs few requests."""
+    """Batches tasks by broker, so that many concurrent tasks cost few requests.
+
+    At most one request to each broker is in flight. Tasks that arrive meanwhile go into the next request.
+    """
 
     def __init__(self, send: Callable[[int, list[Task], Callable[[], None]], None]) -> None:
-        """``ask(broker, tasks, over)`` sends one request, and calls ``done()`` when it is answered or lost."""
+        """Create the batcher. ``send(broker, tasks, done)`` sends a request, and calls ``done()`` when it has ended."""
         self._send_request = send
         self._queues: dict[int, list[Task]] = {}
-        """For each broker to which a request is under way: what is next."""
+        """The queued tasks of each broker that has a request in flight."""
 
     def add(self, broker: int, tasks: list[Task]) -> None:
         queue = self._queues.get(broker)

@@ -1,6 +1,7 @@
-"""FindCoordinator: which broker coordinates a group or a transactional id.
+"""FindCoordinator (versions 0 to 6, KIP-699): the broker that coordinates a group or a transactional id.
 
-The first one who asks has their topic made. Kafka answers COORDINATOR_NOT_AVAILABLE until it is there, and the client asks again; ours answers when it is there.
+The first request creates the internal topic. Kafka responds with COORDINATOR_NOT_AVAILABLE until the topic exists, and
+the client retries. Quorate delays the response until the topic exists.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,15 +15,15 @@ from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
 
 GROUP = 0
 TRANSACTION = 1
-"""Types of keys."""
+"""The values of ``key_type``."""
 _BATCHED_FROM = 4
-"""From this version of FindCoordinator on, it asks for several keys."""
+"""From this version on, a request has several keys."""
 
 _MESSAGES = {
     ErrorCode.COORDINATOR_NOT_AVAILABLE: "The coordinator is not available.",
     ErrorCode.INVALID_REQUEST: INVALID_REQUEST_MESSAGE,
 }
-"""Kafka's."""
+"""Kafka's error messages."""
 
 
 class TopicCreator(Protocol):
@@ -36,7 +37,7 @@ class TopicCreator(Protocol):
 
 
 class FindCoordinatorApi:
-    """``topics``: by the type of the keys that they are for; each coordinator adds its own."""
+    """The FindCoordinator handler. Each coordinator adds its internal topic to ``topics``, by key type."""
 
     def __init__(self, image: MetadataImage, creator: TopicCreator) -> None:
         self.topics: dict[int, InternalTopic] = {}
@@ -44,6 +45,7 @@ class FindCoordinatorApi:
         self._creator = creator
 
     def add(self, key_type: int, topic: InternalTopic) -> None:
+        """Register the internal topic for a key type, and the settings to create it with."""
         self.topics[key_type] = topic
         self._creator.custom_topics[topic.name] = topic.create_topics_entry()
 

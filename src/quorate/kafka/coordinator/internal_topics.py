@@ -7,7 +7,7 @@ STATE_TOPIC = "__transaction_state"
 
 
 def java_hash(text: str) -> int:
-    """``String.hashCode``: over UTF-16, as a signed 32-bit number."""
+    """Return Java's ``String.hashCode``: a signed 32-bit hash of the UTF-16 code units."""
     value = 0
     if text.isascii():
         for unit in text.encode():
@@ -20,19 +20,19 @@ def java_hash(text: str) -> int:
 
 
 def partition_of(key: str, partitions: int) -> int:
-    """The partition of a coordinator's topic that ``key`` belongs to."""
+    """Return the partition of an internal topic that ``key`` belongs to."""
     value = java_hash(key)
-    # Java's least integer has no positive counterpart; Kafka takes 0 for it.
+    # Integer.MIN_VALUE has no positive counterpart, so Kafka uses 0 for it.
     return (0 if value == -(1 << 31) else abs(value)) % partitions
 
 
 class InternalTopic:
-    """A topic in which coordinators keep their state; it is made at its first use."""
+    """A topic in which a coordinator keeps its state. It is created on first use."""
 
     __slots__ = ("configs", "name", "partitions", "replication_factor")
 
     def __init__(self, name: str, partitions: int, replication_factor: int, segment_bytes: int, **configs: str) -> None:
-        """``configs``: further ones, with ``_`` for ``.``."""
+        """Describe the topic. ``configs`` are additional topic configs, with ``_`` in place of ``.``."""
         self.name = name
         self.partitions = partitions
         self.replication_factor = replication_factor
@@ -40,7 +40,7 @@ class InternalTopic:
         self.configs.update((key.replace("_", "."), value) for key, value in configs.items())
 
     def create_topics_entry(self) -> Message:
-        """A row of CreateTopics."""
+        """Return the topic's entry for a CreateTopics request."""
         return {
             "name": self.name,
             "num_partitions": self.partitions,

@@ -1,7 +1,7 @@
-"""Reads a partition of a coordinator's topic when this broker begins to lead it.
+"""Loads a partition of an internal topic when this broker becomes its leader. Mirrors Kafka's ``CoordinatorLoader``.
 
-A leader keeps all that it had when it was elected, so all of that will be committed; the loader waits for it and then reads to there. The log may be long: the loop goes
-on with other work every few hundred records.
+A leader keeps all records that it had when it was elected, so all of them will be committed. The loader waits for that,
+and then reads up to that offset. The log may be long, so the loader yields to the event loop every few hundred records.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,15 +18,15 @@ from quorate.kafka.replication.replica import PartitionReplica
 log = getLogger(__name__)
 
 RECORDS_PER_TURN = 500
-"""Records that are read before other work has its turn."""
+"""The number of records to replay before yielding to the event loop."""
 RETRY_BACKOFF = 1_000 * MILLISECOND
-"""After an error, until the next attempt."""
+"""The delay before the next attempt after an error."""
 _DECOMPRESSED_MAX = 100 << 20
-"""Bytes that a compressed batch may open to."""
+"""The maximum size of a batch after decompression, in bytes."""
 
 
 class CoordinatorLoader:
-    """``begin()``, then ``replay`` with every record in its order, then ``loaded()``; after an error all of it again."""
+    """Calls ``begin()``, then ``replay`` for every record in order, then ``loaded()``. An error restarts the load."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class CoordinatorLoader:
         replay: Callable[[BatchHeader, Record], None],
         loaded: Callable[[], None],
     ) -> None:
-        """``buffer``: bytes that are read at a time."""
+        """Start to load. ``buffer`` is the number of bytes per read."""
         self._env = env
         self._replica = replica
         self._buffer = buffer
@@ -47,7 +47,7 @@ class CoordinatorLoader:
         self._stopped = False
         self._timer: Timer | None = None
         self._next = 0
-        """The offset of the next batch to be read."""
+        """The offset of the next batch to read."""
         self._end = replica.log.end_offset
         self._waiter = HighWatermarkWaiter(env, replica, self._end, self._start)
 
@@ -87,7 +87,7 @@ class CoordinatorLoader:
             self._replay_some(self._records(data))
 
     def _records(self, data: bytes) -> Iterator[tuple[BatchHeader, Record]]:
-        """Raises KafkaError."""
+        """Yield the records in ``data`` with their batch headers. Raises KafkaError if a batch is corrupt."""
         for at, batch in batches(data):
             check_crc(data, at, batch)
             for record in records(data, at, batch, _DECOMPRESSED_MAX):
@@ -104,7 +104,7 @@ class CoordinatorLoader:
                     self._replay(batch, record)
                 except RemoteProtocolError as error:
                     log.error(
-                        "%s-%d: offset %d: record left out: %s",
+                        "%s-%d: offset %d: skipped an invalid record: %s",
                         self._replica.log.topic,
                         self._replica.log.partition,
                         record.offset,

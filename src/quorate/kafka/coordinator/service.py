@@ -1,4 +1,4 @@
-"""The coordinators of one broker, for groups and for transactions, and what they share."""
+"""The group coordinator and the transaction coordinator of one broker, with the parts that they share."""
 
 from collections.abc import Callable
 
@@ -22,7 +22,10 @@ from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
 class CoordinatorService:
-    """A listener of the metadata, to be told after ``replicas``, so that a partition that this broker leads has its replica."""
+    """Builds both coordinators, and passes metadata changes to them.
+
+    It must get these changes after ``replicas``, so that every partition that this broker leads has its replica.
+    """
 
     def __init__(
         self,
@@ -68,7 +71,7 @@ class CoordinatorService:
         self.transactions.shards.update()
 
     def stop(self) -> None:
-        """Requests that wait are answered with NOT_COORDINATOR."""
+        """Stop both coordinators. Pending requests get NOT_COORDINATOR."""
         self.groups.stop()
         self.transactions.stop()
         self._peers.stop()

@@ -1,4 +1,4 @@
-"""The partitions of a coordinator's topic that this broker leads, each with its state: a *shard*."""
+"""The shards of a coordinator: one for each partition of its internal topic that this broker leads."""
 
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
@@ -10,23 +10,25 @@ from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 KEY_MAX = 8_191
-"""Characters of a key. It goes into records, where its length is an int16 of UTF-8 bytes."""
+"""The maximum characters of a key. Records store its length in UTF-8 bytes as an int16."""
 
 
 class CoordinatorShard(Protocol):
+    """A coordinator's state for one partition during one leader epoch."""
+
     replica: PartitionReplica
     leader_epoch: int
     loaded: bool
 
     def close(self) -> None:
-        """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
+        """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
 
 
 S = TypeVar("S", bound=CoordinatorShard)
 
 
 class CoordinatorShards(Generic[S]):
-    """``by_partition`` has them by partition."""
+    """Creates and closes shards as this broker gains and loses the leadership of their partitions."""
 
     def __init__(
         self,
@@ -35,7 +37,7 @@ class CoordinatorShards(Generic[S]):
         replicas: ReplicaManager,
         begin: Callable[[PartitionReplica], S],
     ) -> None:
-        """``begin`` makes the state of a partition that this broker leads since now."""
+        """Start without shards. ``begin`` creates the shard of a partition that this broker has begun to lead."""
         self.by_partition: dict[int, S] = {}
         self._topic = topic
         self._image = image
@@ -43,9 +45,11 @@ class CoordinatorShards(Generic[S]):
         self._begin = begin
 
     def for_key(self, key: str) -> S:
-        """Where the key belongs.
+        """Return the shard that a group id or transactional id belongs to.
 
-        Raises KafkaError: NOT_COORDINATOR if another broker has it; COORDINATOR_LOAD_IN_PROGRESS.
+        Raises:
+            KafkaError: NOT_COORDINATOR if another broker has it, COORDINATOR_LOAD_IN_PROGRESS, or INVALID_REQUEST if
+                the key is too long.
         """
         if len(key) > KEY_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
@@ -60,12 +64,15 @@ class CoordinatorShards(Generic[S]):
         return shard
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
-        """To be told after the replicas. A registration of this broker may be what gives it its replicas, so changes of brokers count too."""
+        """Follow the metadata. Call this after the replicas have seen the change.
+
+        Changes of brokers count too, because this broker may get its replicas only with its own registration.
+        """
         if delta.is_snapshot or delta.brokers or delta.deleted or self._topic.name in delta.topics:
             self.update()
 
     def update(self) -> None:
-        """Load the partitions that this broker has begun to lead, and close those that it leads no more."""
+        """Load the partitions that this broker has begun to lead, and close those that it no longer leads."""
         name = self._topic.name
         topic = self._image.topics.get(name)
         for number in sorted({*self.by_partition, *range(0 if topic is None else len(topic.partitions))}):

@@ -1,8 +1,9 @@
-"""Before a partition's leader lets a producer open a transaction there, it asks the coordinator: a batch that comes late, after its transaction has ended, must not open one that nobody
-would ever end.
+"""A partition leader's check with the coordinator before a producer opens a transaction in the partition (KIP-890).
 
-An older producer has told the coordinator of the partition before (AddPartitionsToTxn); then the leader only asks whether that is so. With ``transaction.version`` 2 the producer tells nobody:
-the leader adds the partition for it.
+Without it, a batch that arrives after its transaction has ended would open a transaction that never ends.
+
+An older producer has already added the partition with AddPartitionsToTxn, so the leader only verifies that. With
+``transaction.version`` 2 the producer does not send that request, and the leader adds the partition for it.
 """
 
 from collections.abc import Callable
@@ -16,10 +17,10 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
 
 VERSION = 5
-"""Of AddPartitionsToTxn."""
+"""The version of AddPartitionsToTxn to send."""
 RETRY_BACKOFF = 20 * MILLISECOND
 RETRY_TIMEOUT = 2_000 * MILLISECOND
-"""For so long the leader asks again while the producer's last transaction is still ending."""
+"""The time for which the leader retries, for example while the producer's last transaction is still completing."""
 
 _RETRIABLE = (
     ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -56,8 +57,10 @@ class _Verification:
 
 
 class AddPartitionsToTxnManager:
+    """Verifies or adds partitions at the transaction coordinator, like Kafka's class of the same name."""
+
     def __init__(self, env: Environment, image: MetadataImage, peers: BrokerClient, verify: bool) -> None:
-        """``verify``: ``transaction.partition.verification.enable``."""
+        """Create the manager. ``verify`` is ``transaction.partition.verification.enable``."""
         self._env = env
         self._image = image
         self._peers = peers
@@ -65,7 +68,7 @@ class AddPartitionsToTxnManager:
         self._waiting: dict[
             tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
         ] = {}
-        """By partition and producer: batches keep their order while the first one waits."""
+        """The waiting batches, by partition and producer id. They keep their order while the first is verified."""
         self._batcher: RequestBatcher[_Verification] = RequestBatcher(self._send_request)
 
     def verify_partition(
@@ -77,8 +80,12 @@ class AddPartitionsToTxnManager:
         add: bool,
         callback: VerificationCallback,
     ) -> None:
-        """Whether a transactional batch may be appended. ``callback`` is called once, maybe at once; ``add``: the producer follows ``transaction.version`` 2."""
-        key = (replica.partition, producer_id)  # the partition outlasts a move between log directories
+        """Decide whether a transactional batch may be appended.
+
+        ``callback`` is called once with the result, possibly within this call. ``add`` is true if the producer uses
+        ``transaction.version`` 2.
+        """
+        key = (replica.partition, producer_id)  # The partition object outlives a move between log directories.
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((transactional_id, epoch, add, callback))
@@ -95,7 +102,7 @@ class AddPartitionsToTxnManager:
 
         def on_result(code: ErrorCode) -> None:
             current = replica.current()
-            # The transaction may have ended since the coordinator answered. With ``add`` its marker fences the epoch.
+            # The transaction may have ended since the coordinator responded. With ``add``, its marker fences the epoch.
             outdated = not (code or add) and _last_marker(current, producer_id) != marker
             for its_id, its_epoch, its_add, its_callback in self._waiting.pop(key):
                 if outdated or (its_id, its_epoch, its_add) != (transactional_id, epoch, add):
@@ -117,7 +124,7 @@ class AddPartitionsToTxnManager:
             self._batcher.add(leader, [verification])
 
     def _send_request(self, broker: int, verifications: list[_Verification], done: Callable[[], None]) -> None:
-        """Each transaction comes once in a request."""
+        """Send one request. A transactional id can occur only once in it, so duplicates are sent later."""
         grouped: dict[tuple[str, int, int, bool], list[_Verification]] = {}
         for verification in verifications:
             key = (verification.transactional_id, verification.producer_id, verification.epoch, verification.add)
@@ -169,9 +176,9 @@ class AddPartitionsToTxnManager:
             verification.callback(code)
 
     def produce_error(self, code: ErrorCode, version: int) -> KafkaError:
-        """What a client of that version of Produce is told."""
+        """Translate an error of the coordinator for this version of Produce."""
         if code in _RETRIABLE:
-            # Not every client tries again after the true error.
+            # Not every client retries after the underlying error.
             reason = f"Unable to verify the partition has been added to the transaction. Underlying error: {code.name}"
             return KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
         if code == ErrorCode.TRANSACTION_ABORTABLE and version < 11:

@@ -1,8 +1,11 @@
-"""Records on their way into one partition of a coordinator's topic.
+"""Appends a coordinator's records to one partition of its internal topic.
 
-All that is written within one turn of the loop goes in one batch, so that a busy coordinator costs its replicas little. A write counts when all in-sync replicas have it: then
-``committed`` changes the state, in the order of the log, and ``callback`` tells the client. If that takes too long the client gets an error, but the record
-stays in the log, and counts when it is committed after all: what this coordinator knows is always what its successor will read.
+All writes of one turn of the event loop go into one batch, so a busy coordinator puts little load on its replicas. A
+write takes effect when all in-sync replicas have it. Then ``committed`` changes the state, in log order, and
+``callback`` reports the result to the client.
+
+If replication times out, the client gets an error. But the record stays in the log, and takes effect if it is committed
+later. So this coordinator's state is always what the next coordinator will read.
 """
 
 from collections import deque
@@ -17,14 +20,14 @@ from quorate.kafka.replication.replica import PartitionReplica, ReplicationTimeo
 
 Records = list[tuple[bytes, bytes | None]]
 CommitCallback = Callable[[int], None]
-"""Gets the offset of the first record."""
+"""Gets the offset of the write's first record."""
 ResultCallback = Callable[[ErrorCode], None]
 DropCallback = Callable[[], None]
 
 _BATCH_OVERHEAD = 1024
-"""Of a batch's greatest size, what its header and the framing of a record may need."""
+"""The bytes of the maximum batch size that are reserved for the header and the framing of a record."""
 _RECORD_OVERHEAD = 32
-"""Bytes that a record needs beside its key and value, at most."""
+"""The maximum bytes that a record needs in addition to its key and value."""
 
 _CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -37,11 +40,11 @@ _CODES = {
     ErrorCode.RECORD_LIST_TOO_LARGE: ErrorCode.UNKNOWN_SERVER_ERROR,
     ErrorCode.INVALID_FETCH_SIZE: ErrorCode.UNKNOWN_SERVER_ERROR,
 }
-"""What a client of the coordinator is told for an error of the partition."""
+"""Maps an error of the partition to the error for the coordinator's client."""
 
 
 class HighWatermarkWaiter:
-    """Calls ``reached``, never at once, when everything before ``offset`` is committed. A broker.replica.Reader."""
+    """A ``LogWaiter`` that calls ``reached``, in a later turn, when all records before ``offset`` are committed."""
 
     __slots__ = ("_env", "_offset", "_reached", "_replica", "_scheduled")
 
@@ -99,14 +102,16 @@ class _Batch:
     def __init__(self, writes: list[_Write]) -> None:
         self.writes = writes
         self.first_offset = -1
-        """-1 until the batch is committed."""
+        """The offset of the batch, -1 until it is committed."""
         self.timed_out: LogAppendInfo | None = None
-        """Where it is in the log, if the replicas did not have it in time."""
+        """The batch's position in the log, if its replication has timed out."""
 
 
 class CoordinatorWriter:
+    """Batches writes, appends them with acks=-1, and applies them in log order."""
+
     def __init__(self, env: Environment, replica: PartitionReplica, timeout: int) -> None:
-        """``timeout``: milliseconds that a client waits for the replicas."""
+        """Create the writer. ``timeout`` is the time that a client waits for the replicas, in milliseconds."""
         self._env = env
         self._replica = replica
         self._timeout = timeout * MILLISECOND
@@ -122,9 +127,10 @@ class CoordinatorWriter:
         callback: ResultCallback,
         dropped: DropCallback = lambda: None,
     ) -> None:
-        """All of ``records`` are written, or none.
+        """Write ``records`` atomically.
 
-        ``committed`` or ``dropped`` comes before ``callback``; but after an error that only says that it takes long, one of them comes later.
+        Either ``committed`` or ``dropped`` is called before ``callback``. After a replication timeout, ``callback``
+        comes first.
         """
         write = _Write(records, committed, callback, dropped)
         if self._closed:
@@ -137,7 +143,10 @@ class CoordinatorWriter:
     def write_own_batch(
         self, records: Records, committed: CommitCallback, callback: ResultCallback, **header: int
     ) -> None:
-        """In a batch of its own, whose ``header`` (as ``batches.build`` takes it) says to which transaction it belongs. Never ``dropped`` is told."""
+        """Write ``records`` in a batch of their own. There is no ``dropped`` callback.
+
+        ``header`` is passed to ``batches.build``, and names the batch's transaction.
+        """
         if self._closed:
             callback(ErrorCode.NOT_COORDINATOR)
             return
@@ -145,7 +154,7 @@ class CoordinatorWriter:
         self._send([_Write(records, committed, callback, lambda: None)], **header)
 
     def close(self) -> None:
-        """This broker coordinates the partition no longer."""
+        """Fail all pending writes with NOT_COORDINATOR, because this broker no longer leads the partition."""
         self._closed = True
         if self._waiter is not None:
             self._waiter.cancel()
@@ -199,7 +208,7 @@ class CoordinatorWriter:
         self._advance()
 
     def _advance(self) -> None:
-        """Take what is committed, in its order."""
+        """Apply the committed batches in log order."""
         under_way = self._in_flight
         while under_way and under_way[0].first_offset >= 0:
             batch = under_way.popleft()

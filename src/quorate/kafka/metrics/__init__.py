@@ -1,7 +1,8 @@
-"""What a node shows to Prometheus: the numbers of Apache Kafka's JMX beans that dashboards and alerts are made of.
+"""A node's Prometheus metrics: the values of the Apache Kafka JMX beans that dashboards and alerts use.
 
-Names and labels are those that Prometheus' JMX exporter gives them with the rules that most clusters have: Strimzi's, and the exporter's own example
-``kafka-2_0_0.yml``. So dashboards made for Apache Kafka work unchanged. The one number that Kafka does not have is a summary's ``_sum``.
+The names and labels are those that the Prometheus JMX exporter produces with the most common rules: Strimzi's, and the
+exporter's own example ``kafka-2_0_0.yml``. So dashboards for Apache Kafka work unchanged. A summary's ``_sum`` is an
+addition that Kafka does not have.
 
-``endpoint`` answers scrapes, ``broker`` and ``controller`` read the numbers, ``common.metrics`` is the text format.
+``endpoint`` serves scrapes, and ``broker`` and ``controller`` collect the values.
 """

@@ -1,4 +1,6 @@
-"""A broker's numbers: kafka.server, kafka.network, kafka.log, kafka.cluster and kafka.coordinator.group, as Apache Kafka names its beans."""
+"""A broker's metrics, from Kafka's kafka.server, kafka.network, kafka.log, kafka.cluster and
+kafka.coordinator.group.
+"""
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
@@ -25,17 +27,17 @@ if TYPE_CHECKING:
 _QUANTILES: Final = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
 _KINDS: Final = {FETCH_CONSUMER: "FetchConsumer", FETCH_FOLLOWER: "FetchFollower"}
 _STARTING, _RUNNING = 1, 3
-"""Kafka's BrokerState."""
+"""Values of Kafka's ``BrokerState``."""
 _IDLE_WINDOW_MIN: Final = 1_000 * MILLISECOND
 
 _TRAFFIC: Final = (
     ("messagesin", "messages_in", "Records appended by this broker as a leader"),
-    ("bytesin", "bytes_in", "Their bytes"),
+    ("bytesin", "bytes_in", "Bytes appended by this broker as a leader"),
     ("bytesout", "bytes_out", "Bytes that consumers fetched"),
     ("totalproducerequests", "produces", "Produce requests, once for each partition in them"),
-    ("failedproducerequests", "failed_produces", "Those that failed here"),
-    ("totalfetchrequests", "fetches", "Looks into partitions for Fetch requests"),
-    ("failedfetchrequests", "failed_fetches", "Those that failed here"),
+    ("failedproducerequests", "failed_produces", "Produce requests that failed, once for each partition"),
+    ("totalfetchrequests", "fetches", "Partition polls for Fetch requests"),
+    ("failedfetchrequests", "failed_fetches", "Partition reads for Fetch requests that failed"),
 )
 _REPLICATION: Final = (
     ("replicationbytesin", "replicated_in", "Bytes fetched from leaders"),
@@ -51,7 +53,7 @@ _GROUPS: Final = (
 
 
 class IdleRatio:
-    """The part of its time in which the loop has nothing to do, as of the last scrape but one."""
+    """The fraction of time in which the event loop was idle since an earlier scrape, at least one second ago."""
 
     def __init__(self, env: Environment, busy: Callable[[], float]) -> None:
         self._env = env
@@ -69,6 +71,7 @@ class IdleRatio:
 
 
 def families(broker: "Broker", idle: IdleRatio) -> Iterator[Family | None]:
+    """Yield the broker's metric families. None marks a unit of work without output, so that a scrape can pause."""
     yield from _topics(broker)
     yield from _replicas(broker)
     yield from _requests(broker.connections.times)
@@ -82,7 +85,7 @@ def families(broker: "Broker", idle: IdleRatio) -> Iterator[Family | None]:
         "kafka_network_socketserver_networkprocessoravgidle_percent",
         "kafka_network_socketserver_networkprocessoravgidlepercent",
     ):
-        yield gauge(name, "The part of its time in which the event loop is idle, from 0 to 1", share)
+        yield gauge(name, "Fraction of time in which the event loop is idle, from 0 to 1", share)
 
 
 def _topics(broker: "Broker") -> Iterator[Family]:
@@ -101,7 +104,7 @@ def _read(rows: Iterable[tuple[str, BrokerTopicMetrics]], attribute: str) -> Ite
 
 
 class _LeaderStats(NamedTuple):
-    """Of a partition that this broker leads."""
+    """The replication state of a partition that this broker leads."""
 
     replicas: int
     in_sync: int
@@ -142,17 +145,17 @@ def _replicas(broker: "Broker") -> Iterator[Family | None]:
     prefix = "kafka_server_replicamanager_"
     for name, text, value in (
         ("partitioncount", "Replicas on this broker", len(rows)),
-        ("leadercount", "Those that lead", len(led)),
-        ("underreplicatedpartitions", "Led here, with replicas out of sync", sum(of[2] for _, of in led)),
-        ("underminisrpartitioncount", "Led here, and refusing acks=all", sum(of[3] for _, of in led)),
-        ("atminisrpartitioncount", "Led here, and about to if one more is lost", sum(of[4] for _, of in led)),
-        ("reassigningpartitions", "Led here, and being moved", sum(of[5] for _, of in led)),
-        ("offlinereplicacount", "In directories that failed", sum(len(each.logs) for each in offline)),
+        ("leadercount", "Partitions that this broker leads", len(led)),
+        ("underreplicatedpartitions", "Led partitions with replicas out of sync", sum(of[2] for _, of in led)),
+        ("underminisrpartitioncount", "Led partitions below min.insync.replicas", sum(of[3] for _, of in led)),
+        ("atminisrpartitioncount", "Led partitions at min.insync.replicas", sum(of[4] for _, of in led)),
+        ("reassigningpartitions", "Led partitions that are being reassigned", sum(of[5] for _, of in led)),
+        ("offlinereplicacount", "Replicas in failed log directories", sum(len(each.logs) for each in offline)),
     ):
         yield gauge(f"{prefix}{name}", text, value)
-    yield counter(f"{prefix}isrshrinks_total", "Times that a replica fell out of sync", replicas.isr_shrinks)
-    yield counter(f"{prefix}isrexpands_total", "Times that one came back", replicas.isr_expands)
-    yield counter(f"{prefix}failedisrupdates_total", "Times that the controller refused", replicas.isr_failures)
+    yield counter(f"{prefix}isrshrinks_total", "ISR shrinks", replicas.isr_shrinks)
+    yield counter(f"{prefix}isrexpands_total", "ISR expansions", replicas.isr_expands)
+    yield counter(f"{prefix}failedisrupdates_total", "Failed ISR updates", replicas.isr_failures)
     yield gauge("kafka_log_logmanager_offlinelogdirectorycount", "Log directories that failed", len(offline))
     damaged = sum(row.log.damaged for row in rows)
     yield gauge("quorate_kafka_damaged_replicas", "Replicas on this broker whose files are damaged", damaged)
@@ -166,10 +169,10 @@ def _replicas(broker: "Broker") -> Iterator[Family | None]:
 
 def _logs(rows: Iterable[_Row]) -> Iterator[Family]:
     reads: tuple[tuple[str, str, Callable[[PartitionLog], int]], ...] = (
-        ("size", "Bytes of the log", lambda log: log.size),
-        ("logstartoffset", "Its first offset", lambda log: log.start_offset),
-        ("logendoffset", "The offset of its next record", lambda log: log.end_offset),
-        ("numlogsegments", "Its segments", lambda log: len(log.segments)),
+        ("size", "Size of the log in bytes", lambda log: log.size),
+        ("logstartoffset", "Log start offset", lambda log: log.start_offset),
+        ("logendoffset", "Log end offset", lambda log: log.end_offset),
+        ("numlogsegments", "Segments of the log", lambda log: len(log.segments)),
     )
     for name, text, read in reads:
         yield Family(f"kafka_log_log_{name}", "gauge", text, ((row.labels, read(row.log)) for row in rows))
@@ -178,11 +181,11 @@ def _logs(rows: Iterable[_Row]) -> Iterator[Family]:
 def _partitions(led: Iterable[tuple[_Row, _LeaderStats]]) -> Iterator[Family]:
     prefix = "kafka_cluster_partition_"
     for at, name, text in (
-        (0, "replicascount", "Replicas"),
-        (1, "insyncreplicascount", "Those in sync"),
+        (0, "replicascount", "Replicas of the partition"),
+        (1, "insyncreplicascount", "In-sync replicas of the partition"),
         (2, "underreplicated", "1 if replicas are out of sync"),
-        (3, "underminisr", "1 if acks=all is refused"),
-        (4, "atminisr", "1 if it is about to be if one more is lost"),
+        (3, "underminisr", "1 if the ISR is below min.insync.replicas"),
+        (4, "atminisr", "1 if the ISR is at min.insync.replicas"),
     ):
         yield Family(f"{prefix}{name}", "gauge", text, _column(led, at))
     lags = ((row.labels, row.log.high_watermark - row.log.last_stable_offset) for row, _ in led)
@@ -212,16 +215,18 @@ def _requests(times: dict[int, RequestTimes]) -> Iterator[Family]:
     rows = [(name, of.count, of.total, sorted(of.recent)) for name, of in sorted(found.items())]
     prefix = "kafka_network_requestmetrics_"
     counts = [(labels(request=name), count) for name, count, _, _ in rows]
-    yield Family(f"{prefix}requests_total", "counter", "Requests answered", counts)
+    yield Family(f"{prefix}requests_total", "counter", "Requests completed", counts)
     samples: list[tuple[str, Number]] = []
     for name, count, total, recent in rows:
         for quantile in _QUANTILES:
             nearest = recent[min(int(float(quantile) * len(recent)), len(recent) - 1)]
             samples.append((labels(quantile=quantile, request=name), nearest / MILLISECOND))
         samples += [(f"_sum{labels(request=name)}", total / MILLISECOND), (f"_count{labels(request=name)}", count)]
-    text = "Milliseconds from a request to its answer, its wait included; quantiles of the last 1024"
+    text = "Milliseconds from a request to its response, including waits; quantiles of the last 1024"
     yield Family(f"{prefix}totaltimems", "summary", text, samples)
-    yield Family(f"{prefix}totaltimems_count_total", "counter", "As newer exporters name the count", counts)
+    yield Family(
+        f"{prefix}totaltimems_count_total", "counter", "Requests completed, as newer exporters name it", counts
+    )
 
 
 def _connections(connections: "SocketServer") -> Iterator[Family]:
@@ -239,6 +244,6 @@ def _groups(broker: "Broker") -> Iterator[Family]:
     states = Counter(group.state for shard in shards for group in shard.groups.values())
     prefix = "kafka_coordinator_group_groupmetadatamanager_num"
     yield gauge(f"{prefix}groups", "Groups that this broker coordinates", states.total())
-    yield gauge(f"{prefix}offsets", "Offsets that they committed", sum(shard.offsets.count() for shard in shards))
+    yield gauge(f"{prefix}offsets", "Committed offsets of these groups", sum(shard.offsets.count() for shard in shards))
     for name, state in _GROUPS:
-        yield gauge(f"{prefix}groups{name}", f"Those in the state {state}", states[state])
+        yield gauge(f"{prefix}groups{name}", f"Groups in the state {state}", states[state])

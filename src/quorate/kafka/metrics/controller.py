@@ -1,4 +1,4 @@
-"""What a node knows of its cluster: kafka.controller of nodes that are controllers, and the metadata's quorum, as all see it."""
+"""The cluster's metrics: kafka.controller on controller nodes, and the state of the metadata quorum on every node."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 
 
 class UncleanElectionCounter:
-    """A controller.MetadataListener that counts leaders which may lack records that were acknowledged."""
+    """A metadata listener that counts unclean elections, whose leaders may lack acknowledged records."""
 
     def __init__(self) -> None:
         self.count = 0
         self._epochs: dict[tuple[bytes, int], int] = {}
-        """The leader epochs of partitions that recover from one."""
+        """The leader epoch of each partition that is recovering from an unclean election."""
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         changed = (
@@ -34,24 +34,25 @@ class UncleanElectionCounter:
                     self._epochs.pop(key, None)
                 elif self._epochs.get(key) != state.leader_epoch:
                     self._epochs[key] = state.leader_epoch
-                    # one in the first image happened before this node began to count
+                    # An election in the first image happened before this node began to count.
                     self.count += not delta.is_snapshot
 
 
 def families(node: "KafkaNode", elections: UncleanElectionCounter) -> Iterator[Family]:
+    """Yield the metric families of the controller and the metadata quorum."""
     image, leader, own = node.metadata.image, node.metadata.leader, node.config.node_id
     if node.config.controller:
         yield from _cluster(image, leader == own)
         name = "kafka_controller_controllerstats_uncleanleaderelections_total"
-        yield counter(name, "Leaders that may lack acknowledged records", elections.count)
+        yield counter(name, "Unclean leader elections", elections.count)
     role = "leader" if leader == own else "follower" if node.config.controller else "observer"
     prefix = "kafka_server_raftmetrics_"
     state = [(labels(current_state=role), 1)]
-    yield Family(f"{prefix}current_state", "gauge", "1 for this node's part in the metadata's quorum", state)
+    yield Family(f"{prefix}current_state", "gauge", "1 for this node's role in the metadata quorum", state)
     if isinstance(node.metadata, ControllerMember):
-        yield gauge(f"{prefix}current_epoch", "Grows with every election", node.metadata.quorum.epoch)
-    yield gauge(f"{prefix}current_leader", "The controller that leads, -1 if none is known", leader)
-    yield gauge(f"{prefix}high_watermark", "Records of the metadata that are decided and known here", image.offset + 1)
+        yield gauge(f"{prefix}current_epoch", "Epoch of the metadata quorum", node.metadata.quorum.epoch)
+    yield gauge(f"{prefix}current_leader", "Id of the active controller, -1 if none is known", leader)
+    yield gauge(f"{prefix}high_watermark", "Committed metadata records that this node has applied", image.offset + 1)
 
 
 def _cluster(image: MetadataImage, active: bool) -> Iterator[Family]:
@@ -63,10 +64,12 @@ def _cluster(image: MetadataImage, active: bool) -> Iterator[Family]:
             not_preferred += state.leader != state.replicas[0]
     fenced = sum(broker.fenced for broker in image.brokers.values())
     prefix = "kafka_controller_kafkacontroller_"
-    yield gauge(f"{prefix}activecontrollercount", "1 if this controller leads", int(active))
+    yield gauge(f"{prefix}activecontrollercount", "1 if this is the active controller", int(active))
     yield gauge(f"{prefix}offlinepartitionscount", "Partitions without a leader", offline)
-    yield gauge(f"{prefix}preferredreplicaimbalancecount", "Partitions led by another than their first replica", not_preferred)  # fmt: skip
+    yield gauge(
+        f"{prefix}preferredreplicaimbalancecount", "Partitions not led by their preferred replica", not_preferred
+    )
     yield gauge(f"{prefix}globaltopiccount", "Topics of the cluster", len(image.topics))
-    yield gauge(f"{prefix}globalpartitioncount", "Their partitions", partitions)
-    yield gauge(f"{prefix}activebrokercount", "Brokers that serve", len(image.brokers) - fenced)
-    yield gauge(f"{prefix}fencedbrokercount", "Brokers that do not", fenced)
+    yield gauge(f"{prefix}globalpartitioncount", "Partitions of the cluster", partitions)
+    yield gauge(f"{prefix}activebrokercount", "Unfenced brokers", len(image.brokers) - fenced)
+    yield gauge(f"{prefix}fencedbrokercount", "Fenced brokers", fenced)

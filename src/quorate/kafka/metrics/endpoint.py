@@ -1,6 +1,7 @@
-"""The port that serves ``/metrics`` (``quorate.metrics.address``).
+"""The HTTP endpoint that serves ``/metrics`` (``quorate.metrics.address``).
 
-A scrape of a broker with thousands of partitions is made in pieces, and the loop serves clients in between. Scrapes that come at the same time share one answer.
+A broker may have thousands of partitions, so a scrape is encoded in pieces, and the event loop serves clients in
+between. Concurrent scrapes share one response.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,11 +22,15 @@ log = getLogger(__name__)
 
 PATH: Final = "/metrics"
 _LINES_PER_TURN: Final = 1_000
-"""Lines that are written in one turn of the loop: about a millisecond of work."""
+"""The number of lines to encode in one turn of the event loop. That is about a millisecond of work."""
 
 
 class MetricsEndpoint:
-    """A router. ``usage`` asks the system about this process; ``busy`` gives the seconds of CPU time that the loop's thread has taken."""
+    """The HTTP router for ``/metrics``.
+
+    ``usage`` returns the resource usage of this process. ``busy`` returns the CPU seconds that the event loop's thread
+    has used.
+    """
 
     def __init__(self, node: "KafkaNode", usage: "Callable[[], ProcessUsage]", busy: Callable[[], float]) -> None:
         self._node = node
@@ -54,7 +59,7 @@ class MetricsEndpoint:
         try:
             written = [*islice(self._lines, _LINES_PER_TURN)]
         except Exception:
-            log.exception("the metrics cannot be shown")
+            log.exception("cannot collect the metrics")
             self._respond(lambda: error_response(500))
             return
         if written:
@@ -78,12 +83,12 @@ class MetricsEndpoint:
         yield internal_errors.metric()
         process = self._usage()
         yield counter("process_cpu_seconds_total", "CPU time of this process", process.cpu_seconds)
-        yield gauge("process_resident_memory_bytes", "Memory that it has in RAM", process.resident_bytes)
-        yield gauge("process_virtual_memory_bytes", "Address space", process.virtual_bytes)
-        yield gauge("process_start_time_seconds", "When it began, since the epoch", process.started)
+        yield gauge("process_resident_memory_bytes", "Resident memory in bytes", process.resident_bytes)
+        yield gauge("process_virtual_memory_bytes", "Virtual memory in bytes", process.virtual_bytes)
+        yield gauge("process_start_time_seconds", "Start time of the process, in Unix seconds", process.started)
         if process.read_bytes >= 0:
             prefix = "kafka_server_kafkaserver_linux_disk_"
-            yield gauge(f"{prefix}read_bytes", "Bytes that it has read from disks", process.read_bytes)
-            yield gauge(f"{prefix}write_bytes", "Bytes that it has written to them", process.written_bytes)
+            yield gauge(f"{prefix}read_bytes", "Bytes that the process has read from disk", process.read_bytes)
+            yield gauge(f"{prefix}write_bytes", "Bytes that the process has written to disk", process.written_bytes)
         yield gauge("process_open_fds", "Open files and connections", process.open_files)
-        yield gauge("process_max_fds", "How many it may have", process.max_files)
+        yield gauge("process_max_fds", "Limit of open file descriptors", process.max_files)

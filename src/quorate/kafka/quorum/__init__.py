@@ -1,1 +1,11 @@
-"""Replication of the metadata: voters, observers and the controller listener."""
+"""The metadata quorum, which takes the place of KRaft: a Multi-Paxos group of controllers, and the brokers that follow
+it.
+
+* ``member``: a node that is a controller. ``observer``: a node that is only a broker.
+* ``listener``: the requests on the controller listener. ``authentication``: its SASL login and authorization.
+* ``voters``: DescribeQuorum, AddRaftVoter and RemoveRaftVoter. ``auto_join``: a new controller adds itself.
+* ``channel``: sends requests to the active controller.
+* ``broker_lifecycle``: a broker's registration, heartbeats and controlled shutdown.
+* ``kraft_import``: reads Apache Kafka's metadata log. ``initial_state``: chooses the copy that a new quorum starts
+  from.
+"""

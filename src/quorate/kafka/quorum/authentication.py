@@ -1,5 +1,8 @@
-"""A controllers' listener that is not open to all. Other members and Kafka's requests alike have to log in first, if the listener asks for it; and if there is an authorizer, only those get in who may
-act for the cluster: whoever is in may do everything."""
+"""Authentication and authorization on the controller listener.
+
+If the listener uses SASL, both quorum members and Kafka clients must log in first. If there is an authorizer, only
+principals with CLUSTER_ACTION on the cluster are admitted. An admitted connection may send any request.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -22,7 +25,10 @@ log = getLogger(__name__)
 
 
 class AuthenticatingEnvironment:
-    """Implements runtime.environment.Environment: as ``env``, but whom it accepts may come in. ``watch`` must be called before anybody comes."""
+    """An ``Environment`` whose listeners pass on only authenticated and authorized connections.
+
+    Everything else is delegated to ``env``. ``watch`` must be called before the first connection arrives.
+    """
 
     def __init__(self, env: Environment, config: "ServerConfig") -> None:
         self.random = env.random
@@ -38,7 +44,7 @@ class AuthenticatingEnvironment:
         self._authorizing = bool(config.get("authorizer.class.name"))
 
     def watch(self, image: MetadataImage) -> None:
-        """``image`` has the credentials for SCRAM and the access lists. Raises ConfigError."""
+        """Set up SASL and the authorizer with the SCRAM credentials and ACLs of ``image``. Raises ConfigError."""
         config = self._config
         self.authorizer = Authorizer(image, *config.security.authorizer_settings())
         self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image)
@@ -51,10 +57,11 @@ class AuthenticatingEnvironment:
         self.accept_login = self._connections.accept(config.controller_listeners[0].name)
 
     def is_authenticated(self, login: ClientConnection) -> bool:
-        """Whether it has said who it is, as far as it is asked."""
+        """Return whether the connection has authenticated, or does not need to."""
         return not self._requires_sasl or self._sasl.is_authenticated(login)
 
     def is_authorized(self, login: ClientConnection) -> bool:
+        """Return whether the principal has CLUSTER_ACTION on the cluster, or there is no authorizer."""
         return not self._authorizing or self.authorizer.authorize(
             login.principal, login.host, CLUSTER_ACTION, CLUSTER, CLUSTER_NAME
         )
@@ -69,7 +76,7 @@ class AuthenticatingEnvironment:
 
 
 class _GuardedConnection:
-    """One connection. Implements runtime.environment.Handler."""
+    """The ``Handler`` of one connection. It runs the login, and then passes the connection to the real handler."""
 
     def __init__(self, guard: AuthenticatingEnvironment, accept: Callable[[], Handler]) -> None:
         self._guard = guard
@@ -83,18 +90,19 @@ class _GuardedConnection:
         self._handler.connected(connection)
 
     def received(self, data: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Pass data to the current handler. Raises RemoteProtocolError if that does."""
         if self._handler is self._login and self._guard.is_authenticated(self._login):
             assert self._connection is not None
             if not self._guard.is_authorized(self._login):
                 log.warning(
-                    "%s from %s may not speak with controllers: name it in super.users, or let it do CLUSTER_ACTION",
+                    "%s from %s is not authorized on the controller listener: add it to super.users, or allow it "
+                    "CLUSTER_ACTION",
                     self._login.principal,
                     self._login.host,
                 )
                 self._connection.abort()
                 return
-            self._login.closed("it may come in")
+            self._login.closed("passed to the controller listener")
             self._handler = self._accept()
             self._handler.connected(self._connection)
         self._handler.received(data)

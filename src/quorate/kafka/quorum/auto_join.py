@@ -1,6 +1,7 @@
-"""A controller that is new to a running cluster has itself made a member (``controller.quorum.auto.join.enable``).
+"""Adds a new controller to the quorum of a running cluster (``controller.quorum.auto.join.enable``, KIP-853).
 
-If the cluster has a controller of the same number that does not run, this one takes its place: its disk was lost, or its machine.
+If the quorum has a voter with the same node id that is not running, this node replaces it. That voter has lost its disk
+or its machine.
 """
 
 from collections.abc import Callable
@@ -18,7 +19,7 @@ _RETRY_BACKOFF = 1_000 * MILLISECOND
 
 
 class AutoJoiner:
-    """``request``: AddRaftVoter for this node. ``joined()``: whether it is a member."""
+    """Sends ``request``, this node's AddRaftVoter, whenever ``joined()`` says that the node is not a voter."""
 
     def __init__(
         self, env: Environment, controllers: ControllerClient, request: Message, joined: Callable[[], bool]
@@ -28,13 +29,13 @@ class AutoJoiner:
         self._request = request
         self._joined = joined
         self._last_failure = ""
-        """The last failure, which is not repeated in the log."""
+        """The last failure, so that it is not logged repeatedly."""
         self._timer: Timer | None = None
 
     def start(self) -> None:
         self._timer = None
         if self._joined():
-            # it may be removed while it is down, and learn of that later
+            # Keep checking. The node may have been removed while it was down, and learn of that only later.
             self._retry("")
         else:
             self._send(Api.ADD_RAFT_VOTER, self._request, self._added)
@@ -54,7 +55,7 @@ class AutoJoiner:
 
     def _retry(self, why: str) -> None:
         if why and why != self._last_failure:
-            log.warning("this node is no controller yet: %s", why)
+            log.warning("this node has not joined the controller quorum yet: %s", why)
         self._last_failure = why
         self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.start)
 
@@ -86,5 +87,5 @@ class AutoJoiner:
         if response["error_code"]:
             self._retry(response["error_message"] or ErrorCode(response["error_code"]).name)
         else:
-            log.info("the controller that had this number before is removed")
+            log.info("removed the previous controller with this node.id from the quorum")
             self.start()

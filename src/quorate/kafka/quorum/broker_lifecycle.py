@@ -1,7 +1,8 @@
-"""A broker's life as the controllers see it: it registers, sends heartbeats, and asks before it stops.
+"""A broker's registration, heartbeats and controlled shutdown (KIP-631). Mirrors Kafka's ``BrokerLifecycleManager``.
 
-A heartbeat leaves when something has changed, and else every ``broker.heartbeat.interval.ms``. So a broker serves as soon as its image contains its own registration, and it is gone as soon as
-others have taken over what it led.
+A heartbeat is sent when something has changed, and otherwise every ``broker.heartbeat.interval.ms``. So a broker serves
+as soon as its image contains its own registration, and it stops as soon as other brokers have taken over its
+leaderships.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,17 +20,20 @@ log = getLogger(__name__)
 
 _BACKOFF_MIN = 50 * MILLISECOND
 _BACKOFF_MAX = 1_000 * MILLISECOND
-"""Between attempts that fail."""
+"""The bounds of the exponential backoff between failed attempts."""
 _FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
 )
-"""Reasons why a registration is refused, and will be the next time."""
+"""The registration errors that a retry cannot resolve."""
 
 
 class RegistrationData:
-    """A broker's registration data. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
+    """The data that a broker registers with.
 
-    ``metadata_offset``: the highest offset of the metadata that was applied to these directories, -1 if unknown.
+    Attributes:
+        previous_epoch: The broker epoch of the last clean shutdown, or -1 after a crash.
+        directories: The ids (16 bytes) of its log directories.
+        metadata_offset: The highest metadata offset that was applied to these directories, or -1 if unknown.
     """
 
     __slots__ = ("broker", "cluster_id", "directories", "listeners", "metadata_offset", "previous_epoch", "rack")
@@ -54,9 +58,13 @@ class RegistrationData:
 
 
 class BrokerLifecycleManager:
-    """``interval`` and ``shutdown_timeout``: nanoseconds between heartbeats, and for how long a controlled shutdown may take.
+    """Registers the broker with the controller, and sends its heartbeats.
 
-    ``unfenced()`` is called when the broker may serve, again after each time that it was fenced; ``failed(reason)`` when it must stop.
+    Args:
+        interval: Nanoseconds between heartbeats.
+        shutdown_timeout: Nanoseconds that a controlled shutdown may take.
+        unfenced: Called when the broker may serve, and again each time it is unfenced.
+        failed: Called with the reason when the broker must stop.
     """
 
     def __init__(
@@ -70,7 +78,7 @@ class BrokerLifecycleManager:
         failed: Callable[[str], None],
     ) -> None:
         self.epoch = -1
-        """The broker's, -1 until it is registered. It goes into Fetch requests to other brokers, into AlterPartition, and into .kafka_cleanshutdown."""
+        """The broker epoch, -1 until registered. It goes into Fetch, AlterPartition and ``.kafka_cleanshutdown``."""
         self._env = env
         self._metadata = metadata
         self._registration = registration
@@ -82,14 +90,14 @@ class BrokerLifecycleManager:
         self._serving = False
         self._in_flight = False
         self._dirty = False
-        """Something has changed since the question that is under way."""
+        """True if something has changed since the request in flight was sent."""
         self._offline_dirs: list[bytes] = []
         self._unconfirmed: list[Callable[[], None]] = []
-        """Callbacks of ``confirm`` that wait for the response to a heartbeat."""
+        """The callbacks of ``confirm`` that wait for a heartbeat response."""
         self._covered = 0
-        """How many of them were there when the last heartbeat was sent."""
+        """The number of these callbacks that existed when the last heartbeat was sent."""
         self._catching_up: list[tuple[int, Callable[[], None]]] = []
-        """Callbacks of ``confirm`` that wait until the image reaches an offset."""
+        """The callbacks of ``confirm`` that wait until the image reaches an offset."""
         self._backoff = _BACKOFF_MIN
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
@@ -97,13 +105,13 @@ class BrokerLifecycleManager:
         self._stopped = False
 
     def start(self) -> None:
-        """Once the broker's listeners are bound and its logs are recovered."""
+        """Register the broker. Call this once its listeners are bound and its logs are recovered."""
         self._metadata.listen(self)
         self._metadata.controllers.moved = self._send_next
         self._send_next()
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """The broker's own state is what the log says, not what an answer says: its partitions follow the log too."""
+        """Take the broker's state from the metadata log and not from responses, as its partitions do."""
         own = image.brokers.get(self._registration.broker)
         if self.epoch < 0 or own is None or own.epoch != self.epoch:
             return
@@ -114,16 +122,16 @@ class BrokerLifecycleManager:
             self._serving = True
             self._unfenced()
         if self._done is not None and delta.topics:
-            # it may lead nothing any more
+            # The broker may have no leaderships left.
             self._send_next()
         self._release()
 
     def confirm(self, done: Callable[[], None]) -> None:
         """Call ``done`` when the image has all metadata that was committed before this call (a read barrier).
 
-        The response to a heartbeat has the offset of the controller's metadata. The controller responds only after a
-        quorum has confirmed that it leads, and only to the process that is registered. So ``done`` is not called
-        while there is no quorum, while this broker cannot reach it, or after this broker was unregistered.
+        A heartbeat response has the controller's metadata offset. The controller responds only after a quorum has
+        confirmed that it leads, and only to the process that is registered. So ``done`` is not called while there is no
+        quorum, while this broker cannot reach it, or after this broker was unregistered.
         """
         self._unconfirmed.append(done)
         if len(self._unconfirmed) == 1 and self.epoch >= 0:
@@ -131,16 +139,16 @@ class BrokerLifecycleManager:
 
     def _release(self) -> None:
         while self._catching_up and self._catching_up[0][0] <= self._metadata.image.offset:
-            # later, because the image's listeners may not have seen the last entries yet
+            # Call it in a later turn, because the image's listeners may not have seen the last entries yet.
             self._env.call_soon(self._catching_up.pop(0)[1])
 
     def directory_failed(self, directory: bytes) -> None:
-        """A log directory cannot be used any more: the controllers move the leaders of its partitions."""
+        """Report a failed log directory, so that the controller moves the leaderships of its partitions."""
         self._offline_dirs.append(directory)
         self._send_next()
 
     def shut_down(self, done: Callable[[], None]) -> None:
-        """Controlled shutdown: ``done`` is called when this broker leads nothing any more, or when that takes too long."""
+        """Start a controlled shutdown. ``done`` is called when this broker leads no partition, or after the timeout."""
         self._done = done
         if self.epoch < 0:
             self._finish_shutdown()
@@ -160,7 +168,7 @@ class BrokerLifecycleManager:
             if timer is not None:
                 timer.cancel()
 
-    # ---- questions, one at a time
+    # ---- requests, one at a time
 
     def _send_next(self) -> None:
         if self._stopped:
@@ -206,7 +214,8 @@ class BrokerLifecycleManager:
             )
             return
         if code == ErrorCode.STALE_BROKER_EPOCH:
-            # by UnregisterBroker, or because another process took its number; as with Kafka, only a new start brings it back
+            # The cause is UnregisterBroker, or another process with this node id. As in Kafka, only a restart registers
+            # the broker again.
             log.warning("this broker is no longer part of the cluster: %s", why)
         else:
             log.info("%s: %s", api.name, why)

@@ -1,6 +1,7 @@
-"""The way to the leading controller: in this process, or over the network. Implements metadata.Controllers.
+"""Sends requests to the active controller, in this process or over the network. Implements ``ControllerClient``.
 
-A node that is a controller knows who leads. Any other one, and a controller that is to become a member, asks the controllers in turn, and stays with the one that did not refuse.
+A voter knows which node leads. Any other node, including a controller that has not joined yet, tries the controllers in
+turn. It stays with the first that does not respond with NOT_CONTROLLER.
 """
 
 from collections.abc import Callable, Mapping
@@ -20,17 +21,17 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _RETRY_BACKOFF = 20 * MILLISECOND
-"""Before a request is tried again that nobody took. It goes sooner when somebody begins to lead."""
+"""The delay before a request that no controller accepted is retried. A new leader ends the delay early."""
 
 _RESPONSE_TIMEOUT = 5_000 * MILLISECOND
-"""A controller that answers nothing for so long is taken for dead, and the next one is asked."""
+"""The time without a response after which a controller counts as dead, and the next one is tried."""
 
 _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_PARTITION, Api.ALLOCATE_PRODUCER_IDS))
-"""Asked by brokers for themselves: they see in the metadata what has come of it."""
+"""The requests that brokers send for themselves. They see the outcome in the metadata."""
 
 
 class _Call:
-    """``sent``: it is on its way. ``done``: it was answered, or its time is up."""
+    """One request. ``sent`` is true while it is in flight, and ``done`` once it has a response or has timed out."""
 
     __slots__ = ("api", "callback", "done", "message", "sent", "timer")
 
@@ -44,7 +45,10 @@ class _Call:
 
 
 class ControllerChannel:
-    """``voters``: the controllers' addresses by their numbers. ``leader()``: who leads, as far as is known; NO_LEADER otherwise."""
+    """Routes requests to the active controller, and retries them when the leadership moves.
+
+    ``voters`` are the controllers' addresses by node id. ``leader()`` returns the known leader, or NO_LEADER.
+    """
 
     def __init__(
         self,
@@ -62,9 +66,9 @@ class ControllerChannel:
         self.moved: Callable[[], None] = lambda: None
         self._links: dict[int, NodeConnection] = {}
         self._calls: dict[_Call, None] = {}
-        """Those without an answer, in their order."""
+        """The requests without a response, in order."""
         self._next_voter = 0
-        """Which voter is asked while no leader is known."""
+        """Selects the voter to try while no leader is known."""
         self._timer: Timer | None = None
         self._scheduled = False
         self._stopped = False
@@ -73,19 +77,19 @@ class ControllerChannel:
         call = _Call(api, message, callback)
 
         def expire() -> None:
-            self._end(call, KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controllers did not answer in time."))
+            self._end(call, KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller did not respond in time."))
 
         call.timer = self._env.call_at(self._env.now() + timeout, expire)
         self._calls[call] = None
         self.send_pending()
 
     def update_voters(self, voters: Mapping[int, tuple[str, int]]) -> None:
-        """The controllers' addresses, as one of them tells."""
+        """Replace the controllers' addresses with those that a controller has reported."""
         if voters:
             self._voters = dict(voters)
 
     def send_pending(self) -> None:
-        """Send what waits: somebody may lead now."""
+        """Send the waiting requests, because there may be a leader now."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
             self._env.call_soon(self._send)
@@ -103,12 +107,12 @@ class ControllerChannel:
         own = self._own
         if own is not None and own.leading:
             call.sent = True
-            # what comes from this process must not differ from what comes over the network
+            # A local request must look exactly like one that was decoded from the network.
             message = complete_request(call.api, VERSIONS[call.api], call.message)
             own.request(call.api, message, lambda response: self._on_response(call, _complete(call.api, response)))
             return
         leader = self._leader()
-        # numbers below 0 stand for controllers whose numbers are not known
+        # Negative ids stand for controllers whose node ids are unknown.
         known = leader >= 0 and leader in self._voters
         if not known and (own is None or self._node not in self._voters):
             leader = sorted(self._voters)[self._next_voter % len(self._voters)]
@@ -132,7 +136,7 @@ class ControllerChannel:
             elif own is None or call.api in _INTERNAL:
                 self._on_response(call, response)
             else:
-                # the client may ask this broker next for what it has just made
+                # The client may next ask this broker about what it has just created.
                 own.catch_up(lambda: self._on_response(call, response))
 
         link.send_request(call.api, VERSIONS[call.api], call.message, on_response)
@@ -167,7 +171,7 @@ class ControllerChannel:
             self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.send_pending)
 
     def stop(self) -> None:
-        """Calls that wait are not answered any more."""
+        """Stop the channel. The callbacks of waiting requests are never called."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -185,7 +189,7 @@ def _complete(api: Api, response: Message | KafkaError) -> Message | KafkaError:
 
 
 def is_not_controller(response: Message | KafkaError) -> bool:
-    """Whether the one that was asked does not lead. Some answers say so of each thing that was asked for, instead of once."""
+    """Return whether the response says NOT_CONTROLLER. Some APIs report that for each item instead of once."""
     if isinstance(response, KafkaError):
         return response.code == ErrorCode.NOT_CONTROLLER
     if response.get("error_code", ErrorCode.NONE) == ErrorCode.NOT_CONTROLLER:

@@ -1,7 +1,8 @@
-"""What a new group of controllers begins with: nothing, or the metadata that Apache Kafka left in their folders.
+"""The initial metadata of a new quorum: empty, or what Apache Kafka left in the controllers' directories.
 
-The first leader asks the other controllers how far their copies of Kafka's log went, with FetchSnapshot for the snapshot LEGACY. When a majority has answered, the copy that went furthest contains everything that Kafka
-had committed, for that was on a majority too.
+The first leader asks the other controllers where their copies of Kafka's log end, with FetchSnapshot for
+``KRAFT_SNAPSHOT``. Once a majority has responded, the most advanced copy contains everything that Kafka had committed,
+because that was on a majority too.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,17 +19,20 @@ _RESPONSE_TIMEOUT = 2_000 * MILLISECOND
 _RETRY_BACKOFF = 50 * MILLISECOND
 
 SnapshotCallback = Callable[[bytes], None]
-"""Called with a snapshot of the metadata; empty if there is none."""
+"""Called with a snapshot of the metadata, which is empty if there is none."""
 
 
 class InitialState:
-    """``own``: of this node's folder. ``voters``: the controllers' addresses, this one's among them."""
+    """Finds the most advanced copy of Kafka's metadata among the voters.
+
+    ``own`` is this node's copy. ``voters`` are the addresses of all controllers, including this one.
+    """
 
     def __init__(
         self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: KraftMetadata | None
     ) -> None:
         self.data = b"" if own is None else b"".join(snapshot(own.image))
-        """What this controller offers the others."""
+        """The snapshot that this controller offers to the others."""
         self.log_end = (-1, -1) if own is None else (own.epoch, own.end)
         self._env = env
         self._node = node
@@ -36,7 +40,7 @@ class InitialState:
         self._search: _Search | None = None
 
     def find(self, found: SnapshotCallback) -> None:
-        """As the leader. Another call ends the search before."""
+        """Start the search on the leader. This cancels an earlier search."""
         self.stop()
         self._search = _Search(self._env, self._node, self._voters, self, found)
 
@@ -59,7 +63,7 @@ class _Search:
         self._node = node
         self._found = found
         self._missing = len(voters) // 2
-        """Answers that are still needed for a majority."""
+        """The number of responses that are still needed for a majority."""
         self._log_end, self._best = initial.log_end, initial.data
         self._links: dict[int, NodeConnection] = {}
         self._stopped = False

@@ -1,6 +1,6 @@
-"""The metadata that Apache Kafka left: its folder ``__cluster_metadata-0``, with snapshots (``*.checkpoint``) and segments, made into an image.
+"""Reads Apache Kafka's KRaft metadata into an image: the snapshots and segments in ``__cluster_metadata-0``.
 
-A node of ours that starts on Kafka's folders begins with this. Kafka's files stay as they are.
+A node that starts on Kafka's directories begins with this image. Kafka's files are not changed.
 """
 
 import re
@@ -23,14 +23,17 @@ FOLDER = "__cluster_metadata-0"
 _CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 _SEGMENT = re.compile(r"(\d{20})\.log")
 _READ_SIZE = 8 << 20
-"""Bytes that are read at once, if no batch is longer."""
+"""The bytes per read, unless a batch is longer."""
 _DECOMPRESSED_MAX = 1 << 30
 _VOTERS = 6
-"""The type of the control record that names the controllers."""
+"""The type of the control record that lists the voters."""
 
 
 class KraftMetadata:
-    """``epoch`` and ``end``: how far this controller's copy of Kafka's log went. The one that went furthest has everything that was committed."""
+    """One controller's copy of Kafka's metadata.
+
+    ``epoch`` and ``end`` say where its log ends. The most advanced copy has all committed records.
+    """
 
     __slots__ = ("end", "epoch", "image", "voters")
 
@@ -39,11 +42,16 @@ class KraftMetadata:
         self.epoch = 0
         self.end = 0
         self.voters: dict[int, tuple[str, int]] = {}
-        """The controllers' addresses, if the log has them: of clusters that were formatted with ``--standalone`` or ``--initial-controllers``."""
+        """The voters' addresses, if the cluster was formatted with ``--standalone`` or ``--initial-controllers``."""
 
 
 def read(disk: Disk, cluster_id: str) -> KraftMetadata | None:
-    """``disk``: of FOLDER. None if Kafka left nothing. Raises StorageError, CorruptionError."""
+    """Read the metadata from a disk on ``FOLDER``. Return None if Kafka left none.
+
+    Raises:
+        StorageError: A file cannot be read.
+        CorruptionError: A batch or record is invalid.
+    """
     names = disk.list("")
     checkpoints = [match for match in map(_CHECKPOINT.fullmatch, names) if match is not None]
     segments = sorted(name for name in names if _SEGMENT.fullmatch(name))
@@ -66,7 +74,7 @@ class _Reader:
         self.found = KraftMetadata(image)
         self._dropped: Counter[str] = Counter()
         self._transaction: list[tuple[int, MetadataRecord]] | None = None
-        """Records that count only if their end comes."""
+        """The records of an open metadata transaction. They apply only if its end record follows."""
 
     def file(self, disk: Disk, name: str, *, checkpoint: bool = False) -> None:
         at, length, size = 0, _READ_SIZE, disk.size(name)
@@ -80,7 +88,7 @@ class _Reader:
                     passed = start + batch.size
                 if not passed:
                     if at + len(data) >= size:
-                        # the rest of a batch that was not written whole
+                        # The file ends with a partially written batch.
                         return
                     length *= 2
                 at += passed
@@ -88,7 +96,7 @@ class _Reader:
             raise CorruptionError(f"{FOLDER}/{name}", at, str(error)) from None
 
     def _batch(self, data: bytes, at: int, batch: BatchHeader, checkpoint: bool) -> None:
-        """Offsets in a checkpoint are its own."""
+        """Apply one batch. The offsets in a checkpoint are not those of the log."""
         found = self.found
         if not checkpoint:
             if batch.next_offset <= found.end:
@@ -102,7 +110,7 @@ class _Reader:
                 name, _, message = unpack_metadata(bytes(record.value or b""))
                 self._record(record.offset, (name, message))
         if not checkpoint and self._transaction is None:
-            # control batches count too
+            # Control batches advance the offset too.
             found.image.offset = batch.last_offset
 
     def _voters(self, value: bytes) -> None:
@@ -134,9 +142,11 @@ class _Reader:
     def finish(self) -> KraftMetadata:
         image = self.found.image
         for name in _unsupported(image):
-            log.info("the cluster had finalized %s %d, which we do not have", name, image.features.pop(name))
+            log.info(
+                "dropped the finalized feature %s at level %d, which is not supported", name, image.features.pop(name)
+            )
         for name, count in self._dropped.items():
-            log.warning("%d records of Kafka's metadata are not taken over: %s", count, name)
+            log.warning("skipped %d unsupported records of Kafka's metadata: %s", count, name)
         return self.found
 
 

@@ -1,4 +1,4 @@
-"""What a controller's listener answers: requests from brokers, and from tools that ask the controllers directly."""
+"""The Kafka requests on the controller listener, from brokers and from tools. Mirrors Kafka's ``ControllerApis``."""
 
 from typing import TYPE_CHECKING
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 _BROKERS, _CONTROLLERS = 1, 2
-"""Types of endpoints, in DescribeCluster."""
+"""The endpoint types of DescribeCluster."""
 
 
 class ControllerApis:
-    """``accept()``: a handler for one connection, as ``Environment.listen`` wants it."""
+    """The handlers of the controller listener. ``accept()`` returns a connection handler for ``Environment.listen``."""
 
     def __init__(self, env: Environment, config: "ServerConfig", service: QuorumController) -> None:
         self._service = service
@@ -35,16 +35,17 @@ class ControllerApis:
         self.dispatcher.add(DescribeConfigsApis(config, service.image).handlers())
         self._connections = SocketServer(env, config, self.dispatcher.run)
         self._brokers: dict[RequestChannel, int] = {}
-        """Which broker speaks over which connection."""
+        """The id of the broker on each connection."""
         self.accept = self._connections.accept(config.controller_listeners[0].name)
 
     def _describe(self, request: Request) -> None:
-        """Tells tools with ``--bootstrap-controller`` where the controllers are. Any of them knows."""
+        """Handle DescribeCluster for tools with ``--bootstrap-controller`` (KIP-919). Any controller can respond."""
         if request.message.get("endpoint_type", _BROKERS) != _CONTROLLERS:
             request.respond(
                 {
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE,
-                    "error_message": "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER",
+                    "error_message": "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type "
+                    "BROKER",
                 }
             )
             return

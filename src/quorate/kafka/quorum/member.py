@@ -1,6 +1,7 @@
-"""A node that is a controller: a member of the Paxos group that replicates the metadata. Implements metadata.Metadata.
+"""A node that is a controller: a member of the Paxos group that replicates the metadata.
 
-The first controller listener serves the other members and Kafka's requests alike; the first bytes of a connection tell which they are.
+The first controller listener serves both the other members and Kafka requests. The first bytes of a connection show
+which kind it is.
 """
 
 from collections.abc import Callable
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 FOLDER = f"{kraft_import.FOLDER}/quorate"
-"""Where the log of the metadata is, below ``metadata.log.dir``. Apache Kafka passes over it."""
+"""The folder of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
 _SUSPICION = 1_000 * MILLISECOND
 _SEGMENT = 8 << 20
 _PREALLOCATE = 1 << 20
@@ -39,10 +40,7 @@ _SNAPSHOT_ENTRIES = 50_000
 
 
 class ControllerMember:
-    """``disks``: gives a disk on a folder, which is made if it is missing. ``failed(reason)`` is called when this node must stop.
-
-    Raises CorruptionError, StorageError, UsageError.
-    """
+    """The ``MetadataSource`` of a controller node. It connects the Paxos host, the controller and its listener."""
 
     def __init__(
         self,
@@ -54,15 +52,30 @@ class ControllerMember:
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
     ) -> None:
-        """``directory``: the id of the folder with the metadata. ``role_changed`` is called when another node leads, or none."""
+        """Recover the metadata log.
+
+        Args:
+            env: The environment of the controller listener.
+            disks: Returns a disk on a folder, which is created if it is missing.
+            config: The node's configuration.
+            cluster_id: The cluster's id.
+            directory: The id of the metadata directory.
+            failed: Called with the reason when this node must stop.
+            role_changed: Called when the leader changes or is lost.
+
+        Raises:
+            CorruptionError: The metadata is damaged.
+            StorageError: The metadata cannot be read.
+            UsageError: The configuration is incomplete or inconsistent.
+        """
         self._config = config
         self._cluster_id = cluster_id
         self._on_role_change = role_changed
         self._services: list[QuorumController] = []
         self._lost: dict[int, int] = {}
-        """Other controllers whose connection ended, and when (nanoseconds)."""
+        """The other controllers whose connection has closed, each with the time in nanoseconds."""
         folder = f"{config.metadata_dir}/{FOLDER}"
-        # two, so that snapshots do not delay the log
+        # Two disks, so that snapshots do not delay the log.
         journal, snapshots = disks(folder), disks(folder)
         own = None
         if not journal.list("") or config.node_id not in config.voters:
@@ -72,7 +85,8 @@ class ControllerMember:
         joins = config.node_id not in config.voters
         if joins and not journal.list("") and not config.get("controller.quorum.auto.join.enable"):
             raise UsageError(
-                f"{config.file}: the numbers of the controllers are not known: set controller.quorum.voters, or format {config.metadata_dir} with Kafka's tool;"
+                f"{config.file}: the node ids of the controllers are not known: set controller.quorum.voters, or "
+                f"format {config.metadata_dir} with Kafka's tool;"
                 " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
             )
         self._initial_state = InitialState(env, config.node_id, config.voters, own)
@@ -121,20 +135,20 @@ class ControllerMember:
         return service
 
     def voters(self) -> dict[int, tuple[str, int]]:
-        """The controllers' addresses by their numbers."""
+        """Return the controllers' addresses by node id."""
         return addresses(self._host) or self._config.voters
 
     def _present(self, node: int) -> bool:
         return node == self._config.node_id or self._host.linked(sid_of(node))
 
     def _missing(self, broker: int) -> int | None:
-        """``QuorumController``'s ``missing``."""
+        """Return the grace period of a broker on a disconnected voter. See ``missing`` of ``QuorumController``."""
         if broker not in self.voters() or self._present(broker):
             return None
         return SILENCE if self._host.links.timed_out(sid_of(broker)) else 0
 
     def suspects(self, broker: int) -> bool:
-        """Not for long: it may live, and only not reach this node."""
+        """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
         lost_at = self._lost.get(broker)
         return lost_at is not None and self._host.env.now() - lost_at < _SUSPICION
 
@@ -177,7 +191,7 @@ class ControllerMember:
 
 
 class _Host(Host):
-    """Tells also of members whose connection begins or ends."""
+    """A Paxos host that also reports when the link to a member opens or closes."""
 
     def __init__(self, *arguments: object, link_up: Callable[[int], None], link_lost: Callable[[int], None]) -> None:
         super().__init__(*arguments)  # type: ignore[arg-type]
@@ -216,7 +230,7 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
 
 
 def _add_voter_request(config: "ServerConfig", cluster_id: str, directory: bytes) -> Message:
-    """AddRaftVoter for this node."""
+    """Return this node's AddRaftVoter request."""
     listener = config.controller_listeners[0]
     host, port = listener.advertised or (listener.host, listener.port)
     return {

@@ -1,4 +1,4 @@
-"""The metadata of a node that is a broker only: it follows one of the controllers, and another one when that is gone. Implements metadata.Metadata."""
+"""The metadata of a node that is only a broker. It fetches from one controller, and switches when that one fails."""
 
 from logging import getLogger
 from typing import TYPE_CHECKING
@@ -23,12 +23,14 @@ log = getLogger(__name__)
 _WAIT_MS = 1_000
 _RESPONSE_TIMEOUT = 3_000 * MILLISECOND
 _LEADERLESS_MAX = 1_000 * MILLISECOND
-"""A controller that has known no leader for so long may be cut from the others, and another one be followed."""
+"""The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
 _RETRY_BACKOFF = 50 * MILLISECOND
-"""Before the next controller is tried."""
+"""The delay before the next controller is tried."""
 
 
 class MetadataObserver:
+    """The ``MetadataSource`` of a broker-only node. It follows the metadata log with Fetch and FetchSnapshot."""
+
     def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
         self.controllers = ControllerChannel(env, config.node_id, config.voters, lambda: self.leader, None)
@@ -37,17 +39,17 @@ class MetadataObserver:
         self._node = config.node_id
         self._servers = list(config.voters.values())
         self._next_server = config.node_id
-        """Brokers begin with different controllers."""
+        """Selects the controller. Different brokers start with different ones."""
         self._link: NodeConnection | None = None
         self._listeners: list[MetadataListener] = []
         self._restorer: SnapshotLoader | None = None
         self._timer: Timer | None = None
         self._led_at = 0
-        """When the controller that is followed last knew a leader."""
+        """The last time at which the current controller knew a leader."""
         self._stopped = False
 
     def suspects(self, broker: int) -> bool:
-        """This node is connected to one controller alone."""
+        """Return False. This node is connected to only one controller, so it cannot observe other brokers."""
         return False
 
     def listen(self, listener: MetadataListener) -> None:
@@ -82,7 +84,7 @@ class MetadataObserver:
 
     def _connection_closed(self, link: NodeConnection) -> None:
         if link is self._link and not self._stopped:
-            log.info("controller at %s:%d is gone", *link.address)
+            log.info("lost the connection to the controller at %s:%d", *link.address)
             self._link = None
             self._restorer = None
             self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._connect)
@@ -125,7 +127,7 @@ class MetadataObserver:
         self._fetch()
 
     def _apply(self, entries: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Apply fetched log entries. Raises RemoteProtocolError if they are malformed or not consecutive."""
         delta = MetadataDelta()
         at = 0
         while at < len(entries):
@@ -156,7 +158,7 @@ class MetadataObserver:
             return
         partition = response["topics"][0]["partitions"][0]
         if partition["error_code"] != ErrorCode.NONE:
-            # there is a newer one
+            # The controller has a newer snapshot by now.
             self._restorer = None
             self._fetch()
             return

@@ -1,4 +1,7 @@
-"""The controllers as a group: DescribeQuorum, AddRaftVoter and RemoveRaftVoter. The requests speak of Raft; what they are about is our Paxos group."""
+"""DescribeQuorum (versions 0 to 2), AddRaftVoter and RemoveRaftVoter (KIP-595, KIP-853).
+
+The requests use Raft's terms. Here they apply to the controllers' Paxos group.
+"""
 
 from collections.abc import Callable
 
@@ -16,15 +19,15 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 GROUP = 1
 DIRECTORY = "directory"
-"""What a member that was added has beside its address: the id of its metadata's folder."""
+"""The key under which an added member stores the id of its metadata directory, next to its address."""
 _UNKNOWN = bytes(16)
 _TIMEOUT = 30_000 * MILLISECOND
 _MEMBER_BITS = 16
-"""Of a ballot, the bits that name the member."""
+"""The number of low bits of a ballot that identify the member."""
 
 
 def addresses(host: Host) -> dict[int, tuple[str, int]]:
-    """Of all controllers, by node."""
+    """Return the addresses of all controllers, by node id."""
     found = {}
     for member in host.groups[GROUP].peer.members:
         found[node_of(member.sid)] = split_host_port(member.addresses[PEER])
@@ -32,7 +35,7 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
 
 
 class QuorumApis:
-    """``listener``: the name of the controllers' listener."""
+    """The handlers that describe and change the set of voters. ``listener`` is the controller listener's name."""
 
     def __init__(self, host: Host, image: MetadataImage, listener: str) -> None:
         self._host = host
@@ -40,7 +43,7 @@ class QuorumApis:
         self._listener = listener
 
     def handlers(self) -> dict[Api, Callable[[Message, ResponseCallback], None]]:
-        """For the leader."""
+        """Return the handlers, which run only on the leader."""
         return {
             Api.DESCRIBE_QUORUM: self._describe,
             Api.ADD_RAFT_VOTER: self._add,
@@ -49,7 +52,7 @@ class QuorumApis:
 
     @property
     def epoch(self) -> int:
-        """Grows with every election, as far as this member knows."""
+        """The quorum's epoch as this member knows it. It grows with every election."""
         return self._host.groups[GROUP].peer.acceptor.promised >> _MEMBER_BITS
 
     # ---- members
@@ -68,7 +71,10 @@ class QuorumApis:
             callback(_error(ErrorCode.INVALID_REQUEST, text))
         elif self._member(node) is not None:
             numbers = ", ".join(str(node_of(member.sid)) for member in self._host.groups[GROUP].peer.members)
-            text = f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of voters [{numbers}]."
+            text = (
+                f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of "
+                f"voters [{numbers}]."
+            )
             callback(_error(ErrorCode.DUPLICATE_VOTER, text))
         else:
             timeout = request["timeout_ms"] * MILLISECOND or _TIMEOUT
@@ -86,13 +92,13 @@ class QuorumApis:
         elif member.sid == host.settings.sid:
             self._resign(callback)
         elif host.linked(member.sid) and node in self._image.brokers and not self._image.brokers[node].fenced:
-            text = f"Node {node} is a broker, too, and knows the metadata as a controller only: stop it first."
+            text = f"Node {node} is also a broker, and gets its metadata only as a controller: stop it first."
             callback(_error(ErrorCode.INVALID_REQUEST, text))
         else:
             host.remove_member(GROUP, member.sid, _TIMEOUT, _completion(callback))
 
     def _resign(self, callback: ResponseCallback) -> None:
-        """Another controller has to lead first; it is asked again then."""
+        """Hand over the leadership, because a leader cannot remove itself. The request is retried on the new leader."""
         host = self._host
         others = [member.sid for member in host.groups[GROUP].peer.members if host.linked(member.sid)]
         if not others:
@@ -123,7 +129,7 @@ class QuorumApis:
         callback({"error_code": ErrorCode.NONE, "topics": topics, "nodes": nodes})
 
     def _partition(self) -> Message:
-        """How far a voter lags is known in entries of our log, each of which has one record or more."""
+        """Describe the metadata partition. A voter's lag is counted in log entries, each of one or more records."""
         host, peer = self._host, self._host.groups[GROUP].peer
         end, last = self._image.offset + 1, peer.acceptor.log.last
         now = host.env.wall_ms()
@@ -162,7 +168,7 @@ def _unknown(topic: Message) -> Message:
 
 
 def _directory(member: PaxosMember) -> bytes:
-    """Zeros for those that the cluster began with."""
+    """Return a voter's directory id. It is all zeros for the initial voters."""
     text = member.addresses.get(DIRECTORY)
     return id_from(text) if text else _UNKNOWN
 
@@ -172,7 +178,7 @@ def _error(code: ErrorCode, text: str | None) -> Message:
 
 
 def _completion(callback: ResponseCallback) -> Callable[[QuorateError | None], None]:
-    """Answers when a change of members is chosen, or has failed."""
+    """Return a callback that responds when a membership change is chosen or has failed."""
 
     def ended(error: QuorateError | None) -> None:
         if isinstance(error, LocalProtocolError):

@@ -1,6 +1,7 @@
-"""What goes into a replica and what comes out: settings, positions, answers, events.
+"""The inputs and outputs of the replication core: the log's interface, fetch positions, actions and events.
 
-Offsets are record offsets; an *end* is the offset that the next record gets. Times are nanoseconds of the environment's ``now()``.
+Offsets are record offsets. An *end* is the offset that the next record gets. Times are nanoseconds of the environment's
+``now()``.
 """
 
 from collections.abc import Callable
@@ -8,7 +9,10 @@ from enum import IntEnum
 from typing import Protocol
 
 BrokerEpochLookup = Callable[[int], int | None]
-"""The broker epoch of a broker that may be in sync: registered, neither fenced nor shutting down; None for any other (``Image.broker_epoch``)."""
+"""Returns the epoch of a broker that may be in the ISR, and otherwise None (``MetadataImage.broker_epoch``).
+
+Such a broker is registered, and neither fenced nor shutting down.
+"""
 
 
 class LeaderEpochLookup(Protocol):
@@ -16,20 +20,20 @@ class LeaderEpochLookup(Protocol):
 
     @property
     def latest(self) -> int:
-        """The newest epoch; -1 if there is none."""
+        """The latest leader epoch, or -1 if there is none."""
 
     def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
-        """The largest epoch that is not above ``epoch``, and where it ends; (-1, -1) if it can't be told (KIP-101, KIP-279)."""
+        """Return the largest epoch up to ``epoch`` and its end offset, or (-1, -1) if unknown (KIP-101, KIP-279)."""
 
     def epoch_of(self, offset: int) -> int:
-        """The leader epoch of the record at ``offset``; -1 if that is not known."""
+        """Return the leader epoch of the record at ``offset``, or -1 if it is unknown."""
 
     def assign(self, epoch: int, start: int) -> None:
-        """``epoch`` begins at ``start``, if it is newer than all that are known."""
+        """Record that ``epoch`` begins at ``start``, if it is newer than all known epochs."""
 
 
 class ReplicaLog(Protocol):
-    """What a replica reads of its log, and the high watermark, which it keeps there."""
+    """The part of the log that the core reads. The core also keeps the high watermark there."""
 
     high_watermark: int
 
@@ -44,53 +48,56 @@ class ReplicaLog(Protocol):
 
     @property
     def durable_offset(self) -> int:
-        """What counts as stored: written, and synced where the topic asks for that."""
+        """The end of the records that count as stored: written, and synced if the topic requires that."""
 
     @property
     def last_epoch(self) -> int:
-        """The newest leader epoch that is not damage; -1 if there is none."""
+        """The latest leader epoch that is not a result of damage, or -1 if there is none."""
 
     @property
     def damaged(self) -> bool:
-        """Whether it lacks records that it had, anywhere."""
+        """Whether the log has lost records, at any position."""
 
     @property
     def incomplete(self) -> bool:
-        """Whether it lacks records that it had at its end."""
+        """Whether the log has lost records at its end."""
 
     @property
     def repair_offset(self) -> int:
-        """Where a repair of a damaged log begins. The records before it are valid, as far as is known."""
+        """The offset at which the repair of a damaged log begins. The records before it are valid, as far as is
+        known.
+        """
 
     @property
     def truncating(self) -> bool:
-        """Whether a truncation is under way."""
+        """Whether a truncation is in progress."""
 
     def accept_loss(self) -> None:
         """Make an incomplete log ready for appends, without the records that it lost."""
 
 
 class FetchPosition:
-    """Where a follower asks its leader to go on, as Fetch carries it."""
+    """The position from which a follower fetches, as the Fetch request carries it."""
 
     __slots__ = ("last_fetched_epoch", "leader_epoch", "offset", "repair")
 
     def __init__(self, offset: int, last_fetched_epoch: int, leader_epoch: int, repair: bool = False) -> None:
         self.repair = repair
-        """The follower's log goes on behind ``offset``, but is damaged. Fetch then carries a log start offset of -1."""
+        """True if the follower's log continues after ``offset``, but is damaged. Fetch then has log start offset -1."""
         self.offset = offset
-        """The follower's log end."""
+        """The follower's log end offset."""
         self.last_fetched_epoch = last_fetched_epoch
-        """The epoch of the follower's last record; -1 if it has none."""
+        """The leader epoch of the follower's last record, or -1 if it has none."""
         self.leader_epoch = leader_epoch
-        """The epoch of the leader that is asked (``current_leader_epoch``)."""
+        """The leader epoch that the follower expects (``current_leader_epoch``)."""
 
 
 class DivergingEpoch:
-    """The leader's answer to a follower whose log it can't go on from: no records, and where the logs part (``diverging_epoch`` in Fetch).
+    """The leader's response to a follower whose log has diverged (``diverging_epoch`` in Fetch). It has no records.
 
-    With ``out_of_range`` the error is OFFSET_OUT_OF_RANGE, ``epoch`` is -1 and ``end_offset`` the leader's log end. The answer's
-    ``log_start_offset`` is filled as always, so that a follower of ours needs no ListOffsets to know where to go on.
+    With ``out_of_range``, the error is OFFSET_OUT_OF_RANGE, ``epoch`` is -1, and ``end_offset`` is the leader's log
+    end. The response still has ``log_start_offset``, so a Quorate follower needs no ListOffsets to find where to
+    continue.
     """
 
     __slots__ = ("end_offset", "epoch", "out_of_range")
@@ -102,22 +109,22 @@ class DivergingEpoch:
 
 
 class FollowerAction(IntEnum):
-    """What the follower's log has to do with the leader's answer, together with an offset."""
+    """The operation that a follower's log must perform after a Fetch response. Each comes with an offset."""
 
     APPEND = 0
-    """Append the records, if any; then ``delete_before(offset)``: that is the leader's log start."""
+    """Append the records, if any, and call ``delete_before(offset)`` with the leader's log start offset."""
     TRUNCATE = 1
-    """``truncate(offset)``, even if the log ends there: an epoch that has no records may have to go."""
+    """Call ``truncate(offset)``, even if the log ends there: an epoch without records may have to be removed."""
     TRUNCATE_FULLY = 2
-    """``truncate_fully(offset)``: drop everything, the log starts again there."""
+    """Call ``truncate_fully(offset)``: delete all records, and restart the log at that offset."""
     WAIT = 3
-    """Nothing: the answer is late, or an error that new metadata or another try resolves. Ask again after the back-off time."""
+    """Do nothing, and fetch again after the backoff. The response is stale, or has a retriable error."""
     REPAIR = 4
-    """``repair()``: the leader can serve the log from this offset on. Then ask again."""
+    """Call ``repair()``, and fetch again. The leader can serve the log from this offset on."""
 
 
 class HighWatermark:
-    """The high watermark has moved to ``offset``: everything before it is committed and may be read."""
+    """An event: the high watermark has moved to ``offset``. All records before it are committed and may be read."""
 
     __slots__ = ("offset",)
 
@@ -126,8 +133,10 @@ class HighWatermark:
 
 
 class ProposeIsr:
-    """Ask the controller for these in-sync replicas with AlterPartition (``leader_recovery_state`` 0), and bring the answer with this object to
-    ``Partition.on_alter_partition``."""
+    """An event: send this ISR to the controller with AlterPartition (``leader_recovery_state`` 0).
+
+    Pass the response, together with this object, to ``Partition.on_alter_partition``.
+    """
 
     __slots__ = ("damaged", "isr", "leader_epoch", "partition_epoch")
 
@@ -135,23 +144,30 @@ class ProposeIsr:
         self, isr: tuple[tuple[int, int], ...], leader_epoch: int, partition_epoch: int, damaged: bool = False
     ) -> None:
         self.damaged = damaged
-        """This replica lacks records, and asks to leave the ISR and the eligible replicas (``leader_recovery_state``
-        DAMAGED). ``isr`` is then empty, or has the follower that is to lead in our place."""
+        """True if this replica has lost records, and requests to leave the ISR and the ELR.
+
+        ``leader_recovery_state`` is then DAMAGED. ``isr`` is empty, or has the follower that should lead instead.
+        """
         self.isr = isr
-        """(broker id, broker epoch), for ``new_isr_with_epochs``. The epoch is -1 for a follower that has not asked yet, and for the leader itself:
-        there the broker puts its own."""
+        """Pairs of broker id and broker epoch, for ``new_isr_with_epochs``.
+
+        The epoch is -1 for a follower that has not fetched yet. It is also -1 for the leader, whose broker fills in its
+        own.
+        """
         self.leader_epoch = leader_epoch
         self.partition_epoch = partition_epoch
 
 
 class Poll:
-    """Call ``Partition.tick`` again soon: the replica waits for something that may come with no other call."""
+    """An event: call ``Partition.tick`` again soon, because the replica waits for something that causes no other
+    call.
+    """
 
     __slots__ = ()
 
 
 class Recovered:
-    """The unclean recovery is over, and this replica serves as the leader."""
+    """An event: the unclean recovery has ended, and this replica now serves as the leader."""
 
     __slots__ = ()
 

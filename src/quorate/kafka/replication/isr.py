@@ -1,11 +1,17 @@
-"""The leader's half: who is in sync, what is committed, and what the controller is asked to change.
+"""The leader's side of replication: it shrinks and expands the ISR, and advances the high watermark.
 
-The high watermark is the least log end of the *maximal* in-sync replicas: those that the controller has confirmed and the one that it has been asked to
-add (KIP-497). Whom it has been asked to remove still counts. So whatever the controller decides, and whomever it elects, has all that is committed.
-It also waits for a follower outside that is close behind and may join, or that one could never catch up. And it stands still while
-the in-sync replicas are fewer than ``min.insync.replicas`` (KIP-966): then those that left last hold all that is committed, too, and may be elected.
+The high watermark is the lowest log end offset in the *maximal* ISR: the replicas that the controller has confirmed,
+and the one that the leader has proposed to add (KIP-497). A replica that the leader has proposed to remove still
+counts. So whatever the controller decides, any replica that it elects has all committed records.
 
-Nothing is carried from one leader epoch to the next, even if the leader stays: another may have led in between, and its followers may have cut their logs.
+The high watermark also waits for a follower outside the ISR that is caught up and eligible to join. Otherwise that
+follower could never reach it.
+
+The high watermark does not move while the ISR is smaller than ``min.insync.replicas`` (KIP-966). So the replicas that
+left last also have all committed records, and may be elected.
+
+No state is carried from one leader epoch to the next, even if the leader is the same. Another broker may have led in
+between, and its followers may have truncated their logs.
 """
 
 from quorate.kafka.config.replication import ReplicationSettings
@@ -22,7 +28,7 @@ from quorate.kafka.replication.contract import (
 from quorate.kafka.replication.follower_state import NEVER, FollowerState
 
 REJECTED = frozenset((ErrorCode.OPERATION_NOT_ATTEMPTED, ErrorCode.INELIGIBLE_REPLICA))
-"""The proposal was not carried out, and never will be."""
+"""The errors that mean that the proposal was not applied, and never will be."""
 
 OUTDATED = frozenset(
     (
@@ -34,11 +40,13 @@ OUTDATED = frozenset(
         ErrorCode.NEW_LEADER_ELECTED,
     )
 )
-"""The controller knows more than we do: the proposal stands, and counts, until its metadata comes."""
+"""The errors that mean that the controller has newer state. The proposal counts as pending until that metadata
+arrives.
+"""
 
 
 class LeaderState:
-    """One leader epoch of ours."""
+    """The leader's state for one leader epoch. Mirrors the leader's part of Kafka's ``Partition``."""
 
     __slots__ = (
         "alive",
@@ -71,18 +79,18 @@ class LeaderState:
         self.log = log
         self.events = events
         self.epoch_start_offset = log.end_offset
-        """Where this epoch begins."""
+        """The offset at which this leader epoch begins."""
         self.followers = {id: FollowerState(now if id in state.isr else NEVER) for id in state.replicas if id != broker}
         self.pending: ProposeIsr | None = None
         self.expanding = -1
-        """The follower that ``pending`` adds; -1 if it removes some."""
+        """The follower that ``pending`` adds, or -1 if it shrinks the ISR."""
         self.retry = False
-        # Cut followers must find where this epoch begins even if it never gets a record.
+        # A follower that truncates must find the start of this epoch, even if the epoch never gets a record.
         log.epochs.assign(state.leader_epoch, log.end_offset)
         self.advance_high_watermark(now)
 
     def adopt(self, now: int, state: PartitionState) -> None:
-        """The metadata moved on within this leader epoch. A proposal for an older partition epoch can't be carried out any more."""
+        """Adopt newer metadata of the same leader epoch. A proposal for an older partition epoch is obsolete."""
         if state.partition_epoch > self.state.partition_epoch:
             self.pending = None
         self.state = state
@@ -93,24 +101,24 @@ class LeaderState:
 
     @property
     def min_isr(self) -> int:
-        """A topic whose minimum is above its number of replicas takes writes when all replicas are in sync."""
+        """The effective ``min.insync.replicas``. It is at most the number of replicas, so a full ISR accepts writes."""
         return min(self.settings.min_insync_replicas, len(self.state.replicas))
 
     @property
     def has_min_isr(self) -> bool:
         return len(self.state.isr) >= self.min_isr
 
-    # followers
+    # ---- followers
 
     def on_fetch(
         self, now: int, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int, log_start: int
     ) -> DivergingEpoch | None:
-        """See ``Partition.on_fetch``."""
+        """Record a follower's Fetch, and propose to add it to the ISR if it may join. See ``Partition.on_fetch``."""
         progress = self.followers.get(follower)
         if progress is None:
-            # A replica that a reassignment adds may know of it before us.
+            # A replica that a reassignment adds may see that metadata before the leader does.
             raise KafkaError(
-                ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {follower} is no replica as far as its leader knows"
+                ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {follower} is not a replica in the leader's metadata"
             )
         log = self.log
         log_end = log.end_offset
@@ -123,7 +131,7 @@ class LeaderState:
             known = self.alive(follower)
             if broker_epoch < (progress.broker_epoch or 0) or (known is not None and broker_epoch < known):
                 raise KafkaError(
-                    ErrorCode.NOT_LEADER_OR_FOLLOWER, f"broker {follower} has started again since it sent this fetch"
+                    ErrorCode.NOT_LEADER_OR_FOLLOWER, f"broker {follower} has restarted since it sent this fetch"
                 )
         moved = offset != progress.end
         progress.update(now, offset, log_start, log_end, broker_epoch)
@@ -135,7 +143,11 @@ class LeaderState:
         return None
 
     def maybe_expand_isr(self, now: int) -> None:
-        """Add a follower that could not join when it asked last, because it was fenced or another change was under way. It may not ask again for as long as there is nothing new."""
+        """Propose to add a follower that could not join at its last fetch.
+
+        It was fenced then, or another change was in flight. It may not fetch again for as long as there are no new
+        records.
+        """
         if self.pending is not None:
             return
         log_end, lag_time = self.log.end_offset, self.settings.lag_time
@@ -150,8 +162,11 @@ class LeaderState:
                 return
 
     def may_join(self, follower: int, progress: FollowerState) -> bool:
-        """It has all that is committed: up to the high watermark, and up to where this epoch begins, as an older leader may have committed more than we
-        know. And it runs as the controller knows it (KIP-903): a broker that has started again may have lost what it had."""
+        """Return whether the follower has all committed records and is eligible for the ISR.
+
+        It must have reached the high watermark. It must also have reached the start of this epoch, because an earlier
+        leader may have committed more than this one knows.
+        """
         return (
             progress.end >= self.log.high_watermark
             and progress.end >= self.epoch_start_offset
@@ -159,13 +174,17 @@ class LeaderState:
         )
 
     def eligible(self, follower: int, progress: FollowerState) -> bool:
+        """Return whether the follower is active, and fetched with the broker epoch that the controller knows (KIP-903).
+
+        A broker that has restarted may have lost records.
+        """
         known = self.alive(follower)
         return known is not None and progress.broker_epoch is not None and progress.broker_epoch in (-1, known)
 
-    # committed records
+    # ---- the high watermark
 
     def advance_high_watermark(self, now: int) -> None:
-        """Move the high watermark as far as it may go."""
+        """Advance the high watermark as far as the replicas allow."""
         if not self.has_min_isr:
             return
         log = self.log
@@ -184,6 +203,7 @@ class LeaderState:
             self.events.append(HighWatermark(offset))
 
     def followers_with(self, offset: int) -> list[tuple[int, int]]:
+        """Return the in-sync followers that have ``offset``, each with its log end offset."""
         isr = self.state.isr
         return [
             (id, progress.end)
@@ -192,14 +212,14 @@ class LeaderState:
         ]
 
     def low_watermark(self) -> int:
-        """The least log start of the live replicas; -1 while one has not said its."""
+        """Return the lowest log start offset of the live replicas, or -1 while one has not reported its own."""
         starts = (progress.start for id, progress in self.followers.items() if self.alive(id) is not None)
         return min((self.log.start_offset, *starts))
 
-    # in-sync replicas
+    # ---- ISR changes
 
     def maybe_shrink_isr(self, now: int) -> None:
-        """Propose to remove who lags; repeat a proposal that got no answer."""
+        """Propose to remove lagging followers from the ISR, or retry a proposal that got no definite response."""
         if self.pending is not None:
             if self.retry:
                 self.retry = False
@@ -214,6 +234,7 @@ class LeaderState:
             self.propose(kept)
 
     def propose(self, isr: tuple[int, ...]) -> None:
+        """Emit a proposal for this ISR. It stays ``pending`` until its outcome is known."""
         epochs = ((id, self.followers[id].broker_epoch if id != self.broker else None) for id in isr)
         proposal = ProposeIsr(
             tuple((id, -1 if epoch is None else epoch) for id, epoch in epochs),
@@ -225,7 +246,7 @@ class LeaderState:
         self.events.append(proposal)
 
     def on_alter_partition(self, now: int, proposal: ProposeIsr, response: PartitionState | ErrorCode) -> None:
-        """See ``Partition.on_alter_partition``. An answer to an older proposal says nothing: its outcome came with the metadata."""
+        """Handle the controller's response. One to an older proposal is ignored: the metadata brought its outcome."""
         if proposal is not self.pending:
             return
         if isinstance(response, PartitionState):
@@ -255,7 +276,10 @@ class LeaderState:
 
 
 def find_divergence(log: ReplicaLog, offset: int, last_fetched_epoch: int) -> DivergingEpoch | None:
-    """Where another log that ends at ``offset``, with a batch of that epoch, parts from ours; None if it does not, or if the epoch is -1."""
+    """Return where another log diverges from ``log``, given its end ``offset`` and the epoch of its last batch.
+
+    Return None if it does not diverge, or if that epoch is -1.
+    """
     if last_fetched_epoch < 0:
         return None
     epoch, end = log.epochs.end_of(last_fetched_epoch, log.end_offset)

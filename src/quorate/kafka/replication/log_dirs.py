@@ -1,11 +1,13 @@
-"""In which of the broker's log directories each replica is: chosen when it is made, told to the controllers, changed by AlterReplicaLogDirs.
+"""The log directory of each replica: chosen at creation, reported to the controller, changed by AlterReplicaLogDirs.
 
-The controllers must know it: when a directory fails, they move what was led from there, and nothing else. Of a new replica on a broker with one directory they know it by themselves; a disk that was replaced has
-another id.
+The controller must know the directory (KIP-858). When a directory fails, it moves only the leaderships that were there.
+For a new replica on a broker with one directory, the controller knows it without a report. A disk that was replaced has
+a new directory id.
 
-A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served (and producers wait) for as long as
-the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the newer one is used,
-and the other one is set aside.
+A replica moves between directories as it would between brokers (KIP-113). A second log in the target directory follows
+the first, by offsets and leader epochs. When it has caught up, the partition is not served, and producers wait, until
+the last writes are copied. Then the second log becomes the replica's log. A crash in between leaves two logs. The more
+recent one is used, and the other is set aside.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,7 +36,7 @@ _RETRY: Final = 1_000 * MILLISECOND
 _REPLACED: Final = "its log directory was replaced or removed"
 _PIECE: Final = 1 << 20
 _POLL_INTERVAL: Final = MILLISECOND
-"""How often a copy that has everything looks for more, until the last writes are in the file."""
+"""The interval at which a copy that has caught up polls for more, until the last writes are in the file."""
 
 
 class ReplicaOwner(Protocol):
@@ -51,47 +53,52 @@ class ReplicaOwner(Protocol):
 
 
 def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
-    """Put the directory with the most recent log last. A longer log may end with records that the other one truncated."""
+    """Put the directory with the most recent log last. A longer log may end with records that the other one
+    truncated.
+    """
     logs = {each: each.logs[key] for each in directories}
     epochs = {each: found.epochs.epoch_of(found.end_offset - 1) for each, found in logs.items()}
-    known = -1 not in epochs.values()  # retention may have emptied a log
+    known = -1 not in epochs.values()  # Retention may have emptied a log.
     directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
 
 
 class LogDirManager:
+    """Opens, deletes and moves logs in the broker's log directories, and sends AssignReplicasToDirs."""
+
     def __init__(self, replicas: ReplicaOwner, all: Sequence[LogDirectory], controllers: ControllerClient) -> None:
         self._replicas = replicas
         self._controllers = controllers
         self.all = all
         self.moves: dict[Key, ReplicaMove] = {}
         self.wanted: dict[Key, LogDirectory] = {}
-        """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
+        """The directories for replicas that this broker does not have yet. A reassignment can name them in advance."""
         self.deleted_topics: set[bytes] = set()
-        """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
+        """The ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
         self._unreported: dict[Key, bytes] = {}
-        """Directory ids that the controllers do not know yet."""
+        """The directory ids that the controller does not know yet, by partition."""
         self._reporting = False
 
     def of(self, found: PartitionLog) -> LogDirectory | None:
+        """Return the directory that holds this log, or None."""
         return next((each for each in self.all if each.logs.get((found.topic, found.partition)) is found), None)
 
     def online(self) -> list[LogDirectory]:
-        """The directories that have not failed."""
+        """Return the directories that have not failed."""
         return [each for each in self.all if not each.offline]
 
     def is_offline(self, state: PartitionState) -> bool:
-        """Whether the metadata places this broker's replica in a directory that may be one of the failed ones.
+        """Return whether the metadata places this broker's replica in a directory that may have failed.
 
         The id of a directory that failed before its ``meta.properties`` was read is unknown, so any unknown id counts.
         """
         return any(each.offline for each in self.all) and not self._is_ours(state.directory_of(self._replicas.broker))
 
     def _is_ours(self, directory: bytes) -> bool:
-        """Whether the id is that of a directory that is online, or stands for no directory."""
+        """Return whether the id belongs to an online directory, or is one of the reserved ids."""
         return directory in (MIGRATING, UNASSIGNED, LOST, *(each.identity.directory_id for each in self.online()))
 
     def open(self, topic: str, partition: int, topic_id: bytes, state: PartitionState) -> PartitionLog:
-        """The partition's log, a new one if there is none. Other logs of that name are deleted or set aside.
+        """Return the partition's log, or create it. Other logs of that name are deleted or set aside.
 
         Raises:
             KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
@@ -116,7 +123,7 @@ class LogDirManager:
             longest = found[-1].logs[key]
             found[-1].confirm_topic_id(longest)
             if expected or replaced or longest.end_offset < reached:
-                # it may be the unfinished copy of a move whose source is lost
+                # The log may be the unfinished copy of a move whose source is lost.
                 cause = _REPLACED if replaced else "its copy in another log directory had more"
                 longest.report_incomplete(cause, max([reached, *expected]))
                 longest.save_manifest()
@@ -130,7 +137,7 @@ class LogDirManager:
             directory = min(self.online(), key=lambda each: len(each.logs))
         made = directory.create(topic, partition, topic_id)
         if reached or replaced:
-            # The controllers may still count on the lost records. The other replicas must not truncate to this log.
+            # The controller may still count on the lost records. The other replicas must not truncate to this log.
             cause = "its folder is gone or set aside" if reached else _REPLACED
             made.report_incomplete(cause, reached)
             made.save_manifest()
@@ -141,10 +148,10 @@ class LogDirManager:
             each.forget_missing(key)
 
     def discard(self, key: Key, keep: bytes | None = None) -> None:
-        """Give up the logs of this name, except those whose topic id is ``keep``.
+        """Discard the logs of this name, except those whose topic id is ``keep``.
 
-        A log is deleted only if this process saw the metadata delete its topic. Any other log is set aside, because
-        the metadata may be what is wrong.
+        A log is deleted only if this process saw the metadata delete its topic. Any other log is set aside, because the
+        metadata itself may be wrong.
         """
         topic = self._replicas.image.topics.get(key[0])
         for each in self.all:
@@ -166,7 +173,7 @@ class LogDirManager:
             self._forget_loss(key)
 
     def delete(self, found: PartitionLog) -> None:
-        """Delete a replica that this process served, and its copy if it moves: the metadata has taken it away."""
+        """Delete a replica that this process served and the metadata has removed, and its copy if it is moving."""
         move = self.moves.get((found.topic, found.partition))
         if move is not None:
             move.end()
@@ -174,10 +181,10 @@ class LogDirManager:
         if directory is not None:
             directory.delete(found)
 
-    # ---- what the controllers know
+    # ---- AssignReplicasToDirs
 
     def placed(self, replica: PartitionReplica, state: PartitionState) -> None:
-        """A replica that this broker has, as the metadata has it."""
+        """Report the replica's directory to the controller, unless the metadata already has it."""
         directory = self.of(replica.log)
         if directory is not None:
             key = (replica.log.topic, replica.log.partition)
@@ -229,12 +236,12 @@ class LogDirManager:
     # ---- moves
 
     def end_moves(self) -> None:
-        """Give up all moves, so that a clean stop leaves no partial copy."""
+        """Cancel all moves, so that a clean shutdown leaves no partial copy."""
         for move in [*self.moves.values()]:
             move.end()
 
     def move(self, replica: PartitionReplica, target: LogDirectory) -> None:
-        """Begin to move; a move to the directory where the replica is ends another one. Raises KafkaError."""
+        """Start to move a replica. A move to its current directory cancels a move in progress. Raises KafkaError."""
         key = (replica.log.topic, replica.log.partition)
         current = self.moves.get(key)
         if current is not None:
@@ -243,18 +250,18 @@ class LogDirManager:
             current.end()
         if self.of(replica.log) is not target:
             if any(key in each.missing for each in self.all):
-                # the metadata may still name the target, where a restart would take the unfinished copy for the log
-                raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know its last move yet")
+                # The metadata may still name the target, where a restart would mistake the unfinished copy for the log.
+                raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controller has not recorded its last move yet")
             self.moves[key] = ReplicaMove(self, replica, target, self._replicas)
 
 
 class ReplicaMove:
-    """``source``: the replica's log; ``copy``: the one in the other directory."""
+    """The move of a replica between log directories. ``source`` is its log, and ``copy`` is Kafka's *future* log."""
 
     def __init__(
         self, manager: LogDirManager, replica: PartitionReplica, target: LogDirectory, replicas: ReplicaOwner
     ) -> None:
-        """Raises KafkaError."""
+        """Create the copy and start the move. Raises KafkaError if the copy cannot be created."""
         self.target = target
         self._manager = manager
         self._replicas = replicas
@@ -266,13 +273,13 @@ class ReplicaMove:
         self._detached = False
         self._finished = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
-        """The remaining steps. The next one runs each time that the copy has caught up."""
+        """The remaining steps. The next one runs each time the copy has caught up."""
         self._goal: int | None = None
-        """Where the source ended at the last read. Producers may never pause, so reaching it counts as catching up."""
+        """The source's end at the last read. Producers may never pause, so reaching it counts as catching up."""
         self._later(self._continue, 0)
 
     def end(self) -> None:
-        """Give it up."""
+        """Cancel the move, and delete the copy."""
         self._finish()
         self.target.delete(self.copy)
         if self._detached:
@@ -300,7 +307,7 @@ class ReplicaMove:
                     raise each.volume.failure()
             self._truncate_diverged()
             if copy.end_offset < source.start_offset:
-                copy.truncate_fully(source.start_offset)  # retention or DeleteRecords has passed the copy
+                copy.truncate_fully(source.start_offset)  # Retention or DeleteRecords has passed the copy.
         except KafkaError as error:
             self._failed(error)
             return
@@ -323,7 +330,7 @@ class ReplicaMove:
         next(self._steps)()
 
     def _harden(self) -> None:
-        """What was safe from a loss of power must be so in its new place before the old one goes."""
+        """Sync the copy. Records that were safe from a power failure must be so again before the source is deleted."""
 
         def work() -> Steps:
             try:
@@ -336,7 +343,7 @@ class ReplicaMove:
         self.copy.run(work())
 
     def _detach(self) -> None:
-        """From here on nobody can append."""
+        """Stop serving the replica, so that nothing more is appended to the source."""
         self._detached = True
         self._replicas.detach(self._replica)
         self._continue()
@@ -359,7 +366,7 @@ class ReplicaMove:
         self._replicas.attach(*self._key)
 
     def _truncate_diverged(self) -> None:
-        """The source may have been cut, as a follower's log is, and have gone on otherwise. Raises KafkaError."""
+        """Truncate the copy if the source was truncated, as on a follower, and has diverged. Raises KafkaError."""
         source, copy = self.source, self.copy
         latest = copy.epochs.latest
         if latest < 0 or copy.truncating:

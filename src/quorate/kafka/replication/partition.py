@@ -1,17 +1,22 @@
-"""One replica of a partition: leader or follower, as the metadata says.
+"""The replication core of one replica, which leads or follows as the metadata says. Mirrors Kafka's ``Partition``.
 
-How the broker composes it with the log:
+The broker drives it as follows:
 
-1. The metadata changed: ``state_changed``. Only with metadata in which this process is registered: before that the controller may still take
-   it for the one that ran here before a crash, with records that are gone.
-2. ``stored`` after each append as the leader, whenever the log's ``changed`` is called, and after all that a follower was told to do.
-3. A leader asks ``check_append`` before it appends, ``on_fetch`` for each follower's Fetch, and ``outcome`` for each acks=-1 write that waits.
-4. A follower asks ``fetch_position`` for its next Fetch, gives each answer to ``on_fetch_response``, and does what that says. It has no position while a part of its log
-   is not stored yet, as the offset of a fetch promises that everything before it is. So it fetches again when the log's ``changed`` comes.
-5. ``tick`` every ``lag_time / 2``, and when brokers were fenced or unfenced. After any call but the checks: ``drain``.
-6. ``tick`` also when the log has found damage. A damaged replica asks the controller to take it out of the ISR and the
-   eligible replicas, which begins a new leader epoch. Only then does it fetch again, from where its log is still valid,
-   and it truncates when the leader has answered. If no other replica may lead, it stays, and serves what it has.
+1. It calls ``state_changed`` when the metadata changes, but only with metadata in which this process is registered.
+   Before that, the controller may still mistake it for the process that ran before a crash, whose records may be lost.
+2. It calls ``stored`` after each append as the leader, on each ``on_change`` of the log, and after each action as a
+   follower.
+3. On a leader, it calls ``check_append`` before an append, ``on_fetch`` for each follower's Fetch, and ``outcome`` for
+   each waiting write with acks=-1.
+4. On a follower, it calls ``fetch_position`` for the next Fetch, passes each response to ``on_fetch_response``, and
+   performs the returned action. There is no position while part of the log is not stored yet, because a fetch offset
+   promises that everything before it is stored. So the follower fetches again after the log's ``on_change``.
+5. It calls ``tick`` every ``lag_time / 2``, and when brokers are fenced or unfenced. It calls ``drain`` after every
+   call except the checks.
+6. It also calls ``tick`` when the log has found damage. A damaged replica asks the controller to remove it from the ISR
+   and the eligible leader replicas (ELR), which starts a new leader epoch. Only then does it fetch again, from the end
+   of its valid records, and it truncates after the leader has responded. If no other replica may lead, it stays, and
+   serves the records that it has.
 """
 
 from quorate.kafka.config.replication import ReplicationSettings
@@ -34,6 +39,8 @@ from quorate.kafka.replication.unclean_recovery import UncleanRecovery
 
 
 class Partition:
+    """The role and the replication state of this broker's replica of one partition."""
+
     __slots__ = (
         "_alive",
         "_compared_in",
@@ -51,32 +58,34 @@ class Partition:
     )
 
     def __init__(self, broker: int, settings: ReplicationSettings, log: ReplicaLog) -> None:
-        """``broker``: our id. ``log.high_watermark`` is what the checkpoint had."""
+        """Create the core for the broker with the id ``broker``. ``log.high_watermark`` comes from the checkpoint."""
         self.broker = broker
         self.settings = settings
         self.state: PartitionState | None = None
-        """As the metadata had it last; None before the first ``state_changed``."""
+        """The latest state from the metadata. None before the first ``state_changed``."""
         self._log = log
         self._events: list[Event] = []
         self._leader_state: LeaderState | None = None
         self._recovery: UncleanRecovery | None = None
         self._alive: BrokerEpochLookup = lambda broker: None
         self._report: ProposeIsr | None = None
-        """The report of damage that the controller has not answered yet."""
+        """The damage report that the controller has not responded to yet."""
         self._released: tuple[int, int] | None = None
-        """From this leader epoch on, no leader counts on our records from this offset on."""
+        """A leader epoch and an offset: from that epoch on, no leader counts on our records from that offset on."""
         self._compared_in = -1
-        """In this leader epoch the leader compares logs, so a damaged follower fetches from its real end."""
+        """The leader epoch in which the leader compares logs, so that a damaged follower fetches from its real end."""
         self._counted = False
         """Whether this process has led or fetched, so that a leader may count on its records."""
         self._leader_high_watermark = 0
-        """The leader's high watermark, which may lie beyond our end."""
+        """The leader's high watermark, which may be beyond our log end."""
         log.high_watermark = max(log.start_offset, min(log.high_watermark, log.end_offset))
 
     def state_changed(self, now: int, state: PartitionState, alive: BrokerEpochLookup) -> bool:
-        """The metadata changed, for this partition or the brokers that hold it. New ``settings`` take effect here.
+        """Apply new metadata of this partition or of its brokers. New ``settings`` take effect here.
 
-        Returns whether a new leader epoch began: then the writes that wait are answered NOT_LEADER_OR_FOLLOWER, and a follower fetches from its new leader.
+        Returns:
+            Whether a new leader epoch has begun. Waiting writes must then fail with NOT_LEADER_OR_FOLLOWER, and a
+            follower must fetch from its new leader.
         """
         before = self.state
         if before is not None and state.partition_epoch < before.partition_epoch:
@@ -101,13 +110,13 @@ class Partition:
         self._leader_state = LeaderState(now, self.broker, state, self.settings, self._alive, self._log, self._events)
 
     def _advance_recovery(self, now: int) -> None:
-        """Take the next step of an unclean recovery, or of the way out of the ISR for a damaged log."""
+        """Take the next step of an unclean recovery, or of a damaged replica's removal from the ISR."""
         state, log = self.state, self._log
         if state is None or self._report is not None or not (log.damaged or self._recovery is not None):
             return
         candidates = {*state.isr, *state.elr}
         if self.settings.unclean:
-            # the controller would not wait for them, but elect any replica
+            # The controller would not wait for the inactive candidates, but elect any replica.
             candidates = {
                 replica for replica in candidates if replica == self.broker or self._alive(replica) is not None
             }
@@ -122,7 +131,7 @@ class Partition:
         elif not self._counted:
             self._released = (state.leader_epoch, log.repair_offset)
         elif state.leader >= 0 and (self._released is None or self._released[1] != log.repair_offset):
-            # the leader may be about to add us, by a fetch from before the damage was found
+            # The leader may be about to add us, because of a fetch from before the damage was found.
             self._report_damage(state, ())
 
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
@@ -142,29 +151,29 @@ class Partition:
         self._events.append(self._report)
 
     def moved(self, log: ReplicaLog) -> None:
-        """The same records are in another log now."""
+        """Switch to another log that has the same records, after a move between log directories."""
         self._log = log
         if self._leader_state is not None:
             self._leader_state.log = log
-            # the copy has learned its epochs from batches, and ours may have none yet
+            # The copy has learned its epochs from batches, and the current epoch may have none yet.
             log.epochs.assign(self.leader_epoch, log.end_offset)
 
     def stored(self, now: int) -> None:
-        """Our log has grown or was cut, or more of it is durable."""
+        """Update the high watermark after the log has grown, was truncated, or has more durable records."""
         if self._leader_state is not None:
             self._leader_state.advance_high_watermark(now)
         else:
             self._follow()
 
     def tick(self, now: int) -> None:
-        """Drop followers that lag from the in-sync replicas; go by what has changed around us."""
+        """Shrink the ISR if followers lag, advance the high watermark, and continue a recovery."""
         if self._leader_state is not None:
             self._leader_state.maybe_shrink_isr(now)
             self._leader_state.advance_high_watermark(now)
         self._advance_recovery(now)
 
     def drain(self) -> list[Event]:
-        """What happened since the last call."""
+        """Return the events since the last call."""
         events = self._events
         if events:
             taken = events.copy()
@@ -172,7 +181,7 @@ class Partition:
             return taken
         return events
 
-    # any role
+    # ---- any role
 
     @property
     def leading(self) -> bool:
@@ -185,7 +194,7 @@ class Partition:
 
     @property
     def replaceable(self) -> bool:
-        """Whether another replica leads, or may lead in our place."""
+        """Whether another replica leads, or may lead instead of this one."""
         state = self.state
         return state is not None and any(replica != self.broker for replica in (*state.isr, *state.elr))
 
@@ -195,44 +204,53 @@ class Partition:
 
     @property
     def high_watermark(self) -> int:
-        """Everything before it is committed. A follower's lags by one fetch."""
+        """The end of the committed records. A follower's value lags by one fetch."""
         return self._log.high_watermark
 
     def check_epoch(self, leader_epoch: int) -> None:
-        """The epoch that a client or follower believes in; -1 always passes.
+        """Check the leader epoch that a client or follower has sent. -1 always passes.
 
-        Raises KafkaError: FENCED_LEADER_EPOCH if it is older than ours, UNKNOWN_LEADER_EPOCH if newer.
+        Raises:
+            KafkaError: FENCED_LEADER_EPOCH if it is older than ours, UNKNOWN_LEADER_EPOCH if it is newer.
         """
         if leader_epoch >= 0:
             ours = self.leader_epoch
             if leader_epoch < ours:
                 raise KafkaError(
-                    ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {leader_epoch} is over, {ours} has begun"
+                    ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {leader_epoch} is older than the current epoch {ours}"
                 )
             if leader_epoch > ours:
                 raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"leader epoch {leader_epoch} is not known here yet")
 
     def check_readable(self, leader_epoch: int) -> None:
-        """For a consumer that may read from any replica.
+        """Check a consumer's read that any replica may serve.
 
-        Raises KafkaError: as ``check_epoch``; NOT_LEADER_OR_FOLLOWER if we do not lead, and our log may lack records.
+        Raises:
+            KafkaError: As ``check_epoch``, or NOT_LEADER_OR_FOLLOWER if we do not lead and our log may lack records.
         """
         self.check_epoch(leader_epoch)
         if self._leader_state is None and (self._recovery is not None or self._log.damaged):
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker's replica is being repaired")
 
     def check_leader(self, leader_epoch: int = -1) -> None:
-        """Raises KafkaError: as ``check_epoch``, then NOT_LEADER_OR_FOLLOWER."""
+        """Check that this replica leads. Raises KafkaError: as ``check_epoch``, then NOT_LEADER_OR_FOLLOWER."""
         self._require_leader(leader_epoch)
 
     def find_divergence(self, offset: int, last_fetched_epoch: int) -> DivergingEpoch | None:
-        """Where the log of a consumer that has read up to ``offset`` is no longer ours, None if it is; -1: it does not say what it read last."""
+        """Return where the records that a consumer has read up to ``offset`` diverge from our log, or None.
+
+        ``last_fetched_epoch`` is -1 if the consumer did not send it.
+        """
         return find_divergence(self._log, offset, last_fetched_epoch)
 
-    # leader
+    # ---- leader
 
     def check_append(self, acks: int) -> None:
-        """Raises KafkaError: NOT_LEADER_OR_FOLLOWER; NOT_ENOUGH_REPLICAS with acks=-1 and too few in-sync replicas."""
+        """Check that a write may be appended.
+
+        Raises:
+            KafkaError: NOT_LEADER_OR_FOLLOWER, or NOT_ENOUGH_REPLICAS if ``acks`` is -1 and the ISR is too small.
+        """
         leader_state = self._require_leader()
         if acks == -1 and not leader_state.has_min_isr:
             raise KafkaError(
@@ -241,9 +259,11 @@ class Partition:
             )
 
     def outcome(self, required: int) -> ErrorCode | None:
-        """Of an acks=-1 write of this leader epoch that ends before ``required``: NONE, NOT_LEADER_OR_FOLLOWER, or None while it has to wait.
+        """Return the result of an acks=-1 write of this leader epoch that ends before ``required``.
 
-        NOT_ENOUGH_REPLICAS_AFTER_APPEND is no outcome: while replicas are too few the high watermark stands still, and the write waits.
+        The result is NONE, NOT_LEADER_OR_FOLLOWER, or None while the write has to wait. It is never
+        NOT_ENOUGH_REPLICAS_AFTER_APPEND: while the ISR is too small, the high watermark does not move, and the write
+        waits.
         """
         if self._leader_state is None:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -259,13 +279,18 @@ class Partition:
         leader_epoch: int,
         log_start: int,
     ) -> DivergingEpoch | None:
-        """A follower's Fetch, before the log is read for it: None if it is answered with records from ``fetch_offset`` up to our log's end.
+        """Handle a follower's Fetch, before the log is read for it. An epoch that the request lacks is -1.
 
-        -1 stands for an epoch that the request does not have. Raises KafkaError: as ``check_leader``; UNKNOWN_LEADER_EPOCH if ``follower`` is no
-        replica as far as we know; NOT_LEADER_OR_FOLLOWER if that broker has started again since.
+        Returns:
+            The divergence, or None if the follower gets the records from ``fetch_offset`` up to our log end.
+
+        Raises:
+            KafkaError: As ``check_leader``. UNKNOWN_LEADER_EPOCH if ``follower`` is not a known replica,
+                NOT_LEADER_OR_FOLLOWER if that broker has restarted since, LEADER_NOT_AVAILABLE during an unclean
+                recovery.
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:
-            if log_start >= 0:  # or it is a repair, which does not tell where the follower's log ends
+            if log_start >= 0:  # Otherwise it is a repair fetch, which does not show the follower's log end.
                 self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch)
                 self._advance_recovery(now)
             if self._leader_state is None:
@@ -275,34 +300,49 @@ class Partition:
         )
 
     def end_of_epoch(self, epoch: int, leader_epoch: int = -1) -> tuple[int, int]:
-        """OffsetForLeaderEpoch: (epoch, end offset), (-1, -1) if it can't be told. Raises KafkaError: as ``check_leader``."""
+        """Return the epoch and end offset for OffsetForLeaderEpoch, or (-1, -1). Raises as ``check_leader``."""
         self._require_leader(leader_epoch)
         return self._log.epochs.end_of(epoch, self._log.end_offset)
 
     def latest(self, leader_epoch: int = -1) -> int:
-        """ListOffsets of the latest offset: the high watermark.
+        """Return the latest offset for ListOffsets, which is the high watermark.
 
-        Raises KafkaError: as ``check_leader``; OFFSET_NOT_AVAILABLE while a new leader does not know yet how much is committed (KIP-207).
+        Raises:
+            KafkaError: As ``check_leader``, or OFFSET_NOT_AVAILABLE while a new leader does not know yet how much is
+                committed (KIP-207).
         """
         leader_state = self._require_leader(leader_epoch)
         high_watermark = self._log.high_watermark
         if high_watermark < leader_state.epoch_start_offset:
             raise KafkaError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"the high watermark {high_watermark} has not reached offset {leader_state.epoch_start_offset}, where this leader began",
+                f"the high watermark {high_watermark} has not reached offset {leader_state.epoch_start_offset}, "
+                "where this leader began",
             )
         return high_watermark
 
     def followers_with(self, offset: int) -> list[tuple[int, int]]:
-        """In-sync followers that have the offset, each with its log end: consumers may read from them. Raises KafkaError: NOT_LEADER_OR_FOLLOWER."""
+        """Return the in-sync followers from which a consumer can read ``offset``, each with its log end offset.
+
+        Raises:
+            KafkaError: NOT_LEADER_OR_FOLLOWER.
+        """
         return self._require_leader().followers_with(offset)
 
     def low_watermark(self) -> int:
-        """The least log start of the live replicas: what DeleteRecords waits for. Raises KafkaError: NOT_LEADER_OR_FOLLOWER."""
+        """Return the lowest log start offset of the live replicas, which DeleteRecords waits for.
+
+        Raises:
+            KafkaError: NOT_LEADER_OR_FOLLOWER.
+        """
         return self._require_leader().low_watermark()
 
     def on_alter_partition(self, now: int, proposal: ProposeIsr, response: PartitionState | ErrorCode) -> None:
-        """The controller's answer to AlterPartition. Of the state, what the answer carries counts: leader epoch, partition epoch, isr, recovering."""
+        """Handle the controller's response to AlterPartition.
+
+        Of a state, only the fields that the response carries are used: the leader epoch, the partition epoch, ``isr``
+        and ``recovering``.
+        """
         if proposal is self._report:
             self._report = None
             if isinstance(response, PartitionState):
@@ -320,12 +360,13 @@ class Partition:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker does not lead the partition")
         return self._leader_state
 
-    # follower
+    # ---- follower
 
     def fetch_position(self) -> FetchPosition | None:
-        """None if we lead, there is no leader, a part of our log is not stored yet, or it is being truncated.
+        """Return the position for the next Fetch.
 
-        A damaged log asks from where it is still valid, and only when no leader counts on the rest any more.
+        Return None if we lead, if there is no leader, or if the log is being truncated or not fully stored yet. A
+        damaged log fetches from the end of its valid records, and only once no leader counts on the rest.
         """
         state, log = self.state, self._log
         if state is None or state.leader in (-1, self.broker) or log.durable_offset < log.end_offset:
@@ -352,7 +393,7 @@ class Partition:
         log_start: int,
         diverging: DivergingEpoch | None = None,
     ) -> tuple[FollowerAction, int]:
-        """The leader's answer to a fetch from ``position``: what our log has to do."""
+        """Return the action for our log, and its offset, after the leader's response to a fetch from ``position``."""
         log = self._log
         if self._leader_state is not None or position.leader_epoch != self.leader_epoch or log.truncating:
             return FollowerAction.WAIT, 0
@@ -374,13 +415,17 @@ class Partition:
         elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
             if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
                 return self._truncate_to(FollowerAction.REPAIR, position.offset)
-            # the leader serves, and counts on our whole log: the damage must be reported anew
+            # The leader serves, and counts on our whole log, so the damage must be reported again.
             self._compared_in = -1
             self._events.append(Poll())
         return FollowerAction.WAIT, 0
 
     def _common_end(self, diverging: DivergingEpoch) -> int:
-        """Up to where our log may agree with the leader's (KIP-279). If we don't know its epoch, the end of our last one before that: the next fetch goes on searching."""
+        """Return the offset up to which our log may match the leader's (KIP-279).
+
+        If we do not have the leader's epoch, this is the end of our last epoch before it. The next fetch then continues
+        the search.
+        """
         log = self._log
         epoch, end = log.epochs.end_of(diverging.epoch, log.end_offset)
         if epoch != diverging.epoch and epoch >= 0:
@@ -388,7 +433,11 @@ class Partition:
         return min(diverging.end_offset, log.end_offset) if epoch < 0 else min(end, diverging.end_offset)
 
     def _out_of_range(self, log_start: int, diverging: DivergingEpoch | None) -> tuple[FollowerAction, int]:
-        """Either the leader has deleted what we ask for, or its log ends before ours: then it was elected uncleanly, and what it lacks is gone."""
+        """Handle OFFSET_OUT_OF_RANGE.
+
+        Either the leader has deleted the requested records, or its log ends before ours. In the second case it was
+        elected uncleanly, and the records that it lacks are lost.
+        """
         if log_start > self._log.end_offset:
             return self._truncate_to(FollowerAction.TRUNCATE_FULLY, log_start)
         if diverging is not None and diverging.end_offset < self._log.end_offset:
@@ -396,7 +445,7 @@ class Partition:
         return FollowerAction.WAIT, 0
 
     def _follow(self) -> None:
-        """Our high watermark is the leader's as far as our log goes. A new leader's may lie below ours for a while; ours stays."""
+        """Raise our high watermark to the leader's, up to our log end. It stays if a new leader's is lower."""
         log = self._log
         offset = min(self._leader_high_watermark, log.end_offset)
         if offset > log.high_watermark:
@@ -404,7 +453,10 @@ class Partition:
             self._events.append(HighWatermark(offset))
 
     def _truncate_to(self, action: FollowerAction, offset: int) -> tuple[FollowerAction, int]:
-        """Only an unclean election cuts what is committed; then the high watermark must not cover what comes in its place."""
+        """Lower the high watermark for a truncation, so that it does not cover the records that come instead.
+
+        Only an unclean election truncates committed records.
+        """
         if action == FollowerAction.TRUNCATE_FULLY or offset < self._log.high_watermark:
             self._log.high_watermark = offset
             self._events.append(HighWatermark(offset))

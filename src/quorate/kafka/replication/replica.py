@@ -1,6 +1,7 @@
-"""One partition on this broker: its log, its replication core, and the requests that wait for either.
+"""One replica on this broker: its log, its replication core, and the requests that wait for either.
 
-The log tells when the file has what was appended; the core then says how far it is committed; whoever waits for that is told at once. Nothing polls.
+The log reports when appended records are in the file. The core then computes the high watermark, and the waiting
+requests are completed immediately, without polling.
 """
 
 from collections import deque
@@ -28,7 +29,7 @@ AppendCallback = Callable[[LogAppendInfo | KafkaError], None]
 
 
 class ReplicationTimeoutError(KafkaError):
-    """The time was up before all in-sync replicas had the batches. They stay in the log, at ``appended``."""
+    """The timeout expired before all in-sync replicas had the batches. They stay in the log, at ``appended``."""
 
     def __init__(self, appended: LogAppendInfo) -> None:
         super().__init__(ErrorCode.REQUEST_TIMED_OUT)
@@ -36,13 +37,13 @@ class ReplicationTimeoutError(KafkaError):
 
 
 class LogWaiter(Protocol):
-    """Something that waits for more of a log."""
+    """An operation that waits for more records of a log."""
 
     def wake(self) -> None:
-        """There is more to read, or the replica's role has changed. To be acted on later: the replica is in the middle of something."""
+        """Signal new records, or a change of the replica's role. Act in a later turn: the replica is mid-update."""
 
     def notify(self) -> None:
-        """The high watermark has moved, or a broker that may be in sync has come or gone: to be told with the next answer."""
+        """Signal a change that can wait for the next response: of the high watermark, or of the active brokers."""
 
 
 class PendingDeletion(Protocol):
@@ -52,7 +53,7 @@ class PendingDeletion(Protocol):
     completed: bool
 
     def end(self, outcome: int | KafkaError) -> None:
-        """``outcome``: where the live replica begins that has most."""
+        """Complete the request with the low watermark, or with an error."""
 
 
 class ReplicaHost(Protocol):
@@ -70,7 +71,7 @@ class ReplicaHost(Protocol):
 
 
 class _Write:
-    """An append that waits. A deadlines.Waiting."""
+    """An append that waits for the file or for the replicas. It is an operation in the purgatory."""
 
     __slots__ = ("appended", "callback", "client", "completed")
 
@@ -86,8 +87,8 @@ class _Write:
             try:
                 self.callback(result)
             except Exception:
-                # others wait behind it
-                log.exception("an append is done, but its result could not be told")
+                # Other writes wait behind this one, and must still complete.
+                log.exception("the callback of a completed append failed")
 
     def on_expiration(self) -> None:
         self.end(ReplicationTimeoutError(self.appended))
@@ -102,7 +103,11 @@ class _Suspended(NamedTuple):
 
 
 class PartitionReplica:
-    """``consumers`` are woken when the high watermark moves, ``followers`` when the log grows; both when the role changes."""
+    """Connects a partition's log to its replication core, and completes the requests that wait for them.
+
+    ``consumers`` are woken when the high watermark moves, and ``followers`` when the log grows. Both are woken when the
+    role changes.
+    """
 
     __slots__ = (
         "_committing",
@@ -129,20 +134,20 @@ class PartitionReplica:
         self.followers: dict[LogWaiter, None] = {}
         self.deletions: list[PendingDeletion] = []
         self.gone = False
-        """This broker has no replica of the partition any more."""
+        """True once this replica is no longer served, because it was removed or replaced."""
         self.successor: PartitionReplica | None = None
         """The replica that took over ``partition`` at the end of a move between log directories."""
         self._storing: deque[_Write] = deque()
-        """Appends with acks=1, until the file has them."""
+        """The appends with acks=1, until they are in the file."""
         self._committing: deque[_Write] = deque()
-        """Appends with acks=-1, until all in-sync replicas have them."""
+        """The appends with acks=-1, until all in-sync replicas have them."""
         self._polling = False
         self._suspended: _Suspended | None = None
         log.on_change = self.stored
         log.on_damage = self.tick
 
     def current(self) -> "PartitionReplica":
-        """This replica, or its latest successor. Code that has waited for a response must continue there."""
+        """Return this replica, or its latest successor. Code that has waited for a response must continue there."""
         replica = self
         while replica.successor is not None:
             replica = replica.successor
@@ -153,10 +158,14 @@ class PartitionReplica:
     def append(
         self, data: Data | ClientBatch, acks: int, timeout: int, callback: AppendCallback, *, client: bool = True
     ) -> None:
-        """Append batches as the leader. ``callback`` is called once, maybe at once.
+        """Append batches as the leader.
 
-        ``acks``: 0, 1 when the leader's file has them, -1 when all in-sync replicas have them. ``timeout`` is nanoseconds; when it is over, the answer is
-        :class:`ReplicationTimeoutError`, and the batches stay. ``client`` False: batches of the broker's own, as in ``__consumer_offsets``.
+        Args:
+            data: The batches.
+            acks: 0 to complete immediately, 1 when the leader's file has them, -1 when all in-sync replicas have them.
+            timeout: Nanoseconds until the result is :class:`ReplicationTimeoutError`. The batches then stay in the log.
+            callback: Called once with the result, possibly within this call.
+            client: False for the broker's own batches, as in ``__consumer_offsets``.
         """
         if self._suspended is not None and client:
             self._suspended.appends.append((data, acks, timeout, callback))
@@ -176,7 +185,8 @@ class PartitionReplica:
                     traffic.failed_produces += 1
                 callback(error)
                 return
-            # Clients take this error for success. The batch's offsets are forgotten, so the answer waits for the whole log.
+            # Clients treat this error as success. The batch's offsets are no longer known, so the response waits for
+            # the whole log.
             appended = LogAppendInfo(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
             callback = partial(_report_duplicate, callback)
         if not appended.duplicate:
@@ -197,7 +207,7 @@ class PartitionReplica:
             self._storing.append(write)
 
     def stored(self) -> None:
-        """The file has more, or less, than before."""
+        """Complete writes and wake followers after the log's file has grown or was truncated."""
         log = self.log
         self.partition.stored(self._manager.env.now())
         storing = self._storing
@@ -212,12 +222,12 @@ class PartitionReplica:
             self._manager.stored(self)
 
     def followed(self) -> None:
-        """The leader has told something, and the log has done what that means."""
+        """Update the core after the log has applied a response of the leader."""
         self.partition.stored(self._manager.env.now())
         self.drain()
 
     def drain(self) -> None:
-        """Act on what the core has decided."""
+        """Process the core's events."""
         moved = False
         for event in self.partition.drain():
             if isinstance(event, HighWatermark):
@@ -234,12 +244,12 @@ class PartitionReplica:
             self._deleted()
 
     def tick(self) -> None:
-        """Let the core act on the time, and on damage that the log has found."""
+        """Let the core react to elapsed time, and to damage that the log has found."""
         if not (self.gone or self._manager.stopped):
             self.partition.tick(self._manager.env.now())
             self.drain()
             if not self.partition.leading:
-                self._manager.stored(self)  # it may have a position to fetch from now
+                self._manager.stored(self)  # It may have a fetch position now.
 
     def _poll_later(self) -> None:
         def poll() -> None:
@@ -276,12 +286,13 @@ class PartitionReplica:
         for reader in self.followers:
             reader.notify()
 
-    # ---- the metadata
+    # ---- metadata changes
 
     def state_changed(self, state: PartitionState) -> None:
+        """Apply the partition's new state. A new leader epoch fails all waiting requests."""
         partition, own = self.partition, self.log
         if state.leader_epoch > partition.leader_epoch:
-            own.cancel_truncation()  # the leader that asked for it is gone
+            own.cancel_truncation()  # The leader that requested it is gone.
         if partition.state is None:
             own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
         if partition.state_changed(self._manager.env.now(), state, self._manager.image.broker_epoch):
@@ -297,8 +308,8 @@ class PartitionReplica:
     def suspend(self) -> None:
         """Hold the clients' writes until ``resume``, because the log is about to be replaced by its copy.
 
-        They must not fail. A later batch on the same connection would then get OUT_OF_ORDER_SEQUENCE_NUMBER, after which
-        librdkafka writes all of them again under a new producer epoch, also those that are in the log.
+        They must not fail. A later batch on the same connection would then get OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka
+        would then send all of them again under a new producer epoch, including those that are already in the log.
         """
         held = self._suspended = _Suspended([], [], [])
         for waiting, kept in ((self._storing, held.storing), (self._committing, held.committing)):
@@ -308,7 +319,7 @@ class PartitionReplica:
             waiting += own
 
     def resume(self, successor: "PartitionReplica | None") -> None:
-        """Hand the held writes to the replica of the copy, which leads in the same epoch. With None, they fail."""
+        """Pass the held writes to the replica of the copy, which leads in the same epoch. With None, they fail."""
         held, self._suspended = self._suspended, None
         assert held is not None
         if successor is None:
@@ -326,7 +337,7 @@ class PartitionReplica:
         successor._committed()
 
     def abandon(self, error: KafkaError) -> None:
-        """Whoever waits has to look again, here or elsewhere."""
+        """Fail all waiting writes and deletions with ``error``, and wake all fetches so that they check again."""
         for waiting in (self._storing, self._committing):
             writes = list(waiting)
             waiting.clear()

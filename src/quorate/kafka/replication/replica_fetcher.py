@@ -1,7 +1,10 @@
-"""How followers fetch from their leaders: one connection to each broker that leads partitions of ours, with a fetch session.
+"""The followers' Fetch requests. Mirrors Kafka's ``ReplicaFetcherManager`` and ``ReplicaFetcherThread``.
 
-A request says where each log goes on, and with that, what it has: so it leaves when everything that came with the last answer is stored. A second request may leave while one waits at
-the leader, which then answers the first at once: a partition that is new, or that has just got records, need not wait until the idle ones have something to tell.
+There is one connection, with one fetch session, to each broker that leads partitions of this one.
+
+A fetch offset also acknowledges all records before it. So a request is sent only when all records of the last response
+are stored. A second request may be sent while the first waits at the leader, which then responds to the first
+immediately. So a partition that is new, or has just received records, need not wait until the idle ones have data.
 """
 
 from functools import partial
@@ -34,15 +37,15 @@ _VERSION: Final = 17
 _IN_FLIGHT_MAX: Final = 2
 _BACKOFF_MIN: Final = 20 * MILLISECOND
 _PARTITIONS_PER_REQUEST: Final = 500
-"""Partitions in one request. The next request has the others."""
+"""The maximum number of partitions in one request. The next request has the rest."""
 _EPOCH_MAX: Final = (1 << 31) - 1
 
 Key = tuple[bytes, int]
-"""A topic's id and a partition's number."""
+"""A topic id and a partition index."""
 
 
 class _PartitionFetchState:
-    """One partition that is followed. ``position``: as the leader's session has it; None if the session does not have the partition."""
+    """The fetch state of one partition. ``position`` is what the leader's session has, or None if it lacks it."""
 
     __slots__ = ("backoff", "delayed", "diverged", "moved_in", "position", "replica")
 
@@ -50,17 +53,17 @@ class _PartitionFetchState:
         self.replica = replica
         self.position: FetchPosition | None = None
         self.moved_in = 0
-        """The number of the first request with the offset of ``position``."""
+        """The sequence number of the first request that had the offset of ``position``."""
         self.backoff = 0
-        """Nanoseconds to wait after the next error."""
+        """The current backoff after errors, in nanoseconds."""
         self.diverged: tuple[int, tuple[int, int]] | None = None
         """The leader epoch of the last truncation, and the leader's diverging epoch with its end offset."""
         self.delayed = False
-        """It had an error, and is asked for again later."""
+        """True while the partition backs off after an error."""
 
 
 class ReplicaFetcherManager:
-    """Told by ``replicas`` of every replica that changes its role."""
+    """Keeps one fetcher for each leader. The replica manager reports every replica whose role changes."""
 
     def __init__(self, env: Environment, config: "ServerConfig", replicas: ReplicaManager) -> None:
         self.env = env
@@ -80,7 +83,7 @@ class ReplicaFetcherManager:
         replicas.stored = self.stored
 
     def follow(self, replica: PartitionReplica) -> None:
-        """The replica has another role, another leader, or is gone."""
+        """Move the replica to the right fetcher, after its role or leader has changed or it was removed."""
         state = replica.partition.state
         leader = -1 if replica.gone or state is None or replica.partition.leading else state.leader
         before = self._leaders.get(replica)
@@ -96,13 +99,13 @@ class ReplicaFetcherManager:
         fetcher.add_partition(replica)
 
     def stored(self, replica: PartitionReplica) -> None:
-        """The file of a follower has all that it got."""
+        """Resume fetching for a follower whose file has all the records that it received."""
         fetcher = self._leaders.get(replica)
         if fetcher is not None:
             fetcher.stored(replica)
 
     def idle(self, fetcher: "ReplicaFetcher") -> None:
-        """It has no partitions any more."""
+        """Remove a fetcher that has no partitions left."""
         if self._by_leader.get(fetcher.leader) is fetcher:
             del self._by_leader[fetcher.leader]
 
@@ -114,7 +117,7 @@ class ReplicaFetcherManager:
 
 
 class ReplicaFetcher:
-    """Fetches from one broker."""
+    """Fetches all followed partitions that one broker leads."""
 
     __slots__ = (
         "_backoff",
@@ -138,18 +141,18 @@ class ReplicaFetcher:
         self.leader = leader
         self._partitions: dict[Key, _PartitionFetchState] = {}
         self._changed: dict[Key, None] = {}
-        """Partitions of which the leader does not know where we are."""
+        """The partitions whose current position the leader does not know."""
         self._forgotten: dict[Key, None] = {}
-        """Partitions that the leader's session has and should not have."""
+        """The partitions to remove from the leader's session."""
         self._server: NodeConnection | None = None
         self._in_flight = 0
-        """Requests without an answer."""
+        """The number of requests without a response."""
         self._sent = 0
-        """The number of the last request."""
+        """The sequence number of the last request."""
         self._session = 0
         self._session_epoch = 0
         self._backoff = 0
-        """Nanoseconds to wait before the next connection, if the present one ends."""
+        """Nanoseconds to wait before reconnecting, if the current connection closes."""
         self._timer: Timer | None = None
         self._scheduled = False
         self._stopped = False
@@ -183,7 +186,7 @@ class ReplicaFetcher:
             self.stop()
             self._manager.idle(self)
         else:
-            # the next request may have waited for this partition's records to be stored
+            # The next request may have been waiting for this partition's records to be stored.
             self._schedule()
 
     def stored(self, replica: PartitionReplica) -> None:
@@ -194,7 +197,7 @@ class ReplicaFetcher:
             self._schedule()
 
     def _delay(self, key: Key, fetch_state: _PartitionFetchState) -> None:
-        """Ask for it later: the leader would say the same at once."""
+        """Back off for this partition, because the leader would immediately give the same response."""
         fetch_state.delayed = True
         fetch_state.backoff = min(max(2 * fetch_state.backoff, _BACKOFF_MIN), self._manager.backoff)
         if fetch_state.position is not None:
@@ -218,14 +221,14 @@ class ReplicaFetcher:
             self._manager.env.call_soon(self._send)
 
     def _send(self) -> None:
-        """Ask for more, if everything that came is stored."""
+        """Send the next request, if all received records are stored."""
         self._scheduled = False
         if self._stopped or not self._partitions:
             return
         server = self._server or self._connect()
         if server is None:
             return
-        # without a session yet, a second request would make a second one
+        # Until there is a session, a second request would create a second session.
         if self._in_flight >= (_IN_FLIGHT_MAX if self._session else 1):
             return
         if self._in_flight and not (self._changed or self._forgotten):
@@ -244,7 +247,7 @@ class ReplicaFetcher:
             own = fetch_state.replica.log
             if position is None:
                 if own.durable_offset < own.end_offset:
-                    return  # it will be told when that is stored
+                    return  # ``stored`` is called when the records are stored.
                 continue
             if fetch_state.position is None or fetch_state.position.offset != position.offset:
                 fetch_state.moved_in = self._sent + 1
@@ -265,8 +268,9 @@ class ReplicaFetcher:
         if not (wanted or self._session):
             return
         if not (wanted or self._forgotten) and all(fetch_state.delayed for fetch_state in self._partitions.values()):
-            return  # the leader would answer an empty session at once
-        # one that is wanted, too, begins anew: the leader tells again how far it is committed, which we may not have heeded
+            return  # The leader would respond to an empty session immediately.
+        # A partition that is both forgotten and wanted restarts in the session. The leader then sends its high
+        # watermark again, which we may have ignored.
         forgotten = sorted(self._forgotten)
         self._forgotten.clear()
         wanted.sort(key=lambda partition: partition.topic)
@@ -290,14 +294,14 @@ class ReplicaFetcher:
         server.send_frame(correlation, frame, partial(self._on_response, server))
 
     def _on_response(self, server: NodeConnection, frame: bytes | None) -> None:
-        """Raises RemoteProtocolError."""
+        """Handle a Fetch response. Raises RemoteProtocolError if it is malformed."""
         if frame is None or server is not self._server:
-            return  # the connection has ended
+            return  # The connection has closed.
         self._in_flight -= 1
         self._backoff = 0
         _, response = read_fetch_response(_VERSION, frame)
         if response.error_code:
-            # the leader has dropped the session, to make room for others
+            # The leader has evicted the session to make room for others.
             self._new_session()
         else:
             if not self._session and response.session_id:
@@ -311,16 +315,16 @@ class ReplicaFetcher:
             key = (row.topic, row.partition)
             fetch_state = self._partitions.get(key)
             if fetch_state is None or fetch_state.position is None:
-                continue  # not followed here any more
+                continue  # This fetcher no longer follows the partition.
             if (
                 fetch_state.position.offset != fetch_state.replica.log.end_offset
                 and not fetch_state.replica.log.damaged
             ):
-                # a second answer with the same records
+                # This is a second response with the same records.
                 self._changed[key] = self._forgotten[key] = None
                 continue
             if row.records and self._sent - self._in_flight < fetch_state.moved_in:
-                # the same, after the next request has left: its response has the records that follow
+                # Also a duplicate, but the next request was already sent. Its response has the records that follow.
                 continue
             start = fetch_state.replica.log.start_offset
             try:
@@ -355,7 +359,7 @@ class ReplicaFetcher:
     # ---- the connection
 
     def _connect(self) -> NodeConnection | None:
-        """None if it is too early, or if the broker has no address."""
+        """Connect to the leader. Return None during the backoff, or if the leader has no address."""
         manager = self._manager
         if self._timer is not None:
             return None
@@ -394,7 +398,7 @@ class ReplicaFetcher:
 
 
 def _check(row: FetchedPartition, env: Environment) -> None:
-    """Raises KafkaError for an offset that no leader can have."""
+    """Raise KafkaError for an offset that no leader can have."""
     check_offset("high watermark", row.high_watermark, -1, env.wall_ms)
     check_offset("log start offset", row.log_start_offset, -1, env.wall_ms)
     if row.diverging is not None:
@@ -402,7 +406,7 @@ def _check(row: FetchedPartition, env: Environment) -> None:
 
 
 def _apply(replica: PartitionReplica, position: FetchPosition, row: FetchedPartition) -> bool:
-    """Do what the leader's answer means for our log; whether to go on at once. Raises KafkaError."""
+    """Apply the leader's response to our log. Return whether to fetch again immediately. Raises KafkaError."""
     own = replica.log
     diverging = None if row.diverging is None else DivergingEpoch(*row.diverging)
     action, offset = replica.partition.on_fetch_response(
@@ -418,14 +422,14 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: FetchedParti
         return False
     if action == FollowerAction.APPEND:
         assert not isinstance(row.records, int)
-        # first, because the leader's first batch may begin before its log start, where we have diverged records
+        # Delete first: the leader's first batch may begin before its log start, where our records have diverged.
         own.delete_before(min(offset, own.high_watermark))
         if row.records:
             end = own.end_offset
             own.append_as_follower(row.records, position.leader_epoch)
             replica.traffic.replicated_in += len(row.records)
             if own.end_offset == end:
-                return False  # they are of a leader that was deposed, or too new: the metadata will tell
+                return False  # The batches are from a deposed leader, or too new. New metadata will resolve it.
     elif action == FollowerAction.TRUNCATE:
         own.truncate(offset)
     else:

@@ -1,4 +1,8 @@
-"""All replicas of this broker. They follow the cluster's metadata: logs are made and deleted, and each replica leads or follows, as the image says."""
+"""All replicas of this broker. Mirrors Kafka's ``ReplicaManager`` and ``AlterPartitionManager``.
+
+The replicas follow the cluster's metadata: logs are created and deleted, and each replica leads or follows as the image
+says.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
@@ -23,13 +27,17 @@ log = getLogger(__name__)
 _ALTER_TIMEOUT = 30_000 * MILLISECOND
 _SETTLE_POLL = 50 * MILLISECOND
 _UPDATES_PER_TURN = 32
-"""Partitions that are brought up to the metadata in one turn of the loop: some milliseconds of work."""
+"""The number of partitions to update in one turn of the event loop. That is a few milliseconds of work."""
 
 
 class ReplicaManager:
-    """A controller.MetadataListener. ``settings(topic)`` reads the configs as they are now; ``broker_epoch()`` is of this process's registration, -1 before.
+    """Keeps the broker's replicas in line with the metadata, and sends their ISR changes to the controller.
 
-    The fetchers set ``follow``, which is told of each replica whose role may have changed, and ``stored``, of each follower whose file has what it got.
+    ``settings(topic)`` returns a topic's current configs. ``broker_epoch()`` returns the epoch of this process's
+    registration, or -1 before it.
+
+    The fetcher manager sets two callbacks. ``follow`` gets each replica whose role may have changed. ``stored`` gets
+    each follower whose file has all the records that it received.
     """
 
     def __init__(
@@ -50,34 +58,37 @@ class ReplicaManager:
         self.follow: Callable[[PartitionReplica], None] = lambda replica: None
         self.stored: Callable[[PartitionReplica], None] = lambda replica: None
         self.recovered: Callable[[], None] = lambda: None
-        """Called when a replica begins to serve as the leader later than the metadata said so."""
+        """Called when a replica begins to serve as the leader later than the metadata change that elected it."""
         self.all: dict[tuple[str, int], PartitionReplica] = {}
         self.traffic = BrokerTopicStats()
         self.isr_shrinks = 0
-        """Changes of in-sync replicas that this broker asked for as a leader, and that were carried out; likewise ``isr_expands``."""
+        """The number of ISR shrinks that this broker proposed and the controller applied. Likewise ``isr_expands``."""
         self.isr_expands = 0
         self.isr_failures = 0
-        """Those that were refused."""
+        """The number of ISR changes that failed."""
         self._controllers = metadata.controllers
         self._settings = settings
         self._lag_time = lag_time
         self._proposals: list[tuple[PartitionReplica, ProposeIsr, bool]] = []
-        """The last one: whether it adds a replica."""
+        """The proposals for the next AlterPartition. The flag is true if the proposal expands the ISR."""
         self._registered = False
         self._due: dict[tuple[str, int], None] = {}
-        """Partitions that may not be as the image says."""
+        """The partitions that may not match the image yet."""
         self._scheduled = False
         self.stopped = False
         self._detached: dict[tuple[str, int], PartitionReplica] = {}
-        """Partitions that are not served for a moment. What their leader knows of its followers, and has asked the controllers for, outlasts that."""
+        """The replicas that are briefly not served during a move. The leader's follower state and proposal survive."""
         self._timer: Timer | None = env.call_at(env.now() + lag_time // 2, self._tick)
 
-    # ---- for handlers
+    # ---- lookups for handlers
 
     def get(self, topic: str, partition: int, *, suspended: bool = False) -> PartitionReplica:
-        """A replica that this broker leads. With ``suspended``, also one in the last step of a move, for appends.
+        """Return a replica that this broker leads.
 
-        Raises KafkaError: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR.
+        With ``suspended``, also one in the last step of a move, for appends.
+
+        Raises:
+            KafkaError: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR.
         """
         replica = self.find(topic, partition)
         if replica is None and suspended:
@@ -87,19 +98,19 @@ class ReplicaManager:
         return self._missing(topic, partition, replica)
 
     def any(self, topic: str, partition: int) -> PartitionReplica:
-        """A replica that this broker has, leader or not. Raises KafkaError: as ``get``."""
+        """Return a replica on this broker, leader or follower. Raises KafkaError as ``get`` does."""
         replica = self.find(topic, partition)
         return replica if replica is not None else self._missing(topic, partition, None)
 
     def find(self, topic: str, partition: int) -> PartitionReplica | None:
-        """As ``any``; None if this broker has none. It is as the image says: one whose turn has not come is brought up to it first."""
+        """Return the replica on this broker, or None. A replica with a pending metadata update is updated first."""
         key = (topic, partition)
         if key in self._due:
             self._update(key)
         return self.all.get(key)
 
     def _missing(self, topic: str, partition: int, replica: PartitionReplica | None) -> PartitionReplica:
-        """Raises KafkaError: why there is none."""
+        """Raise the KafkaError that explains why the replica is not available."""
         state = self.image.partition(topic, partition)
         if replica is None and state is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -107,11 +118,14 @@ class ReplicaManager:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
         raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    # ---- the metadata
+    # ---- metadata changes
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
-        all that one had."""
+        """Update the replicas that the change affects.
+
+        Nothing happens until this process's registration is in the image. Before that, the controller may mistake it
+        for the previous process, and assume that it still has all of that one's records.
+        """
         self.log_dirs.deleted_topics.update(delta.deleted)
         if self.stopped or not (self._registered or self._is_registered()):
             return
@@ -156,7 +170,7 @@ class ReplicaManager:
             self._drop(replica, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR))
 
     def _replace(self, image: MetadataImage) -> None:
-        """The image is another one: compare everything."""
+        """Check every partition, because the whole image is new."""
         self.traffic.retain(image.topics)
         for directory in self.log_dirs.all:
             self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
@@ -165,7 +179,7 @@ class ReplicaManager:
         self._update_some()
 
     def _update_some(self) -> None:
-        """Bring some partitions up to the image. The loop serves requests and heartbeats before the next ones."""
+        """Update some partitions to the image. The event loop serves requests and heartbeats before the next ones."""
         due = self._due
         if len(due) > _UPDATES_PER_TURN and not self._scheduled:
             self._scheduled = True
@@ -182,10 +196,10 @@ class ReplicaManager:
             self._update_some()
 
     def _update(self, key: tuple[str, int]) -> None:
-        """Make the partition's replica what the image says."""
+        """Create, update or remove the partition's replica, as the image says."""
         del self._due[key]
         if key in self._detached:
-            return  # ``attach`` will
+            return  # ``attach`` will update it.
         topic = self.image.topics.get(key[0])
         if topic is not None and key[1] < len(topic.partitions):
             self._partition_changed(topic, key[1])
@@ -193,23 +207,24 @@ class ReplicaManager:
             self._remove(key)
 
     def _remove(self, key: tuple[str, int]) -> None:
-        """This broker has no replica of the partition any more."""
+        """Remove this broker's replica of the partition."""
         replica = self.all.get(key)
         if replica is not None:
             self._drop(replica, KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             topic = self.image.topic_ids.get(replica.log.topic_id)
             if self._is_registered() and (topic is None or self.broker not in topic.partitions[key[1]].replicas):
-                # the metadata that gave the replica to this process has taken it away
+                # The same metadata that assigned the replica to this process has removed it.
                 self.log_dirs.delete(replica.log)
         self.log_dirs.discard(key)
 
     def detach(self, replica: PartitionReplica) -> None:
-        """Serve the partition no more, until ``attach``: its log is about to be another one."""
+        """Stop serving the partition until ``attach``, because its log is about to be replaced."""
         self._detached[replica.log.topic, replica.log.partition] = replica
         replica.suspend()
         self._drop(replica, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
 
     def attach(self, name: str, number: int) -> None:
+        """Serve a detached partition again, and resume its held writes if it still leads in the same epoch."""
         old = self._detached.pop((name, number))
         leader_epoch = old.partition.leader_epoch
         state = self.image.partition(name, number)
@@ -244,8 +259,8 @@ class ReplicaManager:
             try:
                 replica = self._open(topic, number, attached)
             except KafkaError as error:
-                # the failure of the directory was logged once, and this repeats at each change of the partition
-                log.info("%s-%d has no replica here: %s", topic.name, number, error)
+                # The directory's failure was already logged, and this line repeats at each change of the partition.
+                log.info("cannot open the replica of %s-%d: %s", topic.name, number, error)
                 return
         self._apply_state(replica, state)
 
@@ -258,7 +273,7 @@ class ReplicaManager:
         self.log_dirs.placed(replica, state)
 
     def _open(self, topic: TopicImage, number: int, partition: Partition | None) -> PartitionReplica:
-        """Raises KafkaError."""
+        """Open or create the log, and build its replica. Raises KafkaError if its directory has failed."""
         found = self.log_dirs.open(topic.name, number, topic.id, topic.partitions[number])
         if partition is None:
             partition = Partition(self.broker, self._settings(topic.name).replication, found)
@@ -267,10 +282,10 @@ class ReplicaManager:
         replica = self.all[topic.name, number] = PartitionReplica(self, found, partition)
         return replica
 
-    # ---- in-sync replicas
+    # ---- AlterPartition
 
     def propose(self, replica: PartitionReplica, proposal: ProposeIsr) -> None:
-        """Ask the controllers, once for all partitions that ask in this turn."""
+        """Queue an ISR change. All changes of one turn of the event loop go into one AlterPartition request."""
         if not self._proposals:
             self.env.call_soon(self._send_alter_partition)
         state = replica.partition.state
@@ -333,7 +348,7 @@ class ReplicaManager:
         self._timer = self.env.call_at(now + self._lag_time // 2, self._tick)
 
     def stop(self) -> None:
-        """Nothing waits any more."""
+        """Stop the timers, and fail all waiting requests."""
         self.stopped = True
         if self._timer is not None:
             self._timer.cancel()

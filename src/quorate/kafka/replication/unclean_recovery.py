@@ -1,7 +1,8 @@
 """Unclean recovery: a leader that may have lost records compares logs with its followers before it serves.
 
-It was elected because no other replica is known to have all committed records. Yet one of them often has: all brokers
-were killed, or this one's files are damaged. If it began to lead, that replica would truncate to its shorter log.
+It was elected because no other replica is known to have all committed records. Yet one of them often does, for example
+when all brokers were killed, or this one's files are damaged. If this broker began to lead, that replica would truncate
+to the shorter log.
 
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
@@ -17,7 +18,7 @@ TIMEOUT: Final = 5_000_000_000
 
 
 class UncleanRecovery:
-    """One leader epoch in which this broker leads, but does not serve yet."""
+    """The state of a leader epoch in which this broker is elected, but does not serve yet."""
 
     __slots__ = ("_broker", "_deadline", "_ends")
 
@@ -25,17 +26,19 @@ class UncleanRecovery:
         self._broker = broker
         self._deadline = now + TIMEOUT
         self._ends: dict[int, tuple[int, int, int]] = {}
-        """By follower: the last leader epoch and the end offset of its log, and its broker epoch."""
+        """The last leader epoch, the log end offset and the broker epoch of each follower."""
 
     def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int) -> None:
+        """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
     ) -> int | None:
-        """The broker that is to lead, which may be this one; None while more followers have to be heard.
+        """Return the broker that should lead, which may be this one, or None while more followers must report.
 
-        ``unclean`` is the topic's ``unclean.leader.election.enable``: with it, no replica is awaited for long.
+        ``unclean`` is the topic's ``unclean.leader.election.enable``. With it, the wait is always limited by
+        ``TIMEOUT``.
         """
         others = [replica for replica in state.replicas if replica != self._broker]
         ends = {
@@ -49,11 +52,12 @@ class UncleanRecovery:
 
         def is_better(end: tuple[int, int]) -> bool:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:
-                return False  # its epoch is damaged, or it lacks records that were committed
+                return False  # Its epoch is damaged, or it lacks committed records.
             if log.damaged and end == own:
                 return True
-            # A shorter log of a higher epoch may be of a leader before us, whose successor committed our older records.
-            # That cannot be so for the last epoch that had a leader: two changes ago, by way of no leader at all.
+            # A shorter log with a higher epoch may belong to an earlier leader, whose successor committed our older
+            # records. That is impossible for the last epoch that had a leader. That epoch is two changes back, because
+            # an epoch without a leader lies in between.
             extends = end[1] >= own[1] or end[0] >= state.leader_epoch - 2
             return end > own and (extends or log.incomplete)
 

@@ -1,5 +1,6 @@
-"""What administrators ask a broker for: its settings and those of topics, its log directories, what is stored about clients.
+"""The broker's administrative APIs: configs, ACLs, quotas, credentials and log directories.
 
-Requests that change the cluster's metadata go to the controllers (``broker.forwarding``); groups have their own (``groups.administration``). Behaviour and texts are those of Kafka's
-ConfigHelper, ConfigAdminManager and KafkaApis.
+Requests that change the cluster's metadata go to the controller (``apis.forwarding``). The administration of groups is
+in ``coordinator.group.handlers.admin``. Behaviour and messages are those of Kafka's ``ConfigHelper``,
+``ConfigAdminManager`` and ``KafkaApis``.
 """

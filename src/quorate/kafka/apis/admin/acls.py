@@ -1,4 +1,7 @@
-"""DescribeAcls, CreateAcls and DeleteAcls. Without an authorizer there is nothing that they could be about."""
+"""DescribeAcls, CreateAcls and DeleteAcls (versions 1 to 3; KIP-140, KIP-290). Mirrors Kafka's ``AclApis``.
+
+Without an authorizer, they fail with SECURITY_DISABLED.
+"""
 
 from typing import Final
 
@@ -16,7 +19,7 @@ _NO_AUTHORIZER: Final = {
 
 
 class AclApis:
-    """``authorizing``: whether this broker has an authorizer."""
+    """The ACL handlers. ``authorizing`` is true if this broker has an authorizer."""
 
     def __init__(self, image: MetadataImage, forwarding: ForwardingManager, authorizing: bool) -> None:
         self._image = image
@@ -27,7 +30,11 @@ class AclApis:
         return {Api.DESCRIBE_ACLS: self.describe, Api.CREATE_ACLS: self.create, Api.DELETE_ACLS: self.delete}
 
     def describe(self, request: Request) -> None:
-        """Raises RemoteProtocolError, as the others do, for numbers that no client sends: Kafka hangs up, too."""
+        """Handle DescribeAcls.
+
+        Like the other two handlers, it raises RemoteProtocolError for enum values that no client sends. Kafka also
+        closes the connection then.
+        """
         if not self._authorizing:
             request.respond(_NO_AUTHORIZER)
             return
@@ -53,7 +60,9 @@ class AclApis:
         for row in rows:
             names = ("resource_type", "resource_pattern_type", "operation", "permission_type")
             if any(row[name] == UNKNOWN for name in names):
-                raise RemoteProtocolError("an access list's entry about what nobody knows")
+                raise RemoteProtocolError(
+                    "CreateAcls: the resource type, pattern type, operation or permission is UNKNOWN"
+                )
         self._forwarding.forward(request)
 
     def delete(self, request: Request) -> None:
@@ -68,7 +77,7 @@ class AclApis:
 
 def _check(wanted: Message) -> None:
     if has_unknown_fields(wanted):
-        raise RemoteProtocolError("a filter of access lists for what nobody knows")
+        raise RemoteProtocolError("ACL filter: the resource type, pattern type, operation or permission is UNKNOWN")
 
 
 def _entry(acl: Acl) -> Message:

@@ -1,4 +1,7 @@
-"""AlterConfigs and IncrementalAlterConfigs: a broker checks what is meant for brokers, and the controllers check and store the rest."""
+"""AlterConfigs (versions 0 to 2) and IncrementalAlterConfigs (0 and 1, KIP-339). Mirrors ``ConfigAdminManager``.
+
+The broker validates broker configs and changes its own loggers. The controller validates and stores the rest.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -21,6 +24,8 @@ Key = tuple[int, str]
 
 
 class AlterConfigsApis:
+    """The handlers that validate config changes and forward them to the controller."""
+
     def __init__(self, node: int, image: MetadataImage, controllers: ControllerClient) -> None:
         self._node = node
         self._image = image
@@ -33,7 +38,7 @@ class AlterConfigsApis:
         }
 
     def _alter(self, request: Request, check: Callable[[Message, bool], bool]) -> None:
-        """``check`` tells whether a resource is dealt with, and raises KafkaError."""
+        """Handle either request. ``check`` raises KafkaError, or returns whether it has fully handled a resource."""
         message, api = request.message, request.header.api
         outcomes: dict[Key, KafkaError | None] = {}
         forwarded: list[Message] = []
@@ -74,7 +79,7 @@ class AlterConfigsApis:
     # ---- checks
 
     def _check_all(self, row: Message, validate_only: bool) -> bool:
-        """AlterConfigs: all settings that the resource shall have."""
+        """Validate a resource of AlterConfigs, which lists all configs that the resource should have."""
         _check_names(row["configs"], lambda change: True)
         if row["resource_type"] not in (TOPIC, BROKER, CLIENT_METRICS, GROUP):
             raise _unknown_type(row)
@@ -83,7 +88,7 @@ class AlterConfigsApis:
         return False
 
     def _check_changes(self, row: Message, validate_only: bool) -> bool:
-        """IncrementalAlterConfigs: changes to what the resource has."""
+        """Validate a resource of IncrementalAlterConfigs, which lists changes. Loggers are changed here."""
         type_, name = row["resource_type"], row["resource_name"]
         _check_names(row["configs"], lambda change: bool(change["config_operation"] != _DELETE))
         if type_ == BROKER_LOGGER:
@@ -97,7 +102,7 @@ class AlterConfigsApis:
         return False
 
     def _check_broker(self, name: str, settings: Mapping[str, str]) -> None:
-        """What a broker, or all of them (""), shall have: only what can change while it runs. Raises KafkaError."""
+        """Raise KafkaError unless these are valid dynamic configs for one broker, or for all if ``name`` is empty."""
         if name:
             check_node(self._node, name, ",", "Node")
         known = definitions.broker()
@@ -126,7 +131,7 @@ def _unknown_type(row: Message) -> KafkaError:
 
 
 def _check_names(changes: list[Message], needs_value: Callable[[Message], bool]) -> None:
-    """Raises KafkaError."""
+    """Raise KafkaError for a duplicate key or a missing value."""
     names = [change["name"] for change in changes]
     if len(set(names)) < len(names):
         raise KafkaError(ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
@@ -136,7 +141,7 @@ def _check_names(changes: list[Message], needs_value: Callable[[Message], bool])
 
 
 def _changed(before: Mapping[str, str], changes: list[Message]) -> dict[str, str]:
-    """Raises KafkaError."""
+    """Return the broker configs after the changes. Raises KafkaError for an invalid operation."""
     after = dict(before)
     known = definitions.broker()
     for change in changes:

@@ -1,4 +1,4 @@
-"""DescribeConfigs and ListConfigResources: which settings are in force, and where each is from."""
+"""DescribeConfigs (versions 1 to 4, KIP-226) and ListConfigResources (0 and 1). Mirrors Kafka's ``ConfigHelper``."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -15,11 +15,13 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
 
 LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
-"""Further places that a value can be from."""
+"""More values of Kafka's ``ConfigSource``."""
 _RESOURCES: Final = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
 
 
 class DescribeConfigsApis:
+    """The handlers that report the effective configs, and the source of each."""
+
     def __init__(self, config: ServerConfig, image: MetadataImage) -> None:
         self._config = config
         self._image = image
@@ -30,7 +32,7 @@ class DescribeConfigsApis:
     # ---- ListConfigResources
 
     def list_config_resources(self, request: Request) -> None:
-        """Version 0 asks for client metrics only."""
+        """Handle ListConfigResources. Version 0 lists only client metrics subscriptions."""
         image = self._image
         wanted = request.message["resource_types"] or _RESOURCES
         if request.header.version == 0:
@@ -73,7 +75,7 @@ class DescribeConfigsApis:
         request.respond({"results": results})
 
     def _describe(self, type_: int, name: str) -> list[Message]:
-        """Raises KafkaError."""
+        """Return the config entries of one resource. Raises KafkaError if it is invalid or unknown."""
         if type_ == TOPIC:
             return self._topic(name)
         if type_ == BROKER:
@@ -125,7 +127,7 @@ class DescribeConfigsApis:
         return ConfigSources(self._config, image.config(BROKER, str(self._config.node_id)), image.config(BROKER, ""))
 
     def _cluster(self) -> list[Message]:
-        """What was set for all brokers."""
+        """Return the dynamic defaults that are set for all brokers."""
         sources = self._sources()
         rows = []
         for name, value in self._image.config(BROKER, "").items():
@@ -134,7 +136,7 @@ class DescribeConfigsApis:
         return rows
 
     def _topic(self, name: str) -> list[Message]:
-        """Raises KafkaError."""
+        """Return a topic's config entries. Raises KafkaError if the topic is invalid or unknown."""
         image = self._image
         check_name(name)
         if name not in image.topics:
@@ -155,7 +157,7 @@ class DescribeConfigsApis:
 
 
 def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> None:
-    """Raises KafkaError unless ``name`` is our number: settings of one broker are its own business."""
+    """Raise KafkaError unless ``name`` is this node's id. Only a broker itself handles its own configs."""
     if not name.removeprefix("-").isdecimal() or len(name) > 20:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"{kind} id must be an integer, but it is: {name}")
     if int(name) != node:
@@ -172,7 +174,7 @@ def _broker_row(name: str, value: str | None, sources: Sequence[ConfigSynonym]) 
 
 
 def _row(name: str, value: str | None, sources: Sequence[ConfigSynonym], definition: ConfigKey | None) -> Message:
-    """What nobody knows may be a secret."""
+    """Build a config entry. A config without a definition is treated as sensitive."""
     secret = definition is None or definition.type == PASSWORD
     return {
         "name": name,

@@ -1,4 +1,4 @@
-"""The broker's logs, as administrators ask for them: DescribeLogDirs, AlterReplicaLogDirs, DeleteRecords, DescribeProducers."""
+"""DescribeLogDirs (versions 1 to 5), AlterReplicaLogDirs (1 and 2, KIP-113) and DeleteRecords (0 to 2, KIP-107)."""
 
 from collections.abc import Callable, Sequence
 
@@ -12,11 +12,15 @@ from quorate.kafka.replication.replica_manager import ReplicaManager
 _UNKNOWN = -1
 _INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
 HIGH_WATERMARK = -1
-"""As an offset in DeleteRecords: everything that is committed."""
+"""The offset in DeleteRecords that stands for all committed records."""
 
 
 class LogDirApis:
-    """``paths``: of the log directories, in the order of ``ReplicaManager.directories``. ``usable_bytes(directory)``: bytes left on its disk; raises StorageError."""
+    """The handlers for log directories and record deletion.
+
+    ``paths`` are the log directories, in the order of ``LogDirManager.all``. ``usable_bytes(index)`` returns the free
+    bytes on a directory's disk, or raises StorageError.
+    """
 
     def __init__(self, replicas: ReplicaManager, paths: Sequence[str], usable_bytes: Callable[[int], int]) -> None:
         self._replicas = replicas
@@ -84,7 +88,7 @@ class LogDirApis:
         request.respond({"results": [{"topic_name": name, "partitions": each} for name, each in rows.items()]})
 
     def _move(self, path: str, topic: str, partition: int) -> None:
-        """Raises KafkaError."""
+        """Move a replica, or remember the directory for a replica that is not here yet. Raises KafkaError."""
         if path not in self._paths:
             raise KafkaError(ErrorCode.LOG_DIR_NOT_FOUND)
         log_dirs = self._replicas.log_dirs
@@ -114,7 +118,7 @@ class LogDirApis:
         operation.count_down()
 
     def _delete(self, operation: "_DeleteRecordsRequest", topic: str, partition: int, offset: int) -> None:
-        """Raises KafkaError."""
+        """Advance one partition's log start offset, and wait for its followers. Raises KafkaError."""
         if topic in _INTERNAL:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
         replica = self._replicas.get(topic, partition)
@@ -133,7 +137,9 @@ class LogDirApis:
 
 
 class _DeleteRecordsRequest:
-    """One request under way. ``left``: partitions without an outcome, and one more until all were begun."""
+    """A DeleteRecords request in progress. ``left`` counts partitions without a result, plus one until all are
+    started.
+    """
 
     __slots__ = ("_rows", "left", "request")
 
@@ -143,7 +149,7 @@ class _DeleteRecordsRequest:
         self._rows: dict[str, list[Message]] = {}
 
     def done(self, topic: str, partition: int, outcome: int | KafkaError) -> None:
-        """``outcome``: the low watermark."""
+        """Record one partition's result: its low watermark, or an error."""
         row = {
             "partition_index": partition,
             "low_watermark": _UNKNOWN if isinstance(outcome, KafkaError) else outcome,
@@ -159,7 +165,7 @@ class _DeleteRecordsRequest:
 
 
 class _DelayedDeletion:
-    """Waits until no live replica has the deleted records any more. A deadlines.Waiting, and a replica.Deletion."""
+    """A ``PendingDeletion`` in the purgatory, which waits until no live replica has the deleted records."""
 
     __slots__ = ("_operation", "_replica", "completed", "offset")
 

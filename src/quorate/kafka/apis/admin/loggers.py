@@ -1,4 +1,4 @@
-"""The log levels of this process, as settings of a broker's loggers (KIP-412). They hold until it ends."""
+"""The log levels of this process, as BROKER_LOGGER configs (KIP-412). Changes last until the process exits."""
 
 import logging
 from typing import Final
@@ -19,7 +19,7 @@ _SET, _DELETE = 0, 1
 
 
 def levels() -> dict[str, str]:
-    """The level in force, by logger."""
+    """Return the effective level of each logger."""
     names = [name for name, logger in logging.root.manager.loggerDict.items() if isinstance(logger, logging.Logger)]
     return {ROOT: _name(logging.root), **{name: _name(logging.getLogger(name)) for name in sorted(names)}}
 
@@ -30,7 +30,7 @@ def _name(logger: logging.Logger) -> str:
 
 
 def alter(changes: list[Message], validate_only: bool) -> None:
-    """Carry out the ``configs`` of IncrementalAlterConfigs, all or none. Raises KafkaError."""
+    """Apply the ``configs`` of IncrementalAlterConfigs atomically. Raises KafkaError if any is invalid."""
     known = logging.root.manager.loggerDict
     for change in changes:
         name, operation, value = change["name"], change["config_operation"], change["value"]

@@ -1,4 +1,4 @@
-"""What is stored about clients: their quotas and SCRAM credentials."""
+"""DescribeClientQuotas (versions 0 and 1, KIP-546) and DescribeUserScramCredentials (version 0, KIP-554)."""
 
 from typing import Final
 
@@ -7,11 +7,13 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 _EXACT, _DEFAULT, _ANY = 0, 1, 2
-"""How DescribeClientQuotas matches a name."""
+"""The match types of DescribeClientQuotas."""
 _TYPES: Final = ("user", "client-id", "ip")
 
 
 class QuotaAndCredentialApis:
+    """The handlers that read quotas and SCRAM credentials from the metadata image."""
+
     def __init__(self, image: MetadataImage) -> None:
         self._image = image
 
@@ -39,7 +41,8 @@ class QuotaAndCredentialApis:
             if "ip" in wanted and len(wanted) > 1:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST,
-                    "Invalid entity filter component combination, IP filter component should not be used with user or clientId filter component.",
+                    "Invalid entity filter component combination, IP filter component should not be used with user "
+                    "or clientId filter component.",
                 )
         except KafkaError as error:
             request.respond({"error_code": error.code, "error_message": error.message, "entries": None})
@@ -84,5 +87,5 @@ class QuotaAndCredentialApis:
 
 
 def _matches(name: str | None, how: int, wanted: str | None) -> bool:
-    """A name of None is the default entity's."""
+    """Return whether an entity name matches a filter. The default entity has the name None."""
     return how == _ANY or (name is None if how == _DEFAULT else name == wanted)

@@ -1,1 +1,1 @@
-"""The ACL rules of each request."""
+"""The ACL rule of each API. ``rules`` has the table, and ``partial`` the building blocks."""

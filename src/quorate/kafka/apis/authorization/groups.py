@@ -1,4 +1,4 @@
-"""Rules for requests of groups and their offsets."""
+"""The ACL rules for requests about groups and their offsets."""
 
 from collections.abc import Callable
 
@@ -30,7 +30,7 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 
 def commit(transactional: bool) -> Rule:
-    """Who may commit may read the topics, and be in the group."""
+    """Return the rule for an offset commit: READ on the group and each topic, and WRITE on a transactional id."""
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         message = request.message
@@ -48,11 +48,12 @@ def commit(transactional: bool) -> Rule:
 
 
 def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize OffsetFetch: DESCRIBE on each group and each topic."""
     message = request.message
     several = bool(message.get("groups"))
     groups = message["groups"] if several else [message]
     builders: list[Callable[[Message | None], Message]] = []
-    """For each group, what is made of the handler's answer; None if the handler was not asked."""
+    """For each group, a function that builds its entry from the handler's, or from None if the group was denied."""
     rest = []
     for group in groups:
         if not request.authorize(DESCRIBE, GROUP, group["group_id"]):
@@ -100,7 +101,7 @@ def _no_offsets(group: Message) -> Callable[[Message | None], Message]:
 
 
 def _known_offsets(request: Request, image: MetadataImage, group: Message) -> Callable[[Message | None], Message]:
-    """Of the topics that the client may know."""
+    """Remove the group's denied topics from the request, and return a function that completes its response entry."""
     denied: list[Message] = []
     everything = group["topics"] is None
     if not everything:
@@ -136,6 +137,7 @@ def _offset_rows(code: ErrorCode) -> Callable[[Message], Message]:
 
 
 def find_coordinator(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize FindCoordinator: DESCRIBE on each group or transactional id."""
     message = request.message
     type_ = TRANSACTIONAL_ID if message.get("key_type") == 1 else GROUP
     code = CODES[type_]
@@ -156,6 +158,8 @@ def find_coordinator(request: Request, image: MetadataImage, handler: Handler) -
 
 
 def describe_groups(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize DescribeGroups: DESCRIBE on each group."""
+
     def amend(response: Message) -> None:
         for row in response["groups"]:
             limit_operations(request, row, "authorized_operations", GROUP, row["group_id"])
@@ -173,7 +177,7 @@ def describe_groups(request: Request, image: MetadataImage, handler: Handler) ->
 
 
 def join_denied(request: Request) -> Message:
-    """Older versions have no room for a missing protocol."""
+    """Return the response to a denied JoinGroup. Before version 7, the protocol name is not nullable."""
     return {
         "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED,
         "protocol_name": None if request.header.version >= 7 else "",
@@ -181,7 +185,7 @@ def join_denied(request: Request) -> Message:
 
 
 def consumer_heartbeat(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Members of a group whose coordinator assigns tell it their topics."""
+    """Authorize ConsumerGroupHeartbeat: READ on the group, and DESCRIBE on each subscribed topic."""
     message = request.message
     code = ErrorCode.NONE
     if not request.authorize(READ, GROUP, message["group_id"]):
@@ -195,7 +199,7 @@ def consumer_heartbeat(request: Request, image: MetadataImage, handler: Handler)
 
 
 def describe_consumers(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Who may not know all topics of a group is told nothing of its members."""
+    """Authorize ConsumerGroupDescribe. A client that may not describe all assigned topics sees none of the members."""
 
     def amend(response: Message) -> None:
         for row in response["groups"]:
@@ -228,6 +232,7 @@ def describe_consumers(request: Request, image: MetadataImage, handler: Handler)
 
 
 def delete_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize OffsetDelete: DELETE on the group, and READ on each topic."""
     if request.authorize(DELETE, GROUP, request.message["group_id"]):
         per_topic(READ)(request, image, handler)
     else:

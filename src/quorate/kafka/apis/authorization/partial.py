@@ -1,4 +1,7 @@
-"""How a rule divides a request: what its client may have goes to the handler, and the rest is refused in the answer."""
+"""The building blocks of ACL rules.
+
+A rule can split a request: the authorized part goes to the handler, and the rest gets errors in the response.
+"""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -33,14 +36,21 @@ MESSAGES: Final = {
 NO_NODE: Final = {"node_id": -1, "host": "", "port": -1}
 NO_TOPIC_ID: Final = bytes(16)
 _OPERATIONS_OMITTED: Final = -(1 << 31)
-"""Of authorized operations: nobody asked."""
+"""The value of an authorized-operations field that the client did not request."""
 
 
-# ---- requests that may be carried out or not
+# ---- requests that are authorized as a whole
 
 
 def require(operation: int, type: int, name: str = "", denied: Callable[[Request], Message] | None = None) -> Rule:
-    """``name``: the request's field that has the name; the cluster's is known. ``denied``: the answer to who may not; by default its error code."""
+    """Return a rule that requires one operation on one resource.
+
+    Args:
+        operation: The ACL operation.
+        type: The resource type.
+        name: The request's field with the resource name. It is empty for the cluster.
+        denied: Builds the response to a denied request. By default, the response has only the error code.
+    """
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         if request.authorize(operation, type, request.message[name] if name else CLUSTER_NAME):
@@ -54,16 +64,17 @@ def require(operation: int, type: int, name: str = "", denied: Callable[[Request
 
 
 def _cluster_denied(request: Request) -> Message:
-    """The answer of requests that the controllers carry out."""
+    """Return the response to a denied request that the controller would have executed."""
     error = KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, MESSAGES[CLUSTER])
     return controller_error_response(request.header.api, request.message, error)
 
 
 def require_cluster(operation: int) -> Rule:
+    """Return a rule that requires an operation on the cluster, for a request that the controller executes."""
     return require(operation, CLUSTER, denied=_cluster_denied)
 
 
-# ---- requests of several parts
+# ---- requests that are authorized item by item
 
 
 def per_item(
@@ -74,7 +85,16 @@ def per_item(
     denied: Callable[[Any], Message],
     name: Callable[[Any, MetadataImage], str | None],
 ) -> Rule:
-    """``items``: the parts of the request; ``response_field``: where the answer tells of them. ``name``: of the resource that a part is about; None if there is none such."""
+    """Return a rule that authorizes each item of a request separately.
+
+    Args:
+        items: The request's field with the items.
+        response_field: The response's field with their results.
+        type: The resource type.
+        operation: The ACL operation.
+        denied: Builds the result of a denied item.
+        name: Returns the resource name of an item, or None if the resource does not exist.
+    """
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         split(
@@ -90,7 +110,7 @@ def per_item(
 
 
 def may(request: Request, operation: int, type: int, name: str | None) -> bool:
-    """Who asks for what there is not may hear so."""
+    """Return whether the operation is allowed. An unknown resource (None) skips the ACL check."""
     return name is None or request.authorize(operation, type, name)
 
 
@@ -102,6 +122,7 @@ def split(
     denied: Callable[[Any], Message],
     allowed: Callable[[Any], bool],
 ) -> None:
+    """Pass the allowed items to the handler, and add the results of the denied items to its response."""
     message = request.message
     rest, rows = [], []
     for item in message[items]:
@@ -121,7 +142,7 @@ def split(
 
 
 def topic_name(item: Message, image: MetadataImage) -> str | None:
-    """The topic of a row that has its name or its id."""
+    """Return the topic name of an item that has a name or an id, or None if the id is unknown."""
     name: str | None = item.get("name")
     if name:
         return name
@@ -130,16 +151,17 @@ def topic_name(item: Message, image: MetadataImage) -> str | None:
 
 
 def item_name(item: str, image: MetadataImage) -> str:
+    """Return an item that is itself the resource name."""
     return item
 
 
 def topic_key(topic: Message) -> Message:
-    """How the request calls a topic: by its name, its id, or both."""
+    """Return the fields by which the request identifies a topic: its name, its id, or both."""
     return {name: topic[name] for name in ("name", "topic_id") if name in topic}
 
 
 def partition_errors(code: ErrorCode, **fields: Any) -> Callable[[Message], Message]:
-    """A topic's row that says the same of all its partitions."""
+    """Return a function that builds a topic's result, with the same error for all its partitions."""
 
     def denied(topic: Message) -> Message:
         rows = [
@@ -154,11 +176,12 @@ _TOPIC_DENIED: Final = partition_errors(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
 
 
 def per_topic(operation: int, denied: Callable[[Message], Message] = _TOPIC_DENIED) -> Rule:
+    """Return a rule that requires an operation on each entry of the request's ``topics``."""
     return per_item("topics", "topics", TOPIC, operation, denied, topic_name)
 
 
 def filter_response(response_field: str, name: str, type: int) -> Rule:
-    """The answer tells only of what the client may know."""
+    """Return a rule that removes from the response the resources that the client may not describe."""
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         def amend(response: Message) -> None:
@@ -173,11 +196,11 @@ def filter_response(response_field: str, name: str, type: int) -> Rule:
     return rule
 
 
-# ---- operations that a client is told it may do
+# ---- authorized operations in responses
 
 
 def limit_operations(request: Request, row: Message, field: str, type: int, name: str) -> None:
-    """Take out of a row's authorized operations those that the client may not do."""
+    """Clear the bits of the operations that the client may not perform in an authorized-operations field."""
     operations = row.get(field, _OPERATIONS_OMITTED)
     if operations != _OPERATIONS_OMITTED:
         row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.authorize(bit, type, name))

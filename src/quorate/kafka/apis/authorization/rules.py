@@ -1,7 +1,8 @@
-"""What each request needs, and what is told to those who may not have it.
+"""The table of ACL rules: the permissions that each API needs, and the response when they are missing.
 
-A rule stands before the handler of its API. It answers a client that may do nothing of what it asks for. From the request of one that may do a part, it takes the rest out, and puts the refusals
-into the handler's answer. Handlers of Produce and Fetch ask for themselves (``Request.may``): they look at each partition anyway.
+A rule runs before the handler of its API. It responds itself if the whole request is denied. If only some items are
+denied, it removes them from the request, and adds their errors to the handler's response. The handlers of Produce and
+Fetch call ``Request.authorize`` themselves, because they visit each partition anyway.
 """
 
 from collections.abc import Callable
@@ -72,7 +73,7 @@ def _scram_denied(request: Request) -> Message:
 
 
 def _moves_denied(request: Request) -> Message:
-    """AlterReplicaLogDirs."""
+    """Return the response to a denied AlterReplicaLogDirs."""
     code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     return {
         "results": [
@@ -99,7 +100,7 @@ def _reassignments_denied(request: Request) -> Message:
 
 
 def _unchecked(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Anybody may ask, or the handler decides."""
+    """Run the handler without a check: the API needs no permission, or the handler checks it."""
     handler(request)
 
 
@@ -184,11 +185,11 @@ RULES: Final[dict[Api, Rule]] = {
     Api.CREATE_ACLS: require_cluster(ALTER),
     Api.DELETE_ACLS: require_cluster(ALTER),
 }
-"""Of all APIs that brokers serve: a request without a rule fails."""
+"""The rule of every API that brokers serve. A request without a rule fails."""
 
 
 def guard(image: MetadataImage) -> Callable[[Request, Handler], None]:
-    """Runs a handler if its request may be carried out."""
+    """Return a function that runs a handler under the rule of its request's API."""
 
     def run(request: Request, handler: Handler) -> None:
         RULES[request.header.api](request, image, handler)

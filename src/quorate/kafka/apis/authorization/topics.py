@@ -1,4 +1,4 @@
-"""Rules for requests about topics, the cluster, and their settings."""
+"""The ACL rules for requests about topics, the cluster and configs."""
 
 from quorate.kafka.apis.authorization.partial import (
     CODES,
@@ -28,6 +28,7 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 
 def metadata(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize Metadata: DESCRIBE on each topic, and CREATE for a topic that would be created automatically."""
     message = request.message
     requested = message["topics"]
     everything = requested is None or (not requested and request.header.version == 0)
@@ -71,6 +72,7 @@ def _may_create(request: Request, name: str) -> bool:
 
 
 def describe_cluster(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Limit the authorized operations in a DescribeCluster response."""
     request.add_response_hook(
         lambda response: limit_operations(request, response, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
     )
@@ -78,9 +80,10 @@ def describe_cluster(request: Request, image: MetadataImage, handler: Handler) -
 
 
 def describe_topic_partitions(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize DescribeTopicPartitions: DESCRIBE on each topic."""
     message = request.message
     if not message["topics"]:
-        # filtered before the handler runs, or its cursor would name a hidden topic
+        # Filter before the handler runs. Otherwise its cursor could name a hidden topic.
         message["topics"] = [{"name": name} for name in image.topics if request.authorize(DESCRIBE, TOPIC, name)]
         if not message["topics"]:
             request.respond({"topics": [], "next_cursor": None})
@@ -109,10 +112,11 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
 
 
 def create_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize CreateTopics: CREATE on the cluster or on each topic."""
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
     def amend(response: Message) -> None:
-        """Settings are told to those who may know them."""
+        """Hide the configs of topics on which the client lacks DESCRIBE_CONFIGS."""
         for row in response["topics"]:
             if not row["error_code"] and not request.authorize(DESCRIBE_CONFIGS, TOPIC, row["name"]):
                 row.update(topic_config_error_code=code, num_partitions=-1, replication_factor=-1, configs=[])
@@ -129,14 +133,15 @@ def create_topics(request: Request, image: MetadataImage, handler: Handler) -> N
 
 
 def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize DeleteTopics: DELETE on each topic."""
     message = request.message
     if message.get("topic_names"):
-        # as older versions name them
+        # Older versions list the topics in this field.
         message["topics"] = [{"name": name} for name in message["topic_names"]]
         message["topic_names"] = []
 
     def unknown(row: Message) -> bool:
-        """This broker cannot check rights for an id that it does not know, but the controller may know the id."""
+        """Return whether the id is unknown here. Its ACLs cannot be checked then, yet the controller may know it."""
         return row.get("name") is None and row["topic_id"] != NO_TOPIC_ID and row["topic_id"] not in image.topic_ids
 
     def allowed(row: Message) -> bool:
@@ -153,7 +158,7 @@ def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> N
 
 
 def config_resource(operation: int, response_field: str, silent: frozenset[int]) -> Rule:
-    """``silent``: types of resources whose refusal has no text."""
+    """Return the rule for a config API. A denied resource whose type is in ``silent`` gets no error message."""
     types = {
         TOPIC_CONFIG: TOPIC,
         BROKER: CLUSTER,

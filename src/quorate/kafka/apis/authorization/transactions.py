@@ -1,4 +1,4 @@
-"""Rules for transactions, and for what is asked of their producers."""
+"""The ACL rules for transactions, producers and OffsetForLeaderEpoch."""
 
 from quorate.kafka.apis.authorization.partial import CODES, MESSAGES, require, split
 from quorate.kafka.metadata.acls import (
@@ -19,6 +19,7 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 
 def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize InitProducerId: WRITE on the transactional id, or else IDEMPOTENT_WRITE or WRITE on any topic."""
     name = request.message["transactional_id"]
     if name is not None:
         type_, allowed = TRANSACTIONAL_ID, request.authorize(WRITE, TRANSACTIONAL_ID, name)
@@ -34,9 +35,10 @@ def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -
 
 
 def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize AddPartitionsToTxn: WRITE on the transactional id and on all topics. One denial fails all."""
     message = request.message
     if request.header.version >= 4:
-        # only brokers ask so
+        # Only brokers send these versions.
         require(CLUSTER_ACTION, CLUSTER)(request, image, handler)
         return
     topics = message["v3_and_below_topics"]
@@ -66,6 +68,7 @@ def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> 
 
 
 def add_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize AddOffsetsToTxn: WRITE on the transactional id, and READ on the group."""
     if request.authorize(WRITE, TRANSACTIONAL_ID, request.message["transactional_id"]):
         require(READ, GROUP, "group_id")(request, image, handler)
     else:
@@ -94,6 +97,8 @@ def markers_denied(request: Request) -> Message:
 
 
 def describe_transactions(request: Request, image: MetadataImage, handler: Handler) -> None:
+    """Authorize DescribeTransactions: DESCRIBE on each transactional id. Hidden topics are omitted."""
+
     def amend(response: Message) -> None:
         for row in response["transaction_states"]:
             row["topics"] = [
@@ -119,7 +124,7 @@ def active_producers_denied(topic: Message) -> Message:
 
 
 def offset_for_leader_epoch(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """OffsetForLeaderEpoch: followers ask, too."""
+    """Authorize OffsetForLeaderEpoch: CLUSTER_ACTION for followers, or DESCRIBE on each topic."""
     if request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
         handler(request)
         return

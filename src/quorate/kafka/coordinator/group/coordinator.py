@@ -1,4 +1,7 @@
-"""The group coordinator of one broker: which partitions of ``__consumer_offsets`` it leads, and so which groups are its own."""
+"""The group coordinator of one broker. Mirrors Kafka's ``GroupCoordinatorService``.
+
+It has one shard for each partition of ``__consumer_offsets`` that the broker leads.
+"""
 
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.find_coordinator import GROUP, FindCoordinatorApi
@@ -22,7 +25,10 @@ from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
 class GroupCoordinator:
-    """A listener of the metadata. It has to be told after ``replicas``, so that a partition that this broker leads has its replica."""
+    """The owner of the group shards and their handlers.
+
+    It must get metadata changes after ``replicas``, so that every partition that this broker leads has its replica.
+    """
 
     def __init__(
         self,
@@ -63,7 +69,7 @@ class GroupCoordinator:
             self.topics.version += 1
         self.shards.metadata_changed(delta)
         if delta.is_snapshot or delta.deleted:
-            # A tombstone also removes newer offsets that are not committed yet. For these names, there can be none.
+            # A tombstone also removes newer offsets that are not committed yet. These topic names cannot have any.
             deleted = {topic.name for topic in delta.deleted.values()}
             for shard in self.shards.by_partition.values():
                 if shard.loaded:
@@ -73,12 +79,13 @@ class GroupCoordinator:
         return GroupShard(self.env, self.settings, self.topics, replica, self._loaded, self._membership.rejoin)
 
     def _loaded(self, shard: GroupShard) -> None:
-        # Whatever an offset was committed for was in the metadata before this broker came to lead: what is missing was deleted since.
-        # An open transaction may hold an offset of a newer topic with that name, which a tombstone would remove.
+        # The topic of every loaded offset was in the metadata before this broker became the leader, so a missing topic
+        # was deleted since. An open transaction may hold an offset of a newer topic with that name, which a tombstone
+        # would remove.
         shard.delete_offsets_if(
             lambda key, offset: topic_deleted(self.image, key[1], offset) and not shard.offsets.unstable(key)
         )
 
     def stop(self) -> None:
-        """Requests that wait are answered with NOT_COORDINATOR."""
+        """Close all shards. Pending requests get NOT_COORDINATOR."""
         self.shards.close()

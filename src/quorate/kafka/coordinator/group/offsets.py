@@ -1,7 +1,8 @@
-"""The committed offsets of the groups of one partition of ``__consumer_offsets``.
+"""The committed offsets of the groups in one partition of ``__consumer_offsets``.
 
-Offsets that a transaction commits are *pending* until its end: they count when it commits, and are forgotten when it aborts. Where an offset was also committed
-without a transaction in the meantime, the record that is later in the log wins, so that the result does not depend on when the log was compacted.
+An offset that a transaction commits is *pending*. It takes effect when the transaction commits, and is dropped when it
+aborts. If the same offset was also committed outside a transaction in the meantime, the later record in the log wins.
+So the result does not depend on when the log was compacted.
 """
 
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ NO_OFFSET = -1
 
 
 class CommittedOffset:
-    """Times are milliseconds of the wall clock. ``leader_epoch`` is -1 if the client gave none."""
+    """A committed offset. Times are milliseconds of the wall clock. ``leader_epoch`` is -1 if the client sent none."""
 
     __slots__ = ("commit_time", "expiry_time", "leader_epoch", "metadata", "offset", "record", "topic_id")
 
@@ -30,35 +31,37 @@ class CommittedOffset:
         self.metadata = metadata
         self.commit_time = commit_time
         self.expiry_time = expiry_time
-        """When it expires, of old clients that say so; -1 for the broker's rule."""
+        """The expiry time that an old client has requested, or -1 for the broker's retention."""
         self.topic_id = topic_id
-        """16 bytes, of the topic that was meant; empty if the record has none."""
+        """The topic's id (16 bytes), or empty if the record has none."""
         self.record = -1
-        """The offset of its record in the log."""
+        """The offset of this commit's record in the log."""
 
 
 TopicOffsets = dict[str, dict[int, CommittedOffset]]
 Key = tuple[str, str, int]
-"""Group, topic, partition."""
+"""A group id, a topic name and a partition index."""
 _EMPTY: TopicOffsets = {}
 
 
 class OffsetStore:
+    """The committed and the pending offsets of one shard."""
+
     __slots__ = ("_groups", "_pending", "_producers")
 
     def __init__(self) -> None:
         self._groups: dict[str, TopicOffsets] = {}
         self._pending: dict[int, dict[Key, CommittedOffset]] = {}
-        """Of open transactions, by producer id."""
+        """The offsets of open transactions, by producer id."""
         self._producers: dict[str, set[int]] = {}
-        """Which of these have offsets of each group."""
+        """The producer ids that have pending offsets, by group."""
 
     def count(self) -> int:
-        """Committed offsets of all groups."""
+        """Return the number of committed offsets of all groups."""
         return sum(len(partitions) for topics in self._groups.values() for partitions in topics.values())
 
     def of_group(self, group: str) -> TopicOffsets:
-        """Not to be changed."""
+        """Return the group's committed offsets. The caller must not change them."""
         return self._groups.get(group, _EMPTY)
 
     def get(self, key: Key) -> CommittedOffset | None:
@@ -69,6 +72,7 @@ class OffsetStore:
         return iter(self._groups)
 
     def put(self, key: Key, offset: CommittedOffset) -> None:
+        """Store a committed offset, unless the current one comes from a later record."""
         group, topic, partition = key
         partitions = self._groups.setdefault(group, {}).setdefault(topic, {})
         present = partitions.get(partition)
@@ -76,7 +80,7 @@ class OffsetStore:
             partitions[partition] = offset
 
     def remove(self, key: Key) -> None:
-        """The record is a tombstone: it also ends what is pending."""
+        """Apply a tombstone, which also removes the pending offsets for this key."""
         group, topic, partition = key
         topics = self._groups.get(group)
         if topics is not None and topic in topics:
@@ -95,7 +99,7 @@ class OffsetStore:
         self._producers.setdefault(key[0], set()).add(producer_id)
 
     def end(self, producer_id: int, commit: bool) -> None:
-        """The transaction is over: its marker is in the log."""
+        """Commit or drop the producer's pending offsets, once its transaction marker is in the log."""
         pending = self._pending.pop(producer_id, {})
         for group in [group for group, producers in self._producers.items() if producer_id in producers]:
             self._producers[group].discard(producer_id)
@@ -106,7 +110,7 @@ class OffsetStore:
                 self.put(key, offset)
 
     def unstable(self, key: Key) -> bool:
-        """Whether an open transaction may still change it."""
+        """Return whether an open transaction may still change this offset."""
         return any(key in self._pending[producer_id] for producer_id in self._producers.get(key[0], ()))
 
     def in_transaction(self, group: str) -> bool:

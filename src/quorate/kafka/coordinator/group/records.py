@@ -1,7 +1,9 @@
-"""The records of ``__consumer_offsets``, as Kafka writes them: a key that says what it is, and a value, or none to delete.
+"""The records of offsets and classic groups in ``__consumer_offsets``, in Kafka's format.
 
-Every record begins with its version as an int16; a key's version is its type. Offsets are written with every commit, so their records are packed here by hand
-(``OffsetCommitKey`` 1, ``OffsetCommitValue`` 4); those of groups go by the tables of ``protocol``. Other types belong to other kinds of groups; they are left alone.
+Every key and value begins with its version as an int16, and a key's version is the record type. A record without a
+value is a tombstone. Offsets are written with every commit, so their records are encoded by hand (``OffsetCommitKey``
+1, ``OffsetCommitValue`` 4). Group records use the schemas of ``protocol``. Other record types belong to other kinds of
+groups, and are not handled here.
 """
 
 from struct import Struct
@@ -12,17 +14,17 @@ from quorate.kafka.protocol import Message, pack, unpack
 from quorate.kafka.protocol.varints import pack_uvarint, read_uvarint
 
 OFFSETS = (0, 1)
-"""Versions of a key that names an offset; ``GROUP``: of one that names a group of the classic protocol."""
+"""The key versions of an offset. ``GROUP`` is the key version of a classic group."""
 GROUP = 2
 
 _SHORT = Struct(">h")
 _SHORTS = Struct(">hh")
 _PARTITION = Struct(">i")
 _VERSION = 4
-"""Of an offset's value, as Kafka 4.4 writes it."""
+"""The version of ``OffsetCommitValue`` that Kafka 4.4 writes."""
 _VALUE = Struct(">hqi")
 _TAIL = Struct(">qBBB16s")
-"""The commit's time; one tagged field, of tag 0 and 16 bytes: the topic's id."""
+"""The commit timestamp, and one tagged field (tag 0, 16 bytes) with the topic id."""
 _UNTAGGED = Struct(">qB")
 
 
@@ -75,7 +77,7 @@ def group_value(value: Message) -> bytes:
 
 
 def key_version(key: bytes) -> int:
-    """Raises RemoteProtocolError."""
+    """Return the version that a key or value begins with. Raises RemoteProtocolError if it is too short."""
     if len(key) < _SHORT.size:
         raise RemoteProtocolError(f"record's key too short: {len(key)} bytes, need {_SHORT.size}")
     version: int = _SHORT.unpack_from(key)[0]
@@ -83,12 +85,12 @@ def key_version(key: bytes) -> int:
 
 
 def read_group_key(key: bytes) -> str:
-    """Raises RemoteProtocolError."""
+    """Return the group id in a group's key. Raises RemoteProtocolError if it is malformed."""
     return _text(key, _SHORT.size)[0]
 
 
 def read_offset_key(key: bytes) -> Key:
-    """Raises RemoteProtocolError."""
+    """Decode an ``OffsetCommitKey``. Raises RemoteProtocolError if it is malformed."""
     group, at = _text(key, _SHORT.size)
     topic, at = _text(key, at)
     if at + _PARTITION.size > len(key):
@@ -97,7 +99,7 @@ def read_offset_key(key: bytes) -> Key:
 
 
 def read_offset_value(value: bytes) -> CommittedOffset:
-    """Raises RemoteProtocolError."""
+    """Decode an ``OffsetCommitValue``. Raises RemoteProtocolError if it is malformed."""
     if key_version(value) == _VERSION and len(value) >= _VALUE.size + _TAIL.size:
         _, offset, leader_epoch = _VALUE.unpack_from(value)
         size, at = read_uvarint(value, _VALUE.size)

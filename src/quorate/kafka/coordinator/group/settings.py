@@ -1,4 +1,4 @@
-"""What a broker's configuration says of groups."""
+"""The broker's settings for groups. Mirrors Kafka's ``GroupCoordinatorConfig``."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,7 +7,7 @@ from quorate.kafka.metadata.image import GROUP, MetadataImage
 
 
 class GroupSettings:
-    """Times are in milliseconds."""
+    """The settings of the group coordinator. Times are in milliseconds."""
 
     __slots__ = (
         "_get",
@@ -29,32 +29,32 @@ class GroupSettings:
     )
 
     def __init__(self, get: Callable[[str], Any]) -> None:
-        """``get``: ``ServerConfig.get``, the value of a broker's setting by Kafka's name."""
+        """Read the settings with ``get`` (``ServerConfig.get``), which takes Kafka's name of a setting."""
         self._get = get
         self.min_session_timeout: int = get("group.min.session.timeout.ms")
         self.max_session_timeout: int = get("group.max.session.timeout.ms")
         self.initial_rebalance_delay: int = get("group.initial.rebalance.delay.ms")
         self.max_size: int = get("group.max.size")
-        """Members of one group."""
+        """The maximum number of members of a classic group."""
         self.max_consumers: int = get("group.consumer.max.size")
-        """Members of one group of the newer protocol."""
+        """The maximum number of members of a consumer group."""
         self.migration: str = get("group.consumer.migration.policy").lower()
-        """Whether groups with members change their protocol: ``upgrade`` to the newer one, ``downgrade``, ``bidirectional``, ``disabled``."""
+        """The protocol changes allowed with members: ``upgrade``, ``downgrade``, ``bidirectional`` or ``disabled``."""
         self.consumer_session_timeout: int = get("group.consumer.session.timeout.ms")
         self.max_metadata: int = get("offset.metadata.max.bytes")
-        """Characters that a client may store with an offset."""
+        """The maximum characters of the metadata that a client stores with an offset."""
         self.load_buffer: int = get("offsets.load.buffer.size")
-        """Bytes that are read at a time when a partition is loaded."""
+        """The bytes per read when a partition is loaded."""
         self.commit_timeout: int = get("offsets.commit.timeout.ms")
-        """How long a client waits for the replicas."""
+        """The time that a write waits for the replicas before the client gets an error."""
         self.retention: int = get("offsets.retention.minutes") * 60_000
-        """How long an offset lives without a commit or without members."""
+        """The time for which an offset is kept after its last commit, or after the last member has left."""
         self.expiry_interval: int = get("offsets.retention.check.interval.ms")
         self.partitions: int = get("offsets.topic.num.partitions")
         self.replication_factor: int = get("offsets.topic.replication.factor")
         self.segment_bytes: int = get("offsets.topic.segment.bytes")
 
     def of_group(self, image: MetadataImage, group: str, name: str) -> int:
-        """A group's own setting, such as ``consumer.session.timeout.ms``, or the brokers'."""
+        """Return a group's setting, such as ``consumer.session.timeout.ms``, or else the broker's default."""
         value = image.config(GROUP, group).get(name)
         return self._get(f"group.{name}") if value is None else int(value)

@@ -1,6 +1,7 @@
-"""One partition of ``__consumer_offsets`` that this broker leads: its groups, their offsets, and the way into its log.
+"""One partition of ``__consumer_offsets`` that this broker leads. Mirrors Kafka's ``GroupCoordinatorShard``.
 
-Offsets and deletions count when their records are committed. Who is in a group changes at once: members can always join again.
+Offsets and deletions take effect when their records are committed. The membership of a classic group changes
+immediately, because members can always rejoin.
 """
 
 from collections.abc import Callable
@@ -34,7 +35,10 @@ Group = ClassicGroup | ConsumerGroup
 
 
 class GroupShard:
-    """Loads at once and then calls ``ready``; until it is ``loaded`` nothing else may be asked of it."""
+    """The groups and offsets of one partition, with their timers and their writes to the log.
+
+    The shard starts to load when it is created, and then calls ``ready``. It must not be used until it is ``loaded``.
+    """
 
     def __init__(
         self,
@@ -45,7 +49,9 @@ class GroupShard:
         ready: "Callable[[GroupShard], None]",
         rejoin: Callable[[Request, str], None],
     ) -> None:
-        """``rejoin`` takes a JoinGroup request that waited in a group which is another one now, with the member's id."""
+        """Start to load. After an upgrade, ``rejoin`` gets each pending JoinGroup of the old group and its member
+        id.
+        """
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False
@@ -62,11 +68,11 @@ class GroupShard:
         self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
 
     def close(self) -> None:
-        """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
+        """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
         self._loader.stop()
         if self._expiry is not None:
             self._expiry.cancel()
-        # First the groups: what becomes of their records is nothing to them any more.
+        # Close the groups before the writer, so that they ignore the results of their pending writes.
         for group in self.groups.values():
             group.close(ErrorCode.NOT_COORDINATOR)
             self.process_events(group)
@@ -82,7 +88,7 @@ class GroupShard:
         self.offsets = OffsetStore()
 
     def _replay(self, batch: BatchHeader, record: Record) -> None:
-        """Raises RemoteProtocolError."""
+        """Apply one record of the log. Raises RemoteProtocolError if it is malformed."""
         key, value = record.key, record.value
         if batch.control:
             self.offsets.end(batch.producer_id, commit=key is not None and key[:4] == _COMMIT)
@@ -119,7 +125,7 @@ class GroupShard:
         self.groups[group] = restored
 
     def _replay_consumers(self, kind: int, key: bytes, value: bytes | None) -> None:
-        """Raises RemoteProtocolError."""
+        """Apply one record of a consumer group. Raises RemoteProtocolError if it is malformed."""
         name, member = consumer_records.group_of(kind, key)
         group = self.groups.get(name)
         if not isinstance(group, ConsumerGroup):
@@ -146,7 +152,7 @@ class GroupShard:
         self._ready(self)
         log.log(
             INFO if self.groups else DEBUG,
-            "coordinator of %d groups in %s-%d",
+            "loaded %d groups from %s-%d",
             len(self.groups),
             self.replica.log.topic,
             self.replica.log.partition,
@@ -155,14 +161,14 @@ class GroupShard:
     # ---- groups
 
     def group(self, name: str) -> Group:
-        """The group; a new and empty one if there is none."""
+        """Return the group, or create an empty classic group if there is none."""
         group = self.groups.get(name)
         if group is None:
             group = self.groups[name] = ClassicGroup(name, self._settings, self._env.random, self._env.now())
         return group
 
     def group_for_classic_join(self, name: str) -> Group:
-        """The group, for somebody who wants to join it with the classic protocol. An empty one of consumers becomes a classic one."""
+        """Return the group for a JoinGroup. An empty consumer group is replaced by a classic group."""
         group = self.group(name)
         if isinstance(group, ConsumerGroup) and group.idle:
             self._replace(group)
@@ -170,9 +176,10 @@ class GroupShard:
         return group
 
     def consumer_group(self, name: str) -> ConsumerGroup:
-        """The group, for a consumer that wants to join it with the newer protocol. A classic one becomes one of consumers.
+        """Return the group for a member that joins with the consumer protocol. A classic group is upgraded.
 
-        Raises KafkaError: GROUP_ID_NOT_FOUND if that cannot be.
+        Raises:
+            KafkaError: GROUP_ID_NOT_FOUND if the group cannot be upgraded, COORDINATOR_NOT_AVAILABLE if it is dead.
         """
         group = self.groups.get(name)
         if isinstance(group, ConsumerGroup):
@@ -195,17 +202,17 @@ class GroupShard:
         return new
 
     def _upgrade(self, group: ClassicGroup) -> GroupChanges:
-        """Raises KafkaError."""
+        """Return the changes that upgrade the group. Raises KafkaError if that is not allowed or not possible."""
         allowed = self._settings.migration in ("bidirectional", "upgrade") and group.protocol_type == CONSUMER
         try:
             if allowed and len(group.members) <= self._settings.max_consumers:
                 return upgrade(group, self._topics)
         except RemoteProtocolError as error:
-            log.info("group %s can't be one of consumers: %s", group.id, error)
+            log.info("cannot upgrade group %s to a consumer group: %s", group.id, error)
         raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group.id} is not a consumer group.")
 
     def _downgrade(self, group: ConsumerGroup) -> None:
-        """Only members of the classic protocol are left, and shall assign by themselves again."""
+        """Convert a consumer group that has only classic members left into a classic group."""
         now = self._env.now()
         value = downgrade(group, self._topics)
         value["current_state_timestamp"] = self._env.wall_ms()
@@ -222,12 +229,12 @@ class GroupShard:
         self.process_events(classic)
 
     def _replace(self, group: Group, *new: tuple[bytes, bytes | None]) -> None:
-        """Its offsets stay."""
+        """Write the group's tombstones, followed by the ``new`` records. Its offsets stay."""
         self._cancel_timer(group.id)
         self.writer.write([*_tombstones(group), *new], lambda offset: None, _ignore)
 
     def when_not_busy(self, group: ConsumerGroup, action: Callable[[ErrorCode], None]) -> None:
-        """Do it when no change of the group is on its way; ``action`` gets the error if that can't be."""
+        """Run ``action`` when no change of the group is in flight. It gets an error code if the group is closed."""
         if group.state == DEAD:
             action(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         elif group.busy:
@@ -238,9 +245,10 @@ class GroupShard:
     def change(
         self, group: ConsumerGroup, changes: GroupChanges, callback: ResultCallback, *, immediately: bool = False
     ) -> None:
-        """Store what becomes of a group that is not busy. It counts when it is committed.
+        """Store changes of a group that is not busy. They take effect when they are committed.
 
-        ``immediately``: it counts already, since its members were known before; if it can't be stored, they have to come again.
+        With ``immediately`` they take effect now, because the members were already known before. If they then cannot be
+        stored, the members have to rejoin.
         """
         found = consumer_records.pack_changes(group, changes, self._env.wall_ms())
         group.busy = True
@@ -264,7 +272,7 @@ class GroupShard:
         self.writer.write(found, finished, callback, dropped=finished)
 
     def process_events(self, group: Group) -> None:
-        """Carry out what the group has decided; to be called after everything that is asked of it."""
+        """Process the group's events and set its timer. Call this after every operation on the group."""
         while isinstance(group, ClassicGroup) and (events := group.drain()):
             for event in events:
                 if isinstance(event, SendResponse):
@@ -320,7 +328,7 @@ class GroupShard:
                 present.commit_time, present.expiry_time = offset.commit_time, offset.expiry_time
 
     def commit(self, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback) -> None:
-        """Store offsets, which were checked before."""
+        """Store offsets that the caller has validated."""
         self._postpone_expiry(offsets)
 
         def committed(first: int) -> None:
@@ -335,7 +343,7 @@ class GroupShard:
     def commit_in_transaction(
         self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback
     ) -> None:
-        """Store offsets that count when the transaction commits."""
+        """Store offsets that take effect when the transaction commits."""
         self._postpone_expiry(offsets)
 
         def committed(first: int) -> None:
@@ -360,11 +368,11 @@ class GroupShard:
         header: dict[str, int],
         callback: ResultCallback,
     ) -> None:
-        """``marker`` and ``header``: the record that ends it, and its batch."""
+        """Write the transaction ``marker`` in a batch with ``header``, then commit or drop the pending offsets."""
         self.writer.write_own_batch([marker], lambda first: self.offsets.end(producer_id, commit), callback, **header)
 
     def delete_offsets(self, keys: list[Key], callback: ResultCallback) -> None:
-        """Not all at once where they are many: each deletion stands for itself."""
+        """Delete offsets. Many keys take several writes, because the deletions need not be atomic."""
         if not keys:
             callback(ErrorCode.NONE)
         for start in range(0, len(keys), _DELETE_BATCH_SIZE):
@@ -381,7 +389,7 @@ class GroupShard:
             self.offsets.remove(key)
 
     def delete_group(self, name: str, callback: ResultCallback) -> None:
-        """With its offsets. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
+        """Delete an empty group and its offsets. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
         group = self.groups.get(name)
         if group is None or group.state == DEAD:
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
@@ -390,7 +398,7 @@ class GroupShard:
         self._delete_with_offsets(group, callback)
 
     def _delete_with_offsets(self, group: Group, callback: ResultCallback) -> None:
-        """Nobody can join the group or commit to it while its deletion is on its way."""
+        """Delete the group. While the deletion is in flight, the group rejects joins and commits."""
         name = group.id
         group.close(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         keys = {(name, topic, number) for topic, numbers in self.offsets.of_group(name).items() for number in numbers}
@@ -400,10 +408,10 @@ class GroupShard:
             del self.groups[name]
             self._cancel_timer(name)
             if self.offsets.of_group(name):
-                # A commit was on its way before the group was closed.
+                # A commit was already in flight when the group was closed.
                 self.group(name)
 
-        # after a timeout the deletion may still commit, so the group stays closed
+        # After a timeout the deletion may still be committed, so the group stays closed.
         self.writer.write(_tombstones(group), committed, callback, group.reopen)
 
     # ---- expiry
@@ -413,7 +421,7 @@ class GroupShard:
         self._expiry = self._env.call_at(at, self._expire)
 
     def _expire(self) -> None:
-        """Delete offsets that nobody has used for the retention time, and empty groups without offsets."""
+        """Delete offsets that were unused for the retention time, and empty groups without offsets."""
         for group in list(self.groups.values()):
             if group.state != DEAD:
                 self._expire_group(group)
@@ -423,7 +431,7 @@ class GroupShard:
         if not group.expires:
             return
         now, wall = self._env.now(), self._env.wall_ms()
-        # Offsets of a group that had members live as long after the last one has left.
+        # If the group had members, the retention time starts when the last one left.
         since = wall - (now - group.since) // MILLISECOND if group.protocol_type and group.state == EMPTY else 0
         expired: list[Key] = []
         left = False
@@ -445,7 +453,7 @@ class GroupShard:
             self._delete_with_offsets(group, _ignore)
 
     def delete_offsets_if(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
-        """Delete offsets of topics that were deleted."""
+        """Delete the offsets that ``gone`` selects: those of deleted topics."""
         keys = [
             (group, topic, number)
             for group in self.offsets.groups()
@@ -458,11 +466,11 @@ class GroupShard:
 
 _DELETE_BATCH_SIZE = 1_000
 _COMMIT = b"\0\0\0\1"
-"""The key of a transaction's marker that commits: version 0, type 1."""
+"""The key of a COMMIT marker: version 0, type 1."""
 
 
 def _tombstones(group: Group) -> Records:
-    """Of a group without members."""
+    """Return the tombstones that delete a group."""
     if isinstance(group, ConsumerGroup):
         return consumer_records.tombstones(group)
     return [(records.group_key(group.id), None)]
@@ -474,4 +482,4 @@ def _respond(event: SendResponse) -> None:
 
 
 def _ignore(code: ErrorCode) -> None:
-    """Tried again at the next look."""
+    """Ignore the result of a write that no client waits for. A periodic check repeats it if needed."""

@@ -1,4 +1,4 @@
-"""What the coordinator reads of a member's otherwise opaque metadata: the topics that a consumer subscribes to."""
+"""The only part of a classic member's opaque metadata that the coordinator reads: the subscribed topics."""
 
 from struct import Struct
 
@@ -12,9 +12,12 @@ _LENGTH = Struct(">h")
 
 
 def subscribed_topics(metadata: bytes) -> list[str]:
-    """The topics of a ``ConsumerProtocolSubscription``; every version begins with version 0, which is all that is read.
+    """Return the topics of a ``ConsumerProtocolSubscription``.
 
-    Raises RemoteProtocolError if that is none.
+    Every version begins with the fields of version 0, and only these are read.
+
+    Raises:
+        RemoteProtocolError: The metadata is not a subscription.
     """
     if len(metadata) < _HEAD.size:
         raise RemoteProtocolError(f"subscription too short: {len(metadata)} bytes, need {_HEAD.size}")

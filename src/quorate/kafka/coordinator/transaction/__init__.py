@@ -1,14 +1,12 @@
-"""Transactions and producer ids: the coordinator that a broker runs for the partitions of ``__transaction_state`` that it leads, and what partitions' leaders do for it.
+"""The transaction coordinator, which serves the partitions of ``__transaction_state`` that this broker leads.
 
-====================  ==========================================================================================
-module                what it does
-====================  ==========================================================================================
-``producer_ids``       ids for producers, in blocks from the controllers
-``metadata`` ``transitions``  what a transactional id is, and what may become of it, without I/O
-``shard``             one partition of ``__transaction_state``: its transactional ids
-``coordinator``       InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, EndTxn, DescribeTransactions, ListTransactions
-``marker_channel``           brings the end of a transaction to the leaders of its partitions
-``write_txn_markers``           there: WriteTxnMarkers
-``settings``          what a broker's configuration says of transactions
-====================  ==========================================================================================
+* ``coordinator``: the request handlers.
+* ``shard``: one partition of ``__transaction_state``, with its transactional ids, timers and writes.
+* ``metadata``: the state of a transactional id, and its record format.
+* ``transitions``: the state transitions, without I/O.
+* ``timeouts``: the rules by which a transaction times out and an unused id expires.
+* ``producer_ids``: producer ids, which the controller allocates in blocks.
+* ``marker_channel``: sends a transaction's markers to the leaders of its partitions.
+* ``write_txn_markers``: the leader's handler of WriteTxnMarkers.
+* ``settings``: the broker's settings for transactions.
 """

@@ -1,4 +1,8 @@
-"""The transaction coordinator of one broker: which partitions of ``__transaction_state`` it leads, and so which transactional ids are its own."""
+"""The transaction coordinator of one broker (KIP-98, KIP-360, KIP-890). Mirrors Kafka's ``TransactionCoordinator``.
+
+It handles InitProducerId (versions 0 to 5), AddPartitionsToTxn (0 to 5), AddOffsetsToTxn (0 to 4), EndTxn (0 to 5),
+DescribeTransactions (0) and ListTransactions (0 to 2).
+"""
 
 from collections.abc import Callable
 
@@ -26,15 +30,15 @@ from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 _BATCHED_FROM = 4
-"""From this version of AddPartitionsToTxn on, partitions' leaders ask, for several transactions."""
+"""From this version of AddPartitionsToTxn on, partition leaders send the request, for several transactions."""
 _TV2_FROM = 5
-"""From this version of EndTxn on, the producer follows ``transaction.version`` 2."""
+"""From this version of EndTxn on, the producer uses ``transaction.version`` 2."""
 
 ResultCallback = Callable[[ErrorCode], None]
 
 
 class TransactionCoordinator:
-    """A listener of the metadata, to be told after ``replicas``."""
+    """The transaction shards and their request handlers. It must get metadata changes after ``replicas``."""
 
     def __init__(
         self,
@@ -86,6 +90,7 @@ class TransactionCoordinator:
     # ---- InitProducerId
 
     def initialize(self, request: Request) -> None:
+        """Handle InitProducerId. For a transactional id, this fences the previous producer."""
         message = request.message
         transactional_id, timeout = message["transactional_id"], message["transaction_timeout_ms"]
         producer_id, epoch = message["producer_id"], message["producer_epoch"]
@@ -113,7 +118,7 @@ class TransactionCoordinator:
         else:
 
             def action(fresh_id: int) -> None:
-                """Raises KafkaError."""
+                """Store the new producer epoch, or abort the ongoing transaction first. Raises KafkaError."""
                 shard = self.shards.for_key(transactional_id)
                 transaction = shard.transactions.get(transactional_id)
                 if transaction is None:
@@ -123,7 +128,7 @@ class TransactionCoordinator:
                     raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
                 now, state = self._env.wall_ms(), transaction.state
                 if state.status == ONGOING:
-                    # Whoever asks has to come back when the old transaction has ended.
+                    # The producer has to retry when the old transaction has ended.
                     transitions.check_owner(state, producer_id, epoch)
                     shard.change(
                         transaction,
@@ -137,7 +142,7 @@ class TransactionCoordinator:
             self._with_producer_id(transactional_id, action, respond)
 
     def _with_producer_id(self, transactional_id: str, action: Callable[[int], None], failed: ResultCallback) -> None:
-        """``action`` gets a fresh producer id, if that transactional id may need one; else -1."""
+        """Call ``action`` with a new producer id if this transactional id may need one, and otherwise with -1."""
 
         def run(result: int | KafkaError) -> None:
             try:
@@ -160,6 +165,7 @@ class TransactionCoordinator:
     # ---- AddPartitionsToTxn, AddOffsetsToTxn
 
     def add_partitions(self, request: Request) -> None:
+        """Handle AddPartitionsToTxn, from a producer or from a partition leader."""
         message, version = request.message, request.header.version
         if version < _BATCHED_FROM:
             row = {
@@ -224,7 +230,7 @@ class TransactionCoordinator:
             self._add_to_transaction(row, frozenset(partitions), 2 if version >= _BATCHED_FROM else 0, on_result)
 
     def add_offsets(self, request: Request) -> None:
-        """The partition that keeps the group's offsets takes part in the transaction."""
+        """Handle AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
         message = request.message
         topic = self._image.topics.get(OFFSETS_TOPIC)
 
@@ -234,7 +240,7 @@ class TransactionCoordinator:
             request.respond({"error_code": code})
 
         if topic is None:
-            # Clients retry this request, and look for the group's coordinator only after it has succeeded.
+            # Clients retry this request, and look up the group's coordinator only after it has succeeded.
             self._finder.create(OFFSETS_TOPIC, lambda: on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE))
             return
         topic_partition = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
@@ -243,7 +249,7 @@ class TransactionCoordinator:
     def _add_to_transaction(
         self, message: Message, partitions: frozenset[TopicPartition], version: int, on_result: ResultCallback
     ) -> None:
-        """Add partitions to the transaction of the request ``message``; the first ones begin it."""
+        """Add partitions to the transaction that ``message`` names. The first partitions begin the transaction."""
         try:
             if not message["transactional_id"]:
                 raise KafkaError(ErrorCode.INVALID_REQUEST)
@@ -268,6 +274,7 @@ class TransactionCoordinator:
     # ---- EndTxn
 
     def end(self, request: Request) -> None:
+        """Handle EndTxn. The response is sent when the decision is committed, and does not wait for the markers."""
         message = request.message
         transactional_id = message["transactional_id"]
         version = 2 if request.header.version >= _TV2_FROM else 0
@@ -281,7 +288,7 @@ class TransactionCoordinator:
                 request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
         def action(fresh_id: int) -> None:
-            """Raises KafkaError."""
+            """Store the decision. Raises KafkaError."""
             shard = self.shards.for_key(transactional_id)
             transaction = shard.get(transactional_id)
             now = self._env.wall_ms()
@@ -297,7 +304,7 @@ class TransactionCoordinator:
             if next_state is None:
                 respond(ErrorCode.NONE, transaction.state)
                 return
-            # What the producer has when the markers are written; it can use it at once.
+            # The producer id and epoch after the markers are written. The producer can use them immediately.
             completed = transitions.complete(next_state, now)
             shard.change(transaction, next_state, lambda code: respond(code, completed))
 
@@ -306,7 +313,7 @@ class TransactionCoordinator:
         else:
             self._with_producer_id(transactional_id, action, respond)
 
-    # ---- for administrators
+    # ---- DescribeTransactions, ListTransactions
 
     def describe(self, request: Request) -> None:
         request.respond(

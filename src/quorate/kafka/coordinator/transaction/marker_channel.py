@@ -1,4 +1,7 @@
-"""How the end of a transaction reaches its partitions: the coordinator has each one's leader write a marker, and asks again until all have one."""
+"""Sends transaction markers to partition leaders. Mirrors Kafka's ``TransactionMarkerChannelManager``.
+
+The coordinator retries until every partition of the transaction has its marker.
+"""
 
 from collections.abc import Callable
 from logging import getLogger
@@ -12,15 +15,15 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 log = getLogger(__name__)
 
 VERSION = 2
-"""Of WriteTxnMarkers: it tells the transaction's version (KIP-1228)."""
+"""The version of WriteTxnMarkers to send. It carries the transaction version (KIP-1228)."""
 RETRY_BACKOFF = 50 * MILLISECOND
-"""Until the next attempt for a partition that has no leader, or whose leader cannot write."""
+"""The delay before the next attempt, if a partition has no leader or its leader cannot write."""
 _FENCED = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
-"""Another coordinator, or a later transaction, has taken over."""
+"""The errors that mean that another coordinator or a later transaction has taken over."""
 
 
 class PendingCompleteTxn:
-    """The end of one transaction. ``missing``: the partitions without a marker; ``done()`` is called when there are none."""
+    """A transaction whose markers are being written. ``done()`` is called when no partition is ``missing`` one."""
 
     __slots__ = ("commit", "coordinator_epoch", "done", "epoch", "finished", "missing", "producer_id", "version")
 
@@ -42,13 +45,15 @@ class PendingCompleteTxn:
         self.missing = set(partitions)
         self.done = done
         self.finished = False
-        """Nothing more is to be sent: set it when the coordinator moves."""
+        """True if nothing more must be sent. The shard sets it when the coordinator moves."""
 
 
 Task = tuple[PendingCompleteTxn, TopicPartition]
 
 
 class TransactionMarkerChannel:
+    """Routes markers to the partition leaders, in batches, and retries failures."""
+
     def __init__(self, env: Environment, image: MetadataImage, peers: BrokerClient) -> None:
         self._env = env
         self._image = image
@@ -56,7 +61,7 @@ class TransactionMarkerChannel:
         self._batcher: RequestBatcher[Task] = RequestBatcher(self._send_request)
 
     def send(self, pending: PendingCompleteTxn) -> None:
-        """``done`` may be called at once."""
+        """Send the markers. ``pending.done`` may be called within this call."""
         if not pending.missing:
             pending.finished = True
             pending.done()
@@ -64,7 +69,7 @@ class TransactionMarkerChannel:
         self._route([(pending, partition) for partition in sorted(pending.missing)])
 
     def _route(self, tasks: list[Task]) -> None:
-        """To the leader of each partition."""
+        """Queue each marker for the leader of its partition."""
         routed: dict[int, list[Task]] = {}
         retries: list[Task] = []
         for pending, partition in tasks:
@@ -112,7 +117,7 @@ class TransactionMarkerChannel:
         self._peers.send(broker, Api.WRITE_TXN_MARKERS, VERSION, {"markers": markers}, on_response)
 
     def _handle_response(self, transactions: list[PendingCompleteTxn], response: Message) -> None:
-        """Markers are answered in the order of the request."""
+        """Process a response, whose markers are in the order of the request."""
         retries: list[Task] = []
         for pending, row in zip(transactions, response["markers"], strict=True):
             for topic in row["topics"]:
@@ -123,7 +128,7 @@ class TransactionMarkerChannel:
                         self._written(pending, topic_partition)
                     elif code in _FENCED:
                         log.info(
-                            "the end of a transaction of producer %d was refused by %s-%d: %s",
+                            "the transaction marker of producer %d was rejected by %s-%d: %s",
                             pending.producer_id,
                             *topic_partition,
                             ErrorCode(code).name,

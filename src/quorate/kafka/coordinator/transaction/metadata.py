@@ -1,4 +1,4 @@
-"""What the coordinator knows of one transactional id, and its record in ``__transaction_state``."""
+"""The state of one transactional id, and its record in ``__transaction_state``."""
 
 from typing import Any
 
@@ -11,18 +11,18 @@ PREPARE_ABORT = 3
 COMPLETE_COMMIT = 4
 COMPLETE_ABORT = 5
 STATE_NAMES = ("Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort")
-"""By status."""
+"""Kafka's names of the states, indexed by status."""
 
 NONE = -1
-"""No producer id, no producer epoch, no time."""
+"""The value of a missing producer id, producer epoch or timestamp."""
 EPOCH_MAX = 32_767
-"""The last epoch of a producer id; no producer gets it, because there must be a higher one that fences it."""
+"""The last epoch of a producer id. No producer gets it, because fencing a producer needs a higher epoch."""
 
 TopicPartition = tuple[str, int]
 
 
 class TransactionMetadata:
-    """Never changed: ``replace`` makes another one. Times are milliseconds of the wall clock."""
+    """The immutable state of a transactional id. Times are milliseconds of the wall clock."""
 
     __slots__ = (
         "epoch",
@@ -54,21 +54,21 @@ class TransactionMetadata:
     ) -> None:
         self.producer_id = producer_id
         self.epoch = epoch
-        """-1 before the first producer."""
+        """The producer epoch, -1 before the first producer."""
         self.timeout = timeout
-        """Milliseconds that a transaction may take."""
+        """The transaction timeout in milliseconds."""
         self.status = status
         self.partitions = partitions
-        """Those that the transaction has written to."""
+        """The partitions that were added to the transaction."""
         self.started = started
         self.updated = updated
         self.version = version
-        """The ``transaction.version`` that the producer of the last transaction follows; 2: every end gives it a new epoch."""
+        """The ``transaction.version`` of the last transaction's producer. With 2, every EndTxn bumps the epoch."""
         self.last_epoch = last_epoch
-        """The epoch before, with which the same producer may ask again; -1 if another one has taken over. Not stored."""
+        """The previous epoch, with which the same producer may retry. -1 if another one has taken over. Not stored."""
         self.previous_producer_id = previous_producer_id
         self.next_producer_id = next_producer_id
-        """What the producer will have when this transaction is over, because its epochs are used up."""
+        """The producer id to use after this transaction, because the epochs of the current one are exhausted."""
 
     def replace(self, **changes: Any) -> "TransactionMetadata":
         values = {name: getattr(self, name) for name in self.__slots__}
@@ -76,11 +76,11 @@ class TransactionMetadata:
 
     @property
     def exhausted(self) -> bool:
-        """No further producer can have this producer id."""
+        """Whether the epochs are used up, so that the next producer needs a new producer id."""
         return self.epoch >= EPOCH_MAX - 1
 
     def pack(self) -> bytes:
-        """``TransactionLogValue``."""
+        """Encode the state as a ``TransactionLogValue``."""
         partitions: dict[str, list[int]] = {}
         for topic, number in sorted(self.partitions):
             partitions.setdefault(topic, []).append(number)
@@ -106,7 +106,7 @@ class TransactionMetadata:
 
 
 def unpack_state(value: bytes) -> TransactionMetadata:
-    """Raises RemoteProtocolError."""
+    """Decode a ``TransactionLogValue``. Raises RemoteProtocolError if it is malformed."""
     fields = unpack(("TransactionLogValue",), value)[2]
     return TransactionMetadata(
         fields["producer_id"],

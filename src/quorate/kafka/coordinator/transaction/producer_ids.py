@@ -1,7 +1,8 @@
-"""Producer ids.
+"""The broker's supply of producer ids. Mirrors Kafka's ``RPCProducerIdManager``.
 
-The controllers hand out ids in blocks of 1,000, so that no two brokers give the same one, ever. The next block is asked for before this one is used up. Kafka answers
-COORDINATOR_LOAD_IN_PROGRESS until the first block is there; ours answers when it is there.
+The controller allocates ids in blocks of 1,000, so that no two brokers ever give out the same id. The next block is
+requested before the current one is used up. Kafka responds with COORDINATOR_LOAD_IN_PROGRESS until it has the first
+block. Quorate delays the response until then.
 """
 
 from collections import deque
@@ -12,14 +13,14 @@ from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 PREFETCH_THRESHOLD = 100
-"""With fewer ids left than these, the next block is asked for."""
+"""The next block is requested when fewer ids than this are left."""
 _TIMEOUT = 10_000 * MILLISECOND
 
 ProducerIdCallback = Callable[[int | KafkaError], None]
 
 
 class ProducerIdManager:
-    """``broker_epoch()``: of this broker's registration, as the controllers want it with every request for ids."""
+    """Gives out producer ids. ``broker_epoch()`` returns the broker epoch, which every request for a block needs."""
 
     def __init__(self, broker: int, broker_epoch: Callable[[], int], controllers: ControllerClient) -> None:
         self._broker = broker
@@ -30,7 +31,10 @@ class ProducerIdManager:
         self._requesting = False
 
     def generate(self, callback: ProducerIdCallback) -> None:
-        """A new id, maybe at once. COORDINATOR_LOAD_IN_PROGRESS if the controllers give none: the client may ask again."""
+        """Pass a new id to ``callback``, possibly within this call.
+
+        If the controller allocates none, it gets the retriable error COORDINATOR_LOAD_IN_PROGRESS.
+        """
         self._waiting.append(callback)
         self._serve()
 

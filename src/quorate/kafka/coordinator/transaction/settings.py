@@ -1,11 +1,11 @@
-"""What a broker's configuration says of transactions."""
+"""The broker's settings for transactions."""
 
 from collections.abc import Callable
 from typing import Any
 
 
 class TransactionSettings:
-    """Times are in milliseconds."""
+    """The settings of the transaction coordinator. Times are in milliseconds."""
 
     __slots__ = (
         "commit_timeout",
@@ -22,19 +22,19 @@ class TransactionSettings:
     )
 
     def __init__(self, get: Callable[[str], Any]) -> None:
-        """``get``: ``ServerConfig.get``, the value of a broker's setting by Kafka's name."""
+        """Read the settings with ``get`` (``ServerConfig.get``), which takes Kafka's name of a setting."""
         self.max_timeout: int = get("transaction.max.timeout.ms")
-        """The longest that a producer may ask for."""
+        """The longest transaction timeout that a producer may request."""
         self.timeout_interval: int = get("transaction.abort.timed.out.transaction.cleanup.interval.ms")
-        """How often the coordinator looks for transactions that take too long."""
+        """The interval between checks for transactions that have timed out."""
         self.expiration: int = get("transactional.id.expiration.ms")
-        """A transactional id that is not used for so long is forgotten."""
+        """The time after which an unused transactional id is deleted."""
         self.expiration_interval: int = get("transaction.remove.expired.transaction.cleanup.interval.ms")
         self.verify: bool = get("transaction.partition.verification.enable")
-        """Whether a partition's leader asks the coordinator before it lets an older producer open a transaction there."""
+        """Whether a partition leader checks with the coordinator before an older producer opens a transaction."""
         self.load_buffer: int = get("transaction.state.log.load.buffer.size")
         self.commit_timeout: int = get("request.timeout.ms")
-        """How long a client waits for the replicas."""
+        """The time that a write waits for the replicas before the client gets an error."""
         self.partitions: int = get("transaction.state.log.num.partitions")
         self.replication_factor: int = get("transaction.state.log.replication.factor")
         self.min_isr: int = get("transaction.state.log.min.isr")

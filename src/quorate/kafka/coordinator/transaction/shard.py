@@ -1,4 +1,4 @@
-"""One partition of ``__transaction_state`` that this broker leads: its transactional ids."""
+"""One partition of ``__transaction_state`` that this broker leads. Mirrors Kafka's ``TransactionStateManager``."""
 
 from collections.abc import Callable
 from logging import DEBUG, INFO, getLogger
@@ -23,25 +23,25 @@ log = getLogger(__name__)
 
 
 _RETRY_BACKOFF = 100 * MILLISECOND
-"""After an error, until the next attempt to store what has to be stored."""
+"""The delay before a failed write of CompleteCommit or CompleteAbort is retried."""
 
 
 class TransactionEntry:
-    """One transactional id."""
+    """One transactional id, with its committed state and its work in flight."""
 
     __slots__ = ("busy", "id", "pending_markers", "state")
 
     def __init__(self, id: str, state: TransactionMetadata) -> None:
         self.id = id
         self.state = state
-        """As it was last committed."""
+        """The state that was last committed."""
         self.busy = False
-        """Another state is on its way into the log."""
+        """True while a new state is being written to the log."""
         self.pending_markers: PendingCompleteTxn | None = None
 
 
 class TransactionShard:
-    """Loads at once; until it is ``loaded`` nothing else may be asked of it."""
+    """The transactional ids of one partition. It starts to load when created, and must not be used until ``loaded``."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class TransactionShard:
         self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
 
     def close(self) -> None:
-        """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
+        """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
         self.loaded = False
         self._loader.stop()
         for timer in self._timers:
@@ -78,7 +78,7 @@ class TransactionShard:
         self.transactions.clear()
 
     def _replay(self, batch: BatchHeader, record: Record) -> None:
-        """Raises RemoteProtocolError."""
+        """Apply one record of the log. Raises RemoteProtocolError if it is malformed."""
         if batch.control or record.key is None:
             return
         name = unpack(("TransactionLogKey",), record.key)[2]["transactional_id"]
@@ -96,7 +96,7 @@ class TransactionShard:
         self._every(self._settings.expiration_interval, self._expire)
         log.log(
             INFO if self.transactions else DEBUG,
-            "coordinator of %d transactional ids in %s-%d",
+            "loaded %d transactional ids from %s-%d",
             len(self.transactions),
             self.replica.log.topic,
             self.replica.log.partition,
@@ -114,7 +114,11 @@ class TransactionShard:
     # ---- changes
 
     def get(self, transactional_id: str) -> TransactionEntry:
-        """Raises KafkaError: INVALID_PRODUCER_ID_MAPPING if it is not known; CONCURRENT_TRANSACTIONS while it changes."""
+        """Return the entry of a transactional id.
+
+        Raises:
+            KafkaError: INVALID_PRODUCER_ID_MAPPING if it is unknown, CONCURRENT_TRANSACTIONS while it is busy.
+        """
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -123,7 +127,10 @@ class TransactionShard:
         return transaction
 
     def change(self, transaction: TransactionEntry, state: TransactionMetadata, callback: ResultCallback) -> None:
-        """Store the next state; its transaction may be new. Markers are sent as soon as the end is committed, whether the client still waits or not."""
+        """Store the next state of a transactional id, which may be new.
+
+        The markers are sent as soon as a Prepare state is committed, even if the client no longer waits.
+        """
         assert not transaction.busy
         transaction.busy = True
 
@@ -139,7 +146,7 @@ class TransactionShard:
         self._writer.write([(transaction_key(transaction.id), state.pack())], committed, callback, dropped)
 
     def _send_markers(self, transaction: TransactionEntry) -> None:
-        """The decision is made: bring it to the partitions."""
+        """Send the markers of a decided transaction to its partitions, and then complete it."""
         state = transaction.state
 
         def done() -> None:
@@ -165,14 +172,14 @@ class TransactionShard:
         if self.loaded:
             self.change(transaction, transitions.complete(transaction.state, self._env.wall_ms()), callback)
 
-    # ---- time
+    # ---- timeouts
 
     def _abort_timed_out(self) -> None:
         now = self._env.wall_ms()
         for transaction in list(self.transactions.values()):
             state = transaction.state
             if not transaction.busy and timeouts.has_timed_out(state, now):
-                log.info("transaction of %s took longer than %d ms", transaction.id, state.timeout)
+                log.info("aborting the transaction of %s: it timed out after %d ms", transaction.id, state.timeout)
                 self.change(transaction, transitions.fence(state, now), lambda code: None)
 
     def _expire(self) -> None:

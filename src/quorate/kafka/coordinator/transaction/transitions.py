@@ -1,14 +1,16 @@
-"""What a transactional id's state may become: pure functions of the state, of what is asked, and of the time.
+"""The state transitions of a transactional id, as pure functions of the state, the request and the time.
 
 ::
 
     Empty ----> Ongoing ----> PrepareCommit ----> CompleteCommit ----> Ongoing, or Empty with another producer
                        `----> PrepareAbort  ----> CompleteAbort  ----> likewise
 
-The decision is made when Prepare… is in the log; then every partition gets its marker, then comes Complete…. With ``transaction.version`` 2 (KIP-890) each end gives the producer
-a new epoch, and the marker carries it. So a message of an older transaction that comes late is refused, wherever it comes from.
+The transaction is decided when the Prepare state is in the log. Then every partition gets its marker, and the Complete
+state follows. With ``transaction.version`` 2 (KIP-890), the end of each transaction bumps the producer epoch, and the
+marker carries the new epoch. So a late message of an older transaction is rejected, whatever its source.
 
-Rules, order of the checks and codes are those of Kafka's TransactionCoordinator. Each function gives the next state, or raises the KafkaError that is the answer.
+The rules, the order of the checks and the error codes are those of Kafka's ``TransactionCoordinator``. Each function
+returns the next state, or raises the KafkaError for the response.
 """
 
 from quorate.kafka.coordinator.transaction.metadata import (
@@ -30,9 +32,10 @@ ENDING = (PREPARE_COMMIT, PREPARE_ABORT)
 def initialize(
     state: TransactionMetadata, now: int, timeout: int, producer_id: int, epoch: int, fresh_id: int
 ) -> TransactionMetadata:
-    """A producer begins, or begins anew after an error: then it says who it was, else ``producer_id`` and ``epoch`` are -1. Not for an ongoing transaction.
+    """Return the state after InitProducerId. There must be no ongoing transaction.
 
-    ``fresh_id``: a producer id that nobody has, needed if the state is ``exhausted``.
+    A producer that reinitializes after an error passes its ``producer_id`` and ``epoch``. A new one passes -1 for both.
+    ``fresh_id`` is an unused producer id, which is needed if the state is ``exhausted``.
     """
     check_owner(state, producer_id, epoch)
     if state.status in ENDING:
@@ -52,7 +55,7 @@ def initialize(
         if state.epoch in (NONE, epoch):
             last = state.epoch
         elif epoch == state.last_epoch:
-            # It asks again, because the answer was lost or the broker aborted its transaction: nobody else has taken over.
+            # A retry: the response was lost, or the broker aborted the transaction. No other producer has taken over.
             bumped, last = state.epoch, state.last_epoch
         else:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
@@ -67,7 +70,7 @@ def initialize(
 
 
 def check_owner(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
-    """Whether a producer that says who it was may go on."""
+    """Raise PRODUCER_FENCED if the producer names a producer id that no longer owns the transactional id."""
     if producer_id == NONE or state.epoch == NONE or producer_id == state.producer_id:
         return
     if producer_id != state.previous_producer_id or epoch < EPOCH_MAX - 1:
@@ -82,7 +85,7 @@ def add_partitions(
     partitions: frozenset[TopicPartition],
     version: int,
 ) -> TransactionMetadata | None:
-    """None if they are there already."""
+    """Return the state with these partitions added, or None if the transaction already has them."""
     check_producer(state, producer_id, epoch)
     if state.status == ONGOING:
         if partitions <= state.partitions:
@@ -92,7 +95,7 @@ def add_partitions(
 
 
 def check_producer(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
-    """Whether it may add to a transaction now."""
+    """Raise KafkaError unless the producer may add partitions to a transaction now."""
     if producer_id != state.producer_id:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
     if epoch != state.epoch or epoch == EPOCH_MAX:
@@ -104,14 +107,14 @@ def check_producer(state: TransactionMetadata, producer_id: int, epoch: int) -> 
 def end(
     state: TransactionMetadata, now: int, producer_id: int, epoch: int, commit: bool, version: int, fresh_id: int = NONE
 ) -> TransactionMetadata | None:
-    """The producer ends its transaction. None if that has happened already: the answer was lost.
+    """Return the state after EndTxn, or None for a retry of a request whose transaction has completed.
 
-    ``fresh_id``: needed with ``version`` 2 if the state is ``exhausted``.
+    ``fresh_id`` is needed with ``version`` 2 if the state is ``exhausted``.
     """
     bumps_epoch = state.version >= 2
     bumped_once = bumps_epoch and state.producer_id == producer_id and state.epoch == epoch + 1
     replaced = bumps_epoch and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
-    # An ongoing transaction is the producer's next one: a late request must not end it.
+    # An ongoing transaction is the producer's next one, so a late request must not end it.
     is_retry = (bumped_once or replaced) and state.status != ONGOING
     if state.producer_id != producer_id and not replaced:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -119,7 +122,8 @@ def end(
         raise KafkaError(ErrorCode.PRODUCER_FENCED)
     status = state.status
     if status in ENDING:
-        # With its new epoch the producer means its next transaction, which may have come to nothing before this one is through.
+        # With its new epoch, the producer refers to its next transaction, which it may abort before this one is
+        # complete.
         if commit != (status == PREPARE_COMMIT) and (is_retry or not bumps_epoch):
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -131,7 +135,7 @@ def end(
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
     if commit:
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
-    # With version 2 the coordinator may not know yet of what the producer has sent: an abort counts in any case.
+    # With version 2, the coordinator may not know yet what the producer has sent, so an abort is always valid.
     return _prepare(state.replace(started=now), now, commit, version, fresh_id)
 
 
@@ -145,7 +149,7 @@ def _prepare(state: TransactionMetadata, now: int, commit: bool, version: int, f
 
 
 def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
-    """Abort an ongoing transaction that took too long, or whose producer is replaced: its epoch ends."""
+    """Abort an ongoing transaction that has timed out or whose producer is replaced, and bump the epoch."""
     assert state.status == ONGOING
     return state.replace(
         status=PREPARE_ABORT,
@@ -156,7 +160,7 @@ def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
 
 
 def complete(state: TransactionMetadata, now: int) -> TransactionMetadata:
-    """Every partition has its marker."""
+    """Return the Complete state, once every partition has its marker."""
     assert state.status in ENDING
     done = state.replace(
         status=COMPLETE_COMMIT if state.status == PREPARE_COMMIT else COMPLETE_ABORT,

@@ -1,6 +1,7 @@
-"""WriteTxnMarkers: the leader of a partition ends a producer's transaction there, by a marker in the log.
+"""WriteTxnMarkers (versions 1 and 2, KIP-1228): a partition leader appends the marker that ends a transaction.
 
-A marker is refused if a later coordinator or a later transaction of that producer has been here: it comes late, and would end what it does not belong to.
+The leader rejects a marker if it has seen a later coordinator, or a later transaction of the producer. Such a marker is
+late, and would end a transaction that it does not belong to.
 """
 
 from collections.abc import Callable
@@ -23,10 +24,12 @@ _VALUE = Struct(">hi")
 
 
 class WriteTxnMarkersApi:
+    """The WriteTxnMarkers handler. A marker for ``__consumer_offsets`` goes through the partition's group shard."""
+
     def __init__(
         self, env: Environment, replicas: ReplicaManager, group_shards: CoordinatorShards[GroupShard], timeout: int
     ) -> None:
-        """``timeout``: milliseconds for which the coordinator waits for the replicas."""
+        """Create the handler. ``timeout`` is the time to wait for the replicas, in milliseconds."""
         self._env = env
         self._replicas = replicas
         self._group_shards = group_shards
@@ -38,7 +41,7 @@ class WriteTxnMarkersApi:
     def write(self, request: Request) -> None:
         response: list[Message] = []
         waiting = 1
-        """Markers that are on their way, and this loop."""
+        """The number of markers in flight, plus one until the loop below has ended."""
 
         def written(row: Message, code: ErrorCode) -> None:
             nonlocal waiting
@@ -87,7 +90,7 @@ class WriteTxnMarkersApi:
 
 
 def _check(replica: PartitionReplica, marker: Message) -> None:
-    """Raises KafkaError: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED."""
+    """Reject a late marker. Raises KafkaError: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED."""
     known = replica.log.producers.states.get(marker["producer_id"])
     if known is None:
         return

@@ -1,4 +1,4 @@
-"""What goes into a classic group and what comes out of it."""
+"""The inputs and outputs of a classic group."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 
 class JoinRequest:
-    """A JoinGroup request. ``request``: whom the answer is for; the group hands it back. Timeouts are in milliseconds."""
+    """A JoinGroup request. The group returns the opaque ``request`` with the response. Timeouts are in milliseconds."""
 
     __slots__ = (
         "client_id",
@@ -48,6 +48,8 @@ class JoinRequest:
 
 
 class SendResponse:
+    """An event that sends ``message`` as the response to ``request``."""
+
     __slots__ = ("message", "request")
 
     def __init__(self, request: object, message: Message) -> None:
@@ -56,9 +58,10 @@ class SendResponse:
 
 
 class StoreGroup:
-    """``value`` is to be written as the group's record; ``done(now, error)`` is to be called when that is committed or has failed.
+    """An event that writes ``value`` as the group's record.
 
-    ``current_state_timestamp`` is missing: the group knows no wall clock.
+    The shard calls ``done(now, error)`` when the write is committed or has failed. It also adds
+    ``current_state_timestamp``, because the group has no wall clock.
     """
 
     __slots__ = ("done", "value")

@@ -1,11 +1,13 @@
-"""One group of the classic protocol: what its members and administrators ask of it. A state machine without I/O.
+"""A group of the classic protocol: a state machine for the requests of members and administrators, without I/O.
 
-Times come in as nanoseconds of the monotonic clock; what is to be answered or stored comes out of ``drain``. The rules, the order of the checks and the codes are
-Kafka's (``GroupMetadataManager``). Ours differ in this:
+Times are nanoseconds of the monotonic clock. ``drain`` returns the responses to send and the records to store. The
+rules, the order of the checks and the error codes are those of Kafka's ``GroupMetadataManager``, with these
+differences:
 
-* A request that its member has repeated is answered with REBALANCE_IN_PROGRESS. Kafka never answers it, because it reads nothing more from that connection.
-* When a member is turned away because the group is full, the others no longer wait for it.
-* A group that nobody has joined yet is not stored.
+* When a member repeats a request, the earlier one gets REBALANCE_IN_PROGRESS. Kafka never responds to it, because it
+  reads nothing more from that connection.
+* When a member is rejected because the group is full, the other members no longer wait for it.
+* A group that no member has joined yet is not stored.
 * A member that gives up before it has joined causes no rebalance.
 """
 
@@ -25,19 +27,28 @@ from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 NEW_MEMBER_TIMEOUT = 300_000
-"""Milliseconds for which the JoinGroup of a new member waits. Without an id it sends no heartbeats: only time tells that it is gone."""
+"""Milliseconds that a new member's JoinGroup may wait.
+
+A member without an id sends no heartbeats, so only this timeout reveals that it is gone.
+"""
 MEMBER_ID_REQUIRED = 4
-"""From this version of JoinGroup on, a new member is sent back once with its id, so that a client that gives up leaves no ghost."""
+"""From this version of JoinGroup on, a new member must rejoin with the id it is given (KIP-394).
+
+A client that gives up then leaves no stale member behind.
+"""
 SKIP_ASSIGNMENT = 9
-"""From this version of JoinGroup on, a returning static leader can be told that it leads and need not assign."""
+"""From this version of JoinGroup on, a returning static leader can lead without computing an assignment (KIP-814)."""
 
 
 class ClassicGroup(RebalanceStateMachine):
+    """A classic group's request handling and session expiry. The base class runs the rebalances."""
+
     __slots__ = ()
 
     # ---- JoinGroup
 
     def join(self, now: int, join: JoinRequest) -> None:
+        """Handle a JoinGroup. The response comes as an event, possibly only when the rebalance completes."""
         member_id = join.member_id
         if self.state == DEAD:
             self._reject_join(join, member_id, ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -92,7 +103,7 @@ class ClassicGroup(RebalanceStateMachine):
 
     def _rejoin(self, now: int, join: JoinRequest, member: ClassicMember) -> None:
         unchanged = join.protocols == member.protocols
-        # In a stable group the leader joins again when topics have changed: then everything is to be assigned anew.
+        # The leader of a stable group rejoins when topics have changed, which requires a new assignment.
         if unchanged and (
             self.state == COMPLETING_REBALANCE or (self.state == STABLE and member.id != self.members.leader)
         ):
@@ -102,7 +113,7 @@ class ClassicGroup(RebalanceStateMachine):
             self._rebalance(now)
 
     def _replace_static_member(self, now: int, join: JoinRequest, member: ClassicMember, member_id: str) -> None:
-        """A static member came back without its member id: it gets a new one, and the process that has the old one is fenced."""
+        """Give a new member id to a static member that rejoins without one, and fence the holder of the old id."""
         old_id, old_leader = member.id, self.members.leader
         old_protocols, old_timeouts = member.protocols, (member.rebalance_timeout, member.session_timeout)
         self._fail_pending_requests(member, ErrorCode.FENCED_INSTANCE_ID)
@@ -116,7 +127,7 @@ class ClassicGroup(RebalanceStateMachine):
             self._complete_if_joined(now)
             return
         if self.state == COMPLETING_REBALANCE or self.members.choose_protocol() != self.protocol:
-            # The leader may be assigning to the old member id right now, or assigned by another protocol.
+            # The leader may be assigning to the old member id right now, or has assigned under another protocol.
             self._prepare_rebalance(now)
             return
 
@@ -135,7 +146,7 @@ class ClassicGroup(RebalanceStateMachine):
             if join.version >= SKIP_ASSIGNMENT:
                 response["skip_assignment"] = self.members.leader == member_id
             else:
-                # A client that is told that it leads would assign, and nobody would take that assignment.
+                # A client that sees itself as the leader would compute an assignment, which would be ignored.
                 response["leader"] = old_leader
                 response["members"] = []
             self._events.append(SendResponse(join.request, response))
@@ -151,13 +162,13 @@ class ClassicGroup(RebalanceStateMachine):
         self.members.set_joining(member, join.request)
 
     def _has_room(self, member_id: str) -> bool:
-        """Whether the group has room."""
+        """Return whether the group has room for this member."""
         max_size = self._settings.max_size
         member = self.members.by_id.get(member_id)
         if self.state == EMPTY:
             return True
         if self.state == PREPARING_REBALANCE:
-            # Those that wait count: a group whose limit was lowered loses the members that come last.
+            # Only members that have rejoined count. If the limit was lowered, the last ones to rejoin are dropped.
             return (member is not None and member.joining is not None) or self.members.joining < max_size
         return member is not None or len(self.members) < max_size
 
@@ -182,7 +193,11 @@ class ClassicGroup(RebalanceStateMachine):
         protocol: str | None,
         assignments: dict[str, bytes],
     ) -> None:
-        """``assignments``: by member id, of the leader's request. Raises KafkaError, whose code is the answer."""
+        """Handle a SyncGroup. The leader's request has the ``assignments``, by member id.
+
+        Raises:
+            KafkaError: The error code for the response.
+        """
         member = self._check(member_id, instance_id, generation)
         if protocol_type not in (None, self.protocol_type) or protocol not in (None, self.protocol):
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
@@ -227,15 +242,21 @@ class ClassicGroup(RebalanceStateMachine):
     # ---- Heartbeat, LeaveGroup, OffsetCommit
 
     def heartbeat(self, now: int, member_id: str, instance_id: str | None, generation: int) -> None:
-        """Raises KafkaError, whose code is the answer."""
+        """Renew the member's session. Raises KafkaError with the error code for the response."""
         self._renew_session(now, self._check(member_id, instance_id, generation))
         if self.state == PREPARING_REBALANCE:
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
     def leave(self, now: int, leaving: list[tuple[str, str | None]]) -> list[ErrorCode]:
-        """``leaving``: member id and group.instance.id of each; an administrator removes a static member without knowing its member id.
+        """Remove members, and return an error code for each.
 
-        Raises KafkaError if the whole request fails.
+        Args:
+            now: The current time.
+            leaving: The member id and ``group.instance.id`` of each member. An administrator can remove a static member
+                without knowing its member id.
+
+        Raises:
+            KafkaError: The whole request fails.
         """
         if self.state == DEAD:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -261,7 +282,7 @@ class ClassicGroup(RebalanceStateMachine):
     def check_commit(
         self, now: int, member_id: str, instance_id: str | None, generation: int, *, transactional: bool = False
     ) -> None:
-        """Whether offsets may be committed; a member's session goes on. Raises KafkaError."""
+        """Raise KafkaError unless offsets may be committed. A commit outside a transaction renews the session."""
         if self.state == DEAD:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         if generation < 0 and self.state == EMPTY:
@@ -276,7 +297,7 @@ class ClassicGroup(RebalanceStateMachine):
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
 
     def _check(self, member_id: str, instance_id: str | None, generation: int) -> ClassicMember:
-        """Raises KafkaError."""
+        """Return the member. Raises KafkaError if the group is dead, or the member or its generation is invalid."""
         if self.state == DEAD:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         member = self.members.check(member_id, instance_id)
@@ -293,7 +314,7 @@ class ClassicGroup(RebalanceStateMachine):
             self._unsynced.discard(member_id)
 
     def _fail_pending_requests(self, member: ClassicMember, error: ErrorCode) -> None:
-        """Answer what waits."""
+        """Respond to the member's pending JoinGroup and SyncGroup with ``error``."""
         if member.joining is not None:
             self._events.append(SendResponse(member.joining, _join_error("", error)))
             self.members.set_joining(member, None)
@@ -301,9 +322,10 @@ class ClassicGroup(RebalanceStateMachine):
             self._events.append(SendResponse(member.syncing, {"error_code": error}))
             member.syncing = None
 
-    # ---- time
+    # ---- timeouts
 
     def tick(self, now: int) -> None:
+        """Handle the join timeout, the sync timeout and expired sessions, and compute the next ``deadline``."""
         if now < self.deadline:
             return
         if self._join_deadline <= now:
@@ -318,7 +340,7 @@ class ClassicGroup(RebalanceStateMachine):
             self._complete_if_joined(now)
         for member in [each for each in self.members.by_id.values() if each.deadline <= now]:
             if not member.is_new and (member.joining is not None or member.syncing is not None):
-                # It waits for us, not we for it. Its session goes on with the answer.
+                # The member is waiting for the coordinator. Its session restarts with the response.
                 member.deadline = NEVER
             elif member.deadline <= now and member.id in self.members.by_id:
                 self._remove(member.id, ErrorCode.UNKNOWN_MEMBER_ID)
@@ -331,14 +353,14 @@ class ClassicGroup(RebalanceStateMachine):
         )
 
     def release(self) -> list[tuple[str, object]]:
-        """The JoinGroup requests that wait, with their members' ids: the group does not answer them any more."""
+        """Return the pending JoinGroup requests with their member ids. The group will not respond to them."""
         waiting = [(member.id, member.joining) for member in self.members.by_id.values() if member.joining is not None]
         for member in self.members.by_id.values():
             self.members.set_joining(member, None)
         return waiting
 
     def close(self, error: ErrorCode) -> None:
-        """This broker coordinates the group no longer, or the group is being deleted: whoever waits is told."""
+        """Fail all pending requests, because the coordinator has moved or the group is being deleted."""
         for member in self.members.by_id.values():
             self._fail_pending_requests(member, error)
         self._previous_state = self.state
@@ -346,28 +368,28 @@ class ClassicGroup(RebalanceStateMachine):
         self.deadline = NEVER
 
     def reopen(self) -> None:
-        """The group could not be deleted."""
+        """Undo ``close`` after the deletion of the group has failed."""
         self.state = self._previous_state
 
     def rebalance(self, now: int) -> None:
-        """Every member has to join again."""
+        """Start a rebalance, so that every member has to rejoin."""
         self._rebalance(now)
 
-    # ---- for administrators
+    # ---- administration
 
     def consumes(self, topic: str) -> bool:
-        """Whether the offsets of ``topic`` are in use. A group of consumers that cannot be understood may use any."""
+        """Return whether the offsets of ``topic`` are in use. Consumers with unreadable metadata may use any topic."""
         return self.protocol_type == CONSUMER if self.subscribed is None else topic in self.subscribed
 
     @property
     def expires(self) -> bool:
-        """Whether offsets that are not in use may expire now."""
+        """Whether unused offsets may expire now."""
         return (
             self.protocol_type is None or self.state == EMPTY or (self.state == STABLE and self.subscribed is not None)
         )
 
     def describe_group(self) -> Message:
-        """A ``DescribedGroup``."""
+        """Return the group's ``DescribedGroup`` entry."""
         stable = self.state == STABLE
         return {
             "group_id": self.id,
@@ -389,5 +411,5 @@ class ClassicGroup(RebalanceStateMachine):
 
 
 def _join_error(member_id: str, error: ErrorCode) -> Message:
-    """The answer to a JoinGroup that fails."""
+    """Return the response to a failed JoinGroup."""
     return {"error_code": error, "member_id": member_id}

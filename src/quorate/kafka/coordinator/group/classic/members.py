@@ -1,15 +1,15 @@
-"""The members of one classic group: who leads, which protocols all of them support, who waits for the next generation."""
+"""The members of a classic group, with their leader, their common protocols and their pending JoinGroup requests."""
 
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 Protocols = tuple[tuple[str, bytes], ...]
-"""What a member supports, the one it likes best first: (name, metadata), the metadata opaque."""
+"""A member's protocols in order of preference, each as its name and opaque metadata."""
 
 NEVER = 1 << 63
 
 
 class ClassicMember:
-    """Timeouts are in milliseconds, ``deadline`` is in nanoseconds of the monotonic clock."""
+    """A member of a classic group. Timeouts are milliseconds. ``deadline`` is nanoseconds of the monotonic clock."""
 
     __slots__ = (
         "assignment",
@@ -39,7 +39,7 @@ class ClassicMember:
     ) -> None:
         self.id = id
         self.instance_id = instance_id
-        """``group.instance.id`` of a static member."""
+        """The ``group.instance.id`` of a static member."""
         self.client_id = client_id
         self.host = host
         self.rebalance_timeout = rebalance_timeout
@@ -47,12 +47,12 @@ class ClassicMember:
         self.protocols = protocols
         self.assignment = assignment
         self.joining: object = None
-        """The JoinGroup request that waits for its answer, None without one; ``syncing``: likewise the SyncGroup request."""
+        """The pending JoinGroup request, or None. ``syncing`` is the pending SyncGroup request."""
         self.syncing: object = None
         self.is_new = False
-        """It has not got its member id yet, or no generation since: if it gives up, the group learns of it only by time."""
+        """True until the member is part of a generation. If it gives up before that, only a timeout reveals it."""
         self.deadline = NEVER
-        """When its session ends."""
+        """The time at which its session expires."""
 
     def metadata(self, protocol: str | None) -> bytes:
         for name, metadata in self.protocols:
@@ -62,17 +62,20 @@ class ClassicMember:
 
 
 class ClassicMembers:
-    """In the order in which they came. Change a member's protocols and its ``joining`` only by the methods here, which count them."""
+    """The members of a group, in the order in which they joined.
+
+    Change a member's ``protocols`` and ``joining`` only through these methods, which keep counts of them.
+    """
 
     __slots__ = ("_supported", "by_id", "joining", "leader", "static")
 
     def __init__(self) -> None:
         self.by_id: dict[str, ClassicMember] = {}
         self.static: dict[str, str] = {}
-        """Member ids by ``group.instance.id``."""
+        """Member ids, by ``group.instance.id``."""
         self.leader: str | None = None
         self.joining = 0
-        """How many have a JoinGroup request that waits."""
+        """The number of members with a pending JoinGroup request."""
         self._supported: dict[str, int] = {}
 
     def __len__(self) -> int:
@@ -90,7 +93,7 @@ class ClassicMembers:
         self.set_joining(member, request)
 
     def remove(self, member_id: str) -> ClassicMember | None:
-        """Without its answers: answer what waits before. None if there is no such member."""
+        """Remove and return a member, or None if it is unknown. Respond to its pending requests first."""
         member = self.by_id.pop(member_id, None)
         if member is None:
             return None
@@ -103,7 +106,7 @@ class ClassicMembers:
         return member
 
     def rename(self, member: ClassicMember, member_id: str) -> None:
-        """A static member came back under a new member id."""
+        """Give a new member id to a static member that has rejoined."""
         assert member.instance_id is not None
         del self.by_id[member.id]
         if self.leader == member.id:
@@ -118,17 +121,17 @@ class ClassicMembers:
         self._count(protocols, 1)
 
     def set_joining(self, member: ClassicMember, request: object) -> None:
-        """``request``: the JoinGroup request that waits from now on; None when it has its answer."""
+        """Set the member's pending JoinGroup request, or None once it has its response."""
         self.joining += (request is not None) - (member.joining is not None)
         member.joining = request
 
     def supports_any(self, protocols: Protocols) -> bool:
-        """Whether all members support one of ``protocols``."""
+        """Return whether all members support one of ``protocols``."""
         supported, members = self._supported, len(self.by_id)
         return any(supported.get(name, 0) == members for name, _ in protocols)
 
     def choose_protocol(self) -> str:
-        """Of the protocols that all members support, the one that most of them like best. Raises ValueError without members."""
+        """Return the protocol that all members support and most of them prefer. Raises ValueError without members."""
         supported, members = self._supported, len(self.by_id)
         votes: dict[str, int] = {}
         for member in self.by_id.values():
@@ -139,7 +142,7 @@ class ClassicMembers:
         return max(votes, key=votes.__getitem__)
 
     def elect_joined(self) -> bool:
-        """See that the leader is one who joins the next generation; False if nobody does."""
+        """Make sure that the leader is a member that has rejoined. Return False if no member has."""
         if not self.joining:
             return False
         if self.leader is None or self.by_id[self.leader].joining is None:
@@ -147,7 +150,11 @@ class ClassicMembers:
         return True
 
     def check(self, member_id: str, instance_id: str | None) -> ClassicMember:
-        """Raises KafkaError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID if another one has taken the static member's place."""
+        """Return the member.
+
+        Raises:
+            KafkaError: UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID if another member has replaced the static member.
+        """
         if instance_id is not None:
             current = self.static.get(instance_id)
             if current is not None and current != member_id:
@@ -160,7 +167,7 @@ class ClassicMembers:
         return member
 
     def describe_members(self, protocol: str | None) -> list[Message]:
-        """For the leader's JoinGroup answer."""
+        """Return the member list for the leader's JoinGroup response."""
         return [
             {
                 "member_id": member.id,

@@ -1,12 +1,16 @@
-"""The generations of a classic group: how one ends, who belongs to the next, and what is kept of it.
+"""The rebalance of a classic group: how a generation ends, which members form the next, and what is stored of it.
 
 ::
 
-    Empty --join--> PreparingRebalance --all joined, or time is up--> CompletingRebalance --the leader's assignment is stored--> Stable
-      ^                  |        ^                                          |                                                     |
-      +--no member left--+        +---------- a member comes, goes, or changes its protocols, or the assignment fails ------------+
+    Empty               -> PreparingRebalance   a member joins
+    PreparingRebalance  -> CompletingRebalance  all members have rejoined, or the rebalance has timed out
+    PreparingRebalance  -> Empty                no member is left
+    CompletingRebalance -> Stable               the leader's assignment is stored
+    CompletingRebalance -> PreparingRebalance   a member joins, leaves or changes protocols, or the assignment fails
+    Stable              -> PreparingRebalance   a member joins, leaves or changes protocols
 
-Members join; the coordinator chooses a protocol that all of them support, and a leader; the leader assigns; every member fetches its part with SyncGroup.
+The members join. The coordinator chooses a protocol that all of them support, and a leader. The leader computes the
+assignment, and every member fetches its part with SyncGroup.
 """
 
 from random import Random
@@ -24,13 +28,13 @@ PREPARING_REBALANCE = "PreparingRebalance"
 COMPLETING_REBALANCE = "CompletingRebalance"
 STABLE = "Stable"
 DEAD = "Dead"
-"""Being deleted, or this broker coordinates it no longer."""
+"""The group is being deleted, or this broker is no longer its coordinator."""
 _STATIC_RECHECK_MIN = 1_000
-"""Milliseconds, at least, between two looks for static members. Clients may ask for a rebalance timeout of 0."""
+"""The minimum milliseconds between two checks for static members. Clients may request a rebalance timeout of 0."""
 
 
 class RebalanceStateMachine:
-    """What ``group.ClassicGroup`` is built on. Times come in as nanoseconds of the monotonic clock."""
+    """The state and the rebalance logic of ``ClassicGroup``. Times are nanoseconds of the monotonic clock."""
 
     __slots__ = (
         "_delay",
@@ -58,32 +62,33 @@ class RebalanceStateMachine:
         self.id = id
         self.state = EMPTY
         self.since = now
-        """When ``state`` began."""
+        """The time at which ``state`` began."""
         self.generation = 0
         self.protocol_type: str | None = None
-        """None of a group that only stores offsets."""
+        """None for a group that only stores offsets."""
         self.protocol: str | None = None
         self.members = ClassicMembers()
         self.pending: dict[str, int] = {}
-        """Ids of members that were sent back with them, and when they are forgotten."""
+        """The ids given out with MEMBER_ID_REQUIRED, each with the time at which it expires."""
         self.subscribed: frozenset[str] | None = None
-        """The topics that the members consume; None if they are no consumers, or cannot be understood."""
+        """The subscribed topics. None if the members are not consumers, or their metadata cannot be read."""
         self.deadline = NEVER
-        """When ``tick`` has something to do; that may prove too early, never too late."""
+        """The next time to call ``tick``. It may be too early, but never too late."""
         self._settings = settings
         self._random = random
         self._previous_state = DEAD
         """The state before ``state``."""
         self._delay = 0
-        """Milliseconds for which the first rebalance may still be put off."""
+        """Milliseconds by which the initial rebalance may still be delayed."""
         self._new_member_added = False
         self._join_deadline = NEVER
         self._sync_deadline = NEVER
         self._unsynced: set[str] = set()
-        """Members that have not asked for their assignment yet."""
+        """The members that have not sent SyncGroup yet."""
         self._events: list[Event] = []
 
     def drain(self) -> list[Event]:
+        """Return the events since the last call."""
         events = self._events
         self._events = []
         return events
@@ -91,7 +96,7 @@ class RebalanceStateMachine:
     # ---- the group's record
 
     def record(self, assignments: dict[str, bytes] | None = None) -> Message:
-        """``GroupMetadataValue`` without ``current_state_timestamp``; ``assignments`` if they are about to change."""
+        """Return the ``GroupMetadataValue`` without ``current_state_timestamp``, with new ``assignments`` if given."""
         protocol = self.protocol
         return {
             "protocol_type": self.protocol_type or "",
@@ -114,7 +119,10 @@ class RebalanceStateMachine:
         }
 
     def restore(self, now: int, value: Message, age: int) -> None:
-        """Take the state of the group's last record, whose state began ``age`` nanoseconds ago. Call ``start_sessions`` when all is loaded."""
+        """Restore the group from its last record, whose state began ``age`` nanoseconds ago.
+
+        Call ``start_sessions`` when the whole partition is loaded.
+        """
         self.generation = value["generation"]
         self.protocol_type = value["protocol_type"] or None
         self.protocol = value["protocol"]
@@ -140,7 +148,7 @@ class RebalanceStateMachine:
         self.subscribed = self._subscriptions()
 
     def start_sessions(self, now: int) -> None:
-        """The sessions of restored members begin."""
+        """Start the sessions of the restored members, and rebalance if the group is too large."""
         for member in self.members.by_id.values():
             self._renew_session(now, member)
         if len(self.members) > self._settings.max_size:
@@ -155,7 +163,7 @@ class RebalanceStateMachine:
             self._prepare_rebalance(now)
 
     def _prepare_rebalance(self, now: int) -> None:
-        """Every member has to join again."""
+        """Enter PreparingRebalance, in which every member has to rejoin."""
         if self.state == COMPLETING_REBALANCE:
             self._reset(now, ErrorCode.REBALANCE_IN_PROGRESS)
         self._unsynced.clear()
@@ -173,7 +181,7 @@ class RebalanceStateMachine:
             self._join_deadline = self._deadline_in(now, self._rebalance_timeout())
 
     def _complete_if_joined(self, now: int) -> None:
-        # The first rebalance of a group waits for its delay: more members may come.
+        # The initial rebalance waits for its whole delay, because more members may join.
         if self.state == PREPARING_REBALANCE and self._previous_state != EMPTY and self._all_joined():
             self._complete_join(now)
 
@@ -187,7 +195,7 @@ class RebalanceStateMachine:
             self._complete_join(now)
 
     def _complete_join(self, now: int) -> None:
-        """Begin the next generation with the members that have joined, and with static ones, which may be restarting."""
+        """Start the next generation with the members that have joined, and the static ones, which may be restarting."""
         self._join_deadline = NEVER
         members = self.members
         for member in [each for each in members.by_id.values() if each.joining is None and each.instance_id is None]:
@@ -200,7 +208,7 @@ class RebalanceStateMachine:
             self.protocol = None
             self.subscribed = self._subscriptions()
             self._enter(EMPTY, now)
-            # If this fails, the next coordinator finds members that soon time out.
+            # If this write fails, the next coordinator loads members that soon time out.
             self._events.append(StoreGroup(self.record(), lambda later, error: None))
             return
         self.protocol = members.choose_protocol()
@@ -217,7 +225,7 @@ class RebalanceStateMachine:
         self._sync_deadline = self._deadline_in(now, self._rebalance_timeout())
 
     def _reset(self, now: int, error: ErrorCode) -> None:
-        """The generation comes to nothing: members that wait for their assignment are told why."""
+        """Abandon the generation. Members that wait for their assignment get ``error``."""
         for member in self.members.by_id.values():
             member.assignment = b""
             if member.syncing is not None:
@@ -243,10 +251,10 @@ class RebalanceStateMachine:
         except RemoteProtocolError:
             return None
 
-    # ---- answers and times
+    # ---- responses and deadlines
 
     def _join_response(self, member: ClassicMember) -> Message:
-        """The answer to a JoinGroup; only the leader is told of the members."""
+        """Return a member's JoinGroup response. Only the leader gets the list of members."""
         leads = member.id == self.members.leader
         return {
             "generation_id": self.generation,

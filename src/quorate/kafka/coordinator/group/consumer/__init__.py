@@ -1,8 +1,11 @@
-"""Consumer groups of the newer protocol (KIP-848, ``group.protocol=consumer``): the coordinator assigns, and a rebalance stops nobody who keeps what it has.
+"""Groups of the consumer protocol (KIP-848, ``group.protocol=consumer``).
 
-* ``group`` is the state machine of a group, ``members`` of a member; ``assignors`` decide who gets what
-* ``topics`` are what groups see of the cluster
-* ``records`` are those of ``__consumer_offsets``
-* ``kafka.coordinator.group.handlers.consumer_group`` answers ConsumerGroupHeartbeat and ConsumerGroupDescribe
-* ``migration`` lets members of the classic protocol in, and turns classic groups into these and back
+The coordinator computes the assignment, and a rebalance does not interrupt members that keep their partitions.
+
+* ``group``: the state machine of a group, which starts and drives rebalances.
+* ``members``: a member, and its reconciliation with the target assignment.
+* ``assignors``: the server-side assignors.
+* ``topics``: resolves subscriptions against the cluster's topics.
+* ``records``: the record formats in ``__consumer_offsets``.
+* ``migration``: converts a classic group to a consumer group and back.
 """

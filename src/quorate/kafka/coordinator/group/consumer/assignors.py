@@ -1,23 +1,24 @@
-"""Who gets which partitions, decided by the coordinator (KIP-848). Pure functions.
+"""The server-side assignors of KIP-848, as pure functions.
 
-``uniform`` gives every member as many partitions as any other, and lets it keep what it has. ``range`` gives each member neighbouring partitions, the same numbers of every topic, so that
-topics that are partitioned alike can be joined.
+``uniform`` gives all members the same number of partitions, and moves as few as it can. ``range`` gives each member
+consecutive partitions, with the same numbers in every topic, so that co-partitioned topics can be joined.
 """
 
 from collections.abc import Callable, Mapping
 
 TopicIdPartition = tuple[bytes, int]
-"""Topic id and partition."""
+"""A topic id and a partition index."""
 PartitionSet = frozenset[TopicIdPartition]
 Subscriptions = Mapping[str, frozenset[bytes]]
-"""Topic ids by member."""
+"""The subscribed topic ids, by member id."""
 Assignor = Callable[[Subscriptions, Mapping[bytes, int], Mapping[str, PartitionSet]], dict[str, PartitionSet]]
-"""From the subscriptions, the number of partitions of each topic, and what each member was to have before."""
+"""Computes the target assignment from the subscriptions, the partition counts and the previous target assignment."""
 
 
 def uniform(
     subscriptions: Subscriptions, topics: Mapping[bytes, int], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
+    """Spread the partitions evenly, and keep them with their owners where possible (Kafka's ``UniformAssignor``)."""
     if not subscriptions:
         return {}
     all_partitions = [(topic, number) for topic in sorted(topics) for number in range(topics[topic])]
@@ -35,11 +36,11 @@ def uniform(
 def _assign_homogeneous(
     members: list[str], all_partitions: list[TopicIdPartition], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
-    """All members subscribe to the same topics: each has its quota."""
+    """Assign for members that all subscribe to the same topics: each gets its quota."""
     least, extra = divmod(len(all_partitions), len(members))
     free = dict.fromkeys(all_partitions)
     found: dict[str, list[TopicIdPartition]] = {}
-    # Those that had most keep the odd ones.
+    # The members that had the most partitions keep the remainder.
     for member in sorted(members, key=lambda member: -len(before.get(member, ()))):
         kept = [topic_partition for topic_partition in sorted(before.get(member, ())) if topic_partition in free][
             : least + (extra > 0)
@@ -61,7 +62,11 @@ def _assign_homogeneous(
 def _assign_heterogeneous(
     subscriptions: Subscriptions, all_partitions: list[TopicIdPartition], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
-    """Whoever has least among those that subscribe gets the next one; then partitions move as long as that makes two members more equal."""
+    """Assign for members with different subscriptions.
+
+    Each unowned partition goes to the subscriber with the fewest partitions. Then partitions move for as long as a move
+    improves the balance between two members.
+    """
     by_topic: dict[bytes, list[str]] = {}
     for member in sorted(subscriptions):
         for topic in subscriptions[member]:
@@ -100,6 +105,7 @@ def _assign_heterogeneous(
 def by_range(
     subscriptions: Subscriptions, topics: Mapping[bytes, int], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
+    """Give each subscriber of a topic a consecutive range of its partitions (Kafka's ``RangeAssignor``)."""
     found: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
     for topic in sorted(topics):
         members = [member for member in sorted(subscriptions) if topic in subscriptions[member]]
@@ -114,4 +120,4 @@ def by_range(
 
 
 ASSIGNORS: dict[str, Assignor] = {"uniform": uniform, "range": by_range}
-"""By the names that consumers ask for; the first one is the default."""
+"""The assignors, by the name that consumers request. The first is the default."""

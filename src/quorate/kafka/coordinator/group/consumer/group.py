@@ -1,7 +1,14 @@
-"""A consumer group (KIP-848): members say what they subscribe to, the coordinator assigns, and each heartbeat brings a member a step further. Without I/O.
+"""A consumer group (KIP-848), without I/O.
 
-Three epochs grow: the *group's* with every change of members, subscriptions or topics; the *assignment's* follows it; each *member's* follows that when the member has what it shall have.
-Nothing changes here before it is stored: a request gives :class:`GroupChanges`, and ``apply`` takes them when they are committed. Until then the group is *busy*, and the next request waits.
+Members report their subscriptions, the coordinator computes the target assignment, and each heartbeat moves a member
+one step towards it.
+
+There are three epochs. The *group epoch* grows with every change of members, subscriptions or topics. The *assignment
+epoch* follows it. A *member epoch* follows the assignment epoch once the member has revoked the partitions that it must
+give up.
+
+The group changes only after the change is stored. A request produces :class:`GroupChanges`, and ``apply`` takes them
+when they are committed. Until then the group is *busy*, and the next request waits.
 """
 
 from collections import deque
@@ -35,7 +42,7 @@ _RETRY_BACKOFF = 1_000 * MILLISECOND
 
 
 class GroupChanges:
-    """What becomes of a group. Members and targets that are None are gone; epochs that are None stay."""
+    """A pending update of a group. A member or target that is None is removed. An epoch that is None is unchanged."""
 
     __slots__ = ("assignment_epoch", "epoch", "members", "metadata_hash", "targets")
 
@@ -51,7 +58,7 @@ class GroupChanges:
 
 
 class MemberHeartbeat:
-    """A ConsumerGroupHeartbeat. None: as before."""
+    """A ConsumerGroupHeartbeat request. A field that is None is unchanged since the last heartbeat."""
 
     __slots__ = (
         "acls",
@@ -97,48 +104,50 @@ class MemberHeartbeat:
         self.assignor = assignor
         self.owned = owned
         self.classic = classic
-        """Of a JoinGroup, whose ``epoch`` is 0 if the member has no id yet."""
+        """Set if this stands for a JoinGroup. ``epoch`` is then 0 if the member has no id yet."""
         self.acls = acls
-        """None without an authorizer."""
+        """None if the broker has no authorizer."""
 
     @property
     def is_full(self) -> bool:
-        """It says everything, as a member does that joins, or that has missed an answer."""
+        """Whether this is a full request, which a member sends when it joins or has missed a response."""
         complete = self.rebalance_timeout is not None and self.owned is not None
         return self.epoch == 0 or (complete and (self.topics is not None or self.regex is not None))
 
 
 class ConsumerGroup:
+    """The members, epochs and target assignment of one consumer group."""
+
     protocol_type = CONSUMER
     pending: Mapping[str, int] = {}
-    """Nobody is sent back with an id."""
+    """Always empty, because a consumer group keeps no pending members."""
 
     def __init__(self, id: str, random: Random, now: int) -> None:
         self.id = id
         self.since = now
-        """When the last member left."""
+        """The time at which the last member left."""
         self.epoch = 1
         self.assignment_epoch = 0
         self.metadata_hash = 0
         self.members: dict[str, ConsumerGroupMember] = {}
         self.targets: dict[str, PartitionSet] = {}
         self.static: dict[str, str] = {}
-        """Member ids by ``group.instance.id``."""
+        """Member ids, by ``group.instance.id``."""
         self.busy = False
-        """A change is on its way to the log."""
+        """True while a change is being written to the log."""
         self.waiting: deque[Callable[[ErrorCode], None]] = deque()
-        """What is to be done when the group is not busy any more; it is told why if that never happens."""
+        """Actions to run when the group is no longer busy. Each gets an error code if the group is closed first."""
         self.deadline = NEVER
-        """When ``expired`` has something to tell; that may prove too early, never too late."""
+        """The next time to call ``expired``. It may be too early, but never too late."""
         self._owners: dict[TopicIdPartition, str] = {}
         self._acls: dict[str, MemberAcls] = {}
-        """Of members with a regular expression, as of their last heartbeats."""
+        """The ACLs of members that subscribe by regular expression, as of their last heartbeat."""
         self._sessions: dict[str, int] = {}
         self._revocations: dict[str, int] = {}
-        """Until when members have to give up partitions."""
+        """The deadline by which each member must revoke its partitions."""
         self._random = random
         self._topics_seen = -1
-        """The version of the topics that ``metadata_hash`` is known to be of."""
+        """The version of the topics for which ``metadata_hash`` is known to be current."""
         self._dead = False
 
     # ---- heartbeats
@@ -146,9 +155,17 @@ class ConsumerGroup:
     def heartbeat(
         self, now: int, heartbeat: MemberHeartbeat, topics: TopicResolver, session: int, max_size: int
     ) -> tuple[GroupChanges, ConsumerGroupMember]:
-        """What the heartbeat changes, and the member as it is then. Raises KafkaError.
+        """Return the changes that the heartbeat causes, and the member after these changes.
 
-        ``session``: milliseconds without a heartbeat after which the member is given up; ``max_size``: members.
+        Args:
+            now: Nanoseconds of the monotonic clock.
+            heartbeat: The request.
+            topics: The cluster's topics.
+            session: The session timeout in milliseconds.
+            max_size: The maximum number of members.
+
+        Raises:
+            KafkaError: The error for the response.
         """
         changes = GroupChanges()
         before = self._member(heartbeat, changes, max_size)
@@ -180,7 +197,7 @@ class ConsumerGroup:
         if epoch > self.assignment_epoch:
             target = self._assign(members, changes, topics)[member.id]
             changes.assignment_epoch = epoch
-        # What a member gives up in this very heartbeat, or has left behind, is free for it.
+        # A partition that the member revokes in this heartbeat, or held under its old id, is free for it.
         mine = {member.id, *changes.members}
         member = reconcile(
             member,
@@ -195,7 +212,7 @@ class ConsumerGroup:
         return changes, member
 
     def _member(self, heartbeat: MemberHeartbeat, changes: GroupChanges, max_size: int) -> ConsumerGroupMember:
-        """Whose heartbeat it is. Raises KafkaError."""
+        """Return the member that sent the heartbeat, or a new one. Raises KafkaError."""
         if heartbeat.classic is not None:
             return self._classic_member(heartbeat, changes, max_size)
         joins = heartbeat.epoch == 0
@@ -206,7 +223,8 @@ class ConsumerGroup:
                 if known.epoch != STATIC_LEAVE_EPOCH:
                     raise KafkaError(
                         ErrorCode.UNRELEASED_INSTANCE_ID,
-                        f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} cannot join the group because the instance id is owned by {known.id} member.",
+                        f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} cannot join "
+                        f"the group because the instance id is owned by {known.id} member.",
                     )
                 return self._take_over(known, heartbeat.member_id, changes)
             if not joins:
@@ -228,12 +246,13 @@ class ConsumerGroup:
             size = "greater" if heartbeat.epoch > known.epoch else "smaller"
             raise KafkaError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
-                f"The consumer group member has a {size} member epoch ({heartbeat.epoch}) than the one known by the group coordinator ({known.epoch}). The member must abandon all its partitions and rejoin.",
+                f"The consumer group member has a {size} member epoch ({heartbeat.epoch}) than the one known by the "
+                f"group coordinator ({known.epoch}). The member must abandon all its partitions and rejoin.",
             )
         return known
 
     def _classic_member(self, heartbeat: MemberHeartbeat, changes: GroupChanges, max_size: int) -> ConsumerGroupMember:
-        """Whose JoinGroup it is. Raises KafkaError."""
+        """Return the member that sent the JoinGroup, or a new one. Raises KafkaError."""
         new = heartbeat.epoch == 0
         if heartbeat.instance_id is None:
             known = self.members.get(heartbeat.member_id)
@@ -248,21 +267,22 @@ class ConsumerGroup:
         return known
 
     def _take_over(self, member: ConsumerGroupMember, member_id: str, changes: GroupChanges) -> ConsumerGroupMember:
-        """A static member has come back under a new member id."""
+        """Replace a static member that has rejoined under a new member id."""
         changes.members[member.id] = None
         changes.targets[member.id] = None
         changes.targets[member_id] = self.targets.get(member.id, NO_PARTITIONS)
         return member.rejoined(member_id)
 
     def _static(self, heartbeat: MemberHeartbeat) -> ConsumerGroupMember:
-        """Raises KafkaError."""
+        """Return the static member that sent the heartbeat. Raises KafkaError if it is unknown or fenced."""
         member = self.members.get(self.static.get(heartbeat.instance_id or "", ""))
         if member is None:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Instance id {heartbeat.instance_id} is unknown.")
         if member.id != heartbeat.member_id:
             raise KafkaError(
                 ErrorCode.FENCED_INSTANCE_ID,
-                f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} was fenced by member {member.id}.",
+                f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} was fenced by member "
+                f"{member.id}.",
             )
         return member
 
@@ -307,12 +327,12 @@ class ConsumerGroup:
         return found
 
     def assignor(self, members: Mapping[str, ConsumerGroupMember] | None = None) -> str:
-        """The one that most members ask for."""
+        """Return the name of the assignor that most members prefer."""
         preferred = [member.assignor for member in (members or self.members).values() if member.assignor in ASSIGNORS]
         return max(preferred, key=preferred.count) or "" if preferred else next(iter(ASSIGNORS))
 
     def leave(self, heartbeat: MemberHeartbeat) -> GroupChanges:
-        """Raises KafkaError."""
+        """Return the changes for a member that leaves. Raises KafkaError if it is unknown or fenced."""
         member = self.members.get(heartbeat.member_id) if heartbeat.instance_id is None else self._static(heartbeat)
         if member is None:
             raise self._unknown(heartbeat.member_id)
@@ -325,6 +345,7 @@ class ConsumerGroup:
         return changes
 
     def without(self, names: list[str]) -> GroupChanges:
+        """Return the changes that remove these members and bump the group epoch."""
         changes = GroupChanges()
         changes.members = dict.fromkeys(names)
         changes.targets = {name: None for name in names if name in self.targets}
@@ -333,7 +354,7 @@ class ConsumerGroup:
         return changes
 
     def apply(self, now: int, changes: GroupChanges) -> None:
-        """They are committed."""
+        """Apply changes that are committed."""
         for name in changes.members:
             old = self.members.get(name)
             if old is not None:
@@ -352,7 +373,7 @@ class ConsumerGroup:
                 continue
             self.members[name] = member
             if member.classic is not None and name not in self._sessions:
-                # It comes with a classic group.
+                # The member comes from an upgraded classic group.
                 self._renew_timers(now, member, 0)
             self._owners.update(dict.fromkeys(member.assigned | member.revoking, name))
             if member.instance_id is not None:
@@ -373,11 +394,11 @@ class ConsumerGroup:
 
     @property
     def has_new_protocol_member(self) -> bool:
-        """Somebody in it uses the newer protocol."""
+        """Whether any member uses the consumer protocol."""
         return any(member.classic is None for member in self.members.values())
 
     def supports(self, protocol_type: str, protocols: Iterable[str]) -> bool:
-        """Whether the classic members have one of ``protocols`` in common."""
+        """Return whether all classic members support one of ``protocols``."""
         common = [
             {name for name, _ in member.classic.protocols}
             for member in self.members.values()
@@ -386,7 +407,7 @@ class ConsumerGroup:
         return protocol_type == CONSUMER and any(all(name in each for each in common) for name in protocols)
 
     def classic_member(self, member_id: str, instance_id: str | None, generation: int | None) -> ConsumerGroupMember:
-        """Raises KafkaError."""
+        """Return a classic member. Raises KafkaError if it is unknown, fenced, or in another generation."""
         if instance_id is not None and self.static.get(instance_id, member_id) != member_id:
             raise KafkaError(ErrorCode.FENCED_INSTANCE_ID)
         member = self.members.get(member_id)
@@ -397,7 +418,11 @@ class ConsumerGroup:
         return member
 
     def classic_heartbeat(self, now: int, member: ConsumerGroupMember) -> None:
-        """Raises KafkaError: REBALANCE_IN_PROGRESS if the member has to join again, to give something up or to get it."""
+        """Renew a classic member's session.
+
+        Raises:
+            KafkaError: REBALANCE_IN_PROGRESS if the member must rejoin to revoke or receive partitions.
+        """
         self._renew_timers(now, member, 0)
         missing = self.targets.get(member.id, NO_PARTITIONS) - member.assigned
         released = member.state == UNRELEASED and not any(
@@ -408,7 +433,7 @@ class ConsumerGroup:
                 self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
-    # ---- time
+    # ---- timeouts
 
     def _renew_timers(self, now: int, member: ConsumerGroupMember, session: int) -> None:
         if member.classic is not None:
@@ -420,12 +445,12 @@ class ConsumerGroup:
             self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
 
     def start_sessions(self, now: int, session: int) -> None:
-        """The sessions of loaded members begin."""
+        """Start the sessions of the members that were loaded from the log."""
         for member in self.members.values():
             self._renew_timers(now, member, session)
 
     def expired(self, now: int) -> GroupChanges | None:
-        """Members that are silent for too long, or keep what they should give up, are gone."""
+        """Return the changes that remove members whose session or revocation has timed out, or None."""
         timers = (self._sessions, self._revocations)
         overdue = dict.fromkeys(name for due in timers for name, when in due.items() if when <= now)
         present = [name for name in overdue if name in self.members]
@@ -435,7 +460,7 @@ class ConsumerGroup:
         for name in overdue.keys() - present:
             self._acls.pop(name, None)
         for name in present:
-            # In case it cannot be stored.
+            # Expire it again later, in case the removal cannot be stored.
             self._sessions[name] = now + _RETRY_BACKOFF
         self.deadline = min((when for due in timers for when in due.values()), default=NEVER)
         return self.without(present) if present else None
@@ -445,7 +470,7 @@ class ConsumerGroup:
         self.deadline = min(self.deadline, when)
         return when
 
-    # ---- as any group
+    # ---- the interface shared with classic groups
 
     @property
     def state(self) -> str:
@@ -460,21 +485,22 @@ class ConsumerGroup:
 
     @property
     def idle(self) -> bool:
-        """Nobody is in it, or about to be."""
+        """Whether the group has no members, and none that are about to join."""
         return not (self.members or self.busy or self.waiting or self._dead)
 
     @property
     def expires(self) -> bool:
-        """Whether offsets that are not in use may expire now."""
+        """Whether unused offsets may expire now."""
         return not self.busy
 
     def consumes(self, topic: str) -> bool:
+        """Return whether the offsets of ``topic`` are in use. A regular expression counts for every topic."""
         return any(topic in member.topics or member.regex for member in self.members.values())
 
     def check_commit(
         self, now: int, member_id: str, instance_id: str | None, epoch: int, *, transactional: bool = False
     ) -> None:
-        """Raises KafkaError."""
+        """Raise KafkaError unless the member may commit offsets."""
         if self._dead:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         anonymous = epoch < 0 and not member_id and instance_id is None
@@ -485,7 +511,7 @@ class ConsumerGroup:
         self._check_epoch(member_id, epoch, ErrorCode.ILLEGAL_GENERATION if old else ErrorCode.STALE_MEMBER_EPOCH)
 
     def check_fetch(self, member_id: str | None, epoch: int) -> None:
-        """Whether who says to be that member may read offsets. Raises KafkaError."""
+        """Raise KafkaError unless a client with this member id and epoch may fetch offsets."""
         if member_id is not None or epoch >= 0:
             self._check_epoch(member_id or "", epoch, ErrorCode.STALE_MEMBER_EPOCH)
 
@@ -497,11 +523,12 @@ class ConsumerGroup:
             raise KafkaError(stale)
 
     def close(self, error: ErrorCode) -> None:
-        """This broker coordinates the group no longer, or the group is being deleted: whoever waits is told."""
+        """Fail all waiting requests, because the coordinator has moved or the group is being deleted."""
         self._dead = True
         self.deadline = NEVER
         while self.waiting:
             self.waiting.popleft()(error)
 
     def reopen(self) -> None:
+        """Undo ``close`` after the deletion of the group has failed."""
         self._dead = False

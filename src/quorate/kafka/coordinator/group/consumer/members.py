@@ -1,6 +1,8 @@
-"""A member of a consumer group (KIP-848), and how it comes from the partitions that it has to those that it shall have.
+"""A member of a consumer group (KIP-848), and the reconciliation of its assignment with its target assignment.
 
-The member first gives up what it shall not have any more, and says so; then it gets what others have given up. So no partition has two owners, and who is not concerned works on.
+The member first revokes the partitions that it must give up, and acknowledges that. Then it receives the partitions
+that other members have released. So no partition has two owners, and unaffected members keep consuming. Mirrors Kafka's
+``CurrentAssignmentBuilder``.
 """
 
 from collections.abc import Callable
@@ -9,24 +11,24 @@ from typing import Any, NamedTuple
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
 
 STABLE, UNREVOKED, UNRELEASED = range(3)
-"""It has what it shall have; it has to give something up; it waits for others to do so."""
+"""The member states: it has its target assignment; it must revoke partitions; it waits for others to release some."""
 
 LEAVE_EPOCH = -1
-"""The epoch with which a member leaves; ``STATIC_LEAVE_EPOCH``: a static one, which will be back."""
+"""The epoch with which a member leaves. A static member that will come back sends ``STATIC_LEAVE_EPOCH``."""
 STATIC_LEAVE_EPOCH = -2
 
 NO_PARTITIONS: PartitionSet = frozenset()
 
 
 class ClassicMemberMetadata(NamedTuple):
-    """What only members of the classic protocol say: milliseconds without a heartbeat after which one is given up, and names and metadata of its protocols."""
+    """The data that only classic members have: the session timeout (ms), and each protocol's name and metadata."""
 
     session_timeout: int
     protocols: tuple[tuple[str, bytes], ...]
 
 
 class ConsumerGroupMember:
-    """Never changed: ``replace`` makes another one."""
+    """An immutable member of a consumer group. ``replace`` returns a changed copy."""
 
     __slots__ = (
         "assigned",
@@ -66,36 +68,39 @@ class ConsumerGroupMember:
     ) -> None:
         self.id = id
         self.epoch = epoch
-        """Of the assignment that it has, 0 when it joins; ``previous_epoch``: of the one before, in case the answer was lost."""
+        """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` is kept in case a response is
+        lost.
+        """
         self.previous_epoch = previous_epoch
         self.state = state
         self.assigned = assigned
         self.revoking = revoking
-        """What it still has and must give up."""
+        """The partitions that it still owns and must revoke."""
         self.instance_id = instance_id
         self.rack = rack
         self.client_id = client_id
         self.host = host
         self.topics = topics
         self.regex = regex
-        """Topics whose names match it are subscribed, too."""
+        """The member also subscribes to the topics whose names match this expression."""
         self.rebalance_timeout = rebalance_timeout
-        """Milliseconds in which it has to give up what it shall not have."""
+        """Milliseconds within which it must revoke partitions."""
         self.assignor = assignor
         self.classic = classic
-        """None of a member with the newer protocol."""
+        """None for a member that uses the consumer protocol."""
 
     def replace(self, **changes: Any) -> "ConsumerGroupMember":
         values = {name: getattr(self, name) for name in self.__slots__}
         return ConsumerGroupMember(**{**values, **changes})
 
     def rejoined(self, id: str) -> "ConsumerGroupMember":
-        """It comes again, with nothing."""
+        """Return the member as it rejoins under ``id``: with epoch 0 and no partitions."""
         return self.replace(
             id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS, revoking=NO_PARTITIONS
         )
 
     def same(self, other: "ConsumerGroupMember | None", names: tuple[str, ...]) -> bool:
+        """Return whether ``other`` exists and has the same values in these fields."""
         return other is not None and all(getattr(self, name) == getattr(other, name) for name in names)
 
 
@@ -110,7 +115,7 @@ SUBSCRIPTION = (
     "assignor",
     "classic",
 )
-"""What a member says of itself; ``ASSIGNMENT``: what it has."""
+"""The fields that a member reports about itself. ``ASSIGNMENT`` lists the fields of its current assignment."""
 ASSIGNMENT = ("epoch", "previous_epoch", "state", "assigned", "revoking")
 
 
@@ -121,7 +126,15 @@ def reconcile(
     owned: PartitionSet | None,
     taken: Callable[[TopicIdPartition], bool],
 ) -> ConsumerGroupMember:
-    """The next step towards ``target``, which is of the assignment ``epoch``. ``owned``: what the member says it has, None if it says nothing; ``taken``: whether somebody has a partition."""
+    """Return the member after its next step towards the target assignment.
+
+    Args:
+        member: The member's current state.
+        epoch: The assignment epoch of ``target``.
+        target: The member's target assignment.
+        owned: The partitions that the member reports to own, or None if it reports nothing.
+        taken: Tells whether another member owns a partition.
+    """
     if member.state == STABLE and member.epoch == epoch:
         return member
     current = member.epoch

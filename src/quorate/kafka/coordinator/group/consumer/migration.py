@@ -1,7 +1,8 @@
-"""Members of the classic protocol in a group whose coordinator assigns, so that a rolling change of ``group.protocol`` stops nobody (KIP-848, "online migration").
+"""Online migration (KIP-848), which lets a rolling change of ``group.protocol`` run without stopping the group.
 
-A classic group becomes one of consumers when the first member with the newer protocol comes, and a classic one again when the last of them has gone. In between, a classic member is never the
-leader: JoinGroup takes it a step further, as a heartbeat does the others, and SyncGroup tells what it has.
+A classic group is upgraded to a consumer group when the first member of the consumer protocol joins. It is downgraded
+when the last such member has left. In between, a classic member is never the leader. Its JoinGroup reconciles it by one
+step, as a heartbeat does for the others, and SyncGroup returns its assignment (``handlers.mixed_membership``).
 """
 
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
@@ -17,7 +18,11 @@ _ASSIGNMENT_NEWEST = 3
 
 
 def upgrade(group: ClassicGroup, topics: TopicResolver) -> GroupChanges:
-    """What makes a new group of consumers out of ``group``. Raises RemoteProtocolError if its members are no consumers."""
+    """Return the changes that build a consumer group from a classic group.
+
+    Raises:
+        RemoteProtocolError: The members' metadata is not that of consumers.
+    """
     changes = GroupChanges()
     changes.epoch = changes.assignment_epoch = group.generation
     for each in group.members.by_id.values():
@@ -42,12 +47,12 @@ def upgrade(group: ClassicGroup, topics: TopicResolver) -> GroupChanges:
 
 
 def downgrade(group: ConsumerGroup, topics: TopicResolver) -> Message:
-    """``GroupMetadataValue`` of the classic group that ``group`` becomes, without the time."""
+    """Return the ``GroupMetadataValue`` of the classic group that ``group`` becomes, without the timestamp."""
     members = [(member, member.classic) for member in group.members.values() if member.classic is not None]
     protocol = next(name for name, _ in members[0][1].protocols if group.supports(CONSUMER, (name,)))
     return {
         "protocol_type": CONSUMER,
-        # Of those who have the last one, so that they are asked to join again, and not told that they are late.
+        # The highest epoch, so that members that have it are asked to rejoin instead of getting ILLEGAL_GENERATION.
         "generation": max(member.epoch for member, _ in members),
         "protocol": protocol,
         "leader": members[0][0].id,
@@ -68,7 +73,7 @@ def downgrade(group: ConsumerGroup, topics: TopicResolver) -> Message:
 
 
 def classic_assignment(member: ConsumerGroupMember, classic: ClassicMemberMetadata, topics: TopicResolver) -> bytes:
-    """As the leader of a classic group would tell the member."""
+    """Encode the member's assignment as the leader of a classic group would."""
     version = min(int.from_bytes(classic.protocols[0][1][:2]), _ASSIGNMENT_NEWEST)
     rows = [{"topic": name, "partitions": numbers} for name, numbers in topics.names(member.assigned).items()]
     return pack(_ASSIGNMENT[0], version, {"assigned_partitions": rows})

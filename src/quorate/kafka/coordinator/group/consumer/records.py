@@ -1,4 +1,4 @@
-"""The records of consumer groups in ``__consumer_offsets``, as Kafka writes them; a key's version says what the record is."""
+"""The records of consumer groups in ``__consumer_offsets``, in Kafka's format. A key's version is the record type."""
 
 from collections.abc import Iterable
 
@@ -14,7 +14,7 @@ from quorate.kafka.coordinator.writer import Records
 from quorate.kafka.protocol import Message, pack, unpack
 
 EPOCH, SUBSCRIBED, ASSIGNMENT_EPOCH, TARGET, CURRENT = 3, 5, 6, 7, 8
-"""Versions of keys: the group's epoch; what a member says of itself; the assignment's epoch; what a member shall have; what it has."""
+"""The key versions of the group epoch, member metadata, assignment epoch, target assignment and current assignment."""
 KINDS = (EPOCH, SUBSCRIBED, ASSIGNMENT_EPOCH, TARGET, CURRENT)
 
 _NAMES = {
@@ -33,6 +33,7 @@ def _record(kind: int, group: str, member: str | None, value: Message | None) ->
 
 
 def pack_changes(group: ConsumerGroup, changes: GroupChanges, wall_ms: int) -> Records:
+    """Return the records that store ``changes``, which are not yet applied to ``group``."""
     name = group.id
     found: Records = []
     for member_id, member in changes.members.items():
@@ -55,6 +56,7 @@ def pack_changes(group: ConsumerGroup, changes: GroupChanges, wall_ms: int) -> R
 
 
 def tombstones(group: ConsumerGroup) -> Records:
+    """Return the tombstones that delete the group and its members."""
     members = [
         _record(kind, group.id, member, None) for member in group.members for kind in (CURRENT, TARGET, SUBSCRIBED)
     ]
@@ -109,13 +111,13 @@ def unpack_partitions(rows: Iterable[Message]) -> PartitionSet:
 
 
 def group_of(kind: int, key: bytes) -> tuple[str, str]:
-    """The group and the member (or "") that a key names. Raises RemoteProtocolError."""
+    """Return the group id and the member id (or "") in a key. Raises RemoteProtocolError if it is malformed."""
     fields = unpack((f"{_NAMES[kind]}Key",), key)[2]
     return fields["group_id"], fields.get("member_id", "")
 
 
 def replay(group: ConsumerGroup, now: int, kind: int, member_id: str, value: bytes | None) -> None:
-    """Raises RemoteProtocolError."""
+    """Apply one record of the log to the group. Raises RemoteProtocolError if it is malformed."""
     changes = GroupChanges()
     fields = {} if value is None else unpack((f"{_NAMES[kind]}Value",), value)[2]
     member = group.members.get(member_id) or ConsumerGroupMember(member_id)

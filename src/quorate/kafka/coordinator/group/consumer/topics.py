@@ -1,4 +1,4 @@
-"""What a consumer group sees of the cluster's topics."""
+"""The resolution of a consumer group's subscriptions against the cluster's topics."""
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, lru_cache
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from quorate.kafka.security.authorizer import Authorizer
 
 REGEX_MAX = 1_000
-"""Characters."""
+"""The maximum length of a regular expression, in characters."""
 
 
 class MemberAcls(NamedTuple):
-    """Of one client."""
+    """The authorizer, principal and host that decide which topics a member may describe."""
 
     authorizer: "Authorizer"
     principal: str
@@ -31,9 +31,11 @@ class MemberAcls(NamedTuple):
 
 
 class TopicResolver:
+    """Resolves topic names, ids and regular expressions with the current metadata image."""
+
     def __init__(self, image: MetadataImage) -> None:
         self.version = 0
-        """Another one when topics may have come, gone, or got more partitions, or when access lists have changed."""
+        """Grows when topics may have been created, deleted or expanded, and when ACLs have changed."""
         self._image = image
 
     def partitions(self, topic_id: bytes) -> int:
@@ -42,10 +44,13 @@ class TopicResolver:
     def subscriptions(
         self, members: Iterable[ConsumerGroupMember], acls: Mapping[str, MemberAcls]
     ) -> dict[str, frozenset[bytes]]:
-        """The ids of topics that exist, by member id. Members mostly subscribe alike, so each subscription is resolved once.
+        """Return the ids of the existing topics that each member subscribes to, by member id.
 
-        A regular expression matches only topics that the member may describe. ``acls`` are not stored: a new coordinator assumes those of another member until the member's
-        first heartbeat, and corrects the assignment before it answers.
+        Most members have the same subscription, so each distinct one is resolved once.
+
+        A regular expression matches only topics that the member may describe. ``acls`` are not stored. A new
+        coordinator assumes another member's ACLs until this member's first heartbeat, and corrects the assignment
+        before it responds.
         """
         topics = self._image.topics
         assumed = next(iter(acls.values()), None)
@@ -67,14 +72,14 @@ class TopicResolver:
         }
 
     def resolve_partitions(self, rows: Iterable[Message]) -> PartitionSet:
-        """``rows``: partitions by their topics' names. Those that do not exist are left out."""
+        """Convert partitions listed by topic name to topic ids, omitting unknown topics."""
         topics = self._image.topics
         return frozenset(
             (topics[row["topic"]].id, number) for row in rows if row["topic"] in topics for number in row["partitions"]
         )
 
     def names(self, partitions: PartitionSet) -> dict[str, list[int]]:
-        """Partitions by their topics' names, of topics that still exist."""
+        """Return the partition indexes by topic name, omitting deleted topics."""
         topics = self._image.topic_ids
         found: dict[str, list[int]] = {}
         for topic, number in sorted(partitions):
@@ -83,7 +88,7 @@ class TopicResolver:
         return found
 
     def digest(self, members: Mapping[str, ConsumerGroupMember], acls: Mapping[str, MemberAcls]) -> int:
-        """Another number when a topic that one of ``members`` subscribes to comes, goes, gets more partitions, or is hidden from a member."""
+        """Return a hash that changes when a subscribed topic is created, deleted, expanded or hidden from a member."""
         subscriptions = self.subscriptions(members.values(), acls)
         found = sorted({topic for each in subscriptions.values() for topic in each})
         parts = [topic + self.partitions(topic).to_bytes(4) for topic in found]
@@ -98,9 +103,10 @@ class TopicResolver:
 
 @lru_cache(256)
 def matcher(regex: str) -> Callable[[str], object]:
-    """Tells whether a whole name matches. RE2 has the syntax of Kafka's engine, and needs linear time.
+    """Return a function that matches a whole name. RE2 has the syntax of Kafka's engine, and runs in linear time.
 
-    Raises KafkaError: INVALID_REGULAR_EXPRESSION.
+    Raises:
+        KafkaError: INVALID_REGULAR_EXPRESSION.
     """
     try:
         return Regex(regex, max_length=REGEX_MAX).fullmatch

@@ -1,4 +1,4 @@
-"""DescribeGroups, ListGroups and DeleteGroups."""
+"""DescribeGroups (versions 0 to 6), ListGroups (0 to 5, KIP-518) and DeleteGroups (0 to 3, KIP-229)."""
 
 from functools import partial
 
@@ -10,12 +10,14 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 GROUP_OPERATIONS = 3400
-"""Bits of all operations on a group: without an authorizer everybody may do everything."""
+"""The bits of all operations on a group. Without an authorizer, every operation is allowed."""
 _MISSING_IS_ERROR = 6
-"""From this version of DescribeGroups on, a group that does not exist is an error, and not a dead group."""
+"""From this version of DescribeGroups on, an unknown group is an error instead of a group in the state Dead."""
 
 
 class GroupAdminApis:
+    """The handlers that describe, list and delete groups."""
+
     def __init__(self, shards: CoordinatorShards[GroupShard]) -> None:
         self._shards = shards
 

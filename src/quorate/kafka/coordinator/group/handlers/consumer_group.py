@@ -1,4 +1,4 @@
-"""ConsumerGroupHeartbeat and ConsumerGroupDescribe: from their messages to the group and back."""
+"""ConsumerGroupHeartbeat and ConsumerGroupDescribe (versions 0 and 1, KIP-848)."""
 
 from functools import partial
 
@@ -17,13 +17,15 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 FEATURE = "group.version"
-"""From level 1 on, the cluster has such groups."""
+"""The feature that enables consumer groups, from level 1 on."""
 GROUP_OPERATIONS = 3400
 _OWN_ID = 1
-"""From this version of ConsumerGroupHeartbeat on, members choose their ids."""
+"""From this version of ConsumerGroupHeartbeat on, members generate their own ids (KIP-1082)."""
 
 
 class ConsumerGroupApis:
+    """The handlers of the consumer protocol."""
+
     def __init__(
         self,
         env: Environment,
@@ -53,7 +55,8 @@ class ConsumerGroupApis:
             if heartbeat.epoch == 0:
                 group = shard.consumer_group(name)
             elif heartbeat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
-                # It was silent for so long that the group went back to the classic protocol. GROUP_ID_NOT_FOUND, as Kafka has it, would end the consumer.
+                # The member was silent for so long that the group was downgraded to the classic protocol. Kafka's
+                # GROUP_ID_NOT_FOUND would be fatal for the consumer.
                 raise KafkaError(
                     ErrorCode.UNKNOWN_MEMBER_ID, f"Member {heartbeat.member_id} is not a member of group {name}."
                 )
@@ -146,7 +149,7 @@ class ConsumerGroupApis:
         }
 
     def _named(self, partitions: PartitionSet) -> Message:
-        """Of topics that still exist."""
+        """Return the partitions with their topic names, omitting deleted topics."""
         topics = self._image.topics
         return {
             "topic_partitions": [
@@ -157,7 +160,7 @@ class ConsumerGroupApis:
 
 
 def _parse_heartbeat(request: Request) -> MemberHeartbeat:
-    """Raises KafkaError."""
+    """Validate and convert the request. Raises KafkaError if it is invalid."""
     message = request.message
     epoch, member_id = message["member_epoch"], message["member_id"]
     for name in ("group_id", "instance_id", "rack_id"):
@@ -210,7 +213,7 @@ def _parse_heartbeat(request: Request) -> MemberHeartbeat:
 
 
 def _existing_group(shard: GroupShard, name: str, kind: str = "Group") -> ConsumerGroup:
-    """Raises KafkaError."""
+    """Return the consumer group. Raises KafkaError (GROUP_ID_NOT_FOUND) if it is missing or classic."""
     group = shard.groups.get(name)
     if group is None:
         raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"{kind} {name} not found.")

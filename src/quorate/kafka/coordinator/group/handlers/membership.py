@@ -1,4 +1,7 @@
-"""JoinGroup, SyncGroup, Heartbeat and LeaveGroup: from their messages to the group and back."""
+"""The membership requests of the classic protocol, including static membership (KIP-345).
+
+JoinGroup (versions 0 to 9), SyncGroup (0 to 5), Heartbeat (0 to 4) and LeaveGroup (0 to 5).
+"""
 
 from functools import partial
 
@@ -18,14 +21,16 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 
 NAME_MAX = 249
-"""Characters of a ``group.instance.id``, as Kafka's clients have it, and of a protocol's name and type."""
+"""The maximum characters of a ``group.instance.id``, as in Kafka's clients, and of a protocol's name and type."""
 CLIENT_ID_MAX = 255
-"""Characters of a client id that are kept, and begin the member's id."""
+"""The number of characters of a client id that are kept. They are the prefix of the member id."""
 _PROTOCOL_NAMED_FROM = 5
-"""From this version of SyncGroup on, members say which protocol they think was chosen."""
+"""From this version of SyncGroup on, a member names the protocol that it expects (KIP-559)."""
 
 
 class MembershipApis:
+    """The handlers of JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
+
     def __init__(
         self, env: Environment, settings: GroupSettings, topics: TopicResolver, shards: CoordinatorShards[GroupShard]
     ) -> None:
@@ -43,13 +48,13 @@ class MembershipApis:
         }
 
     def _shard(self, group_id: str) -> GroupShard:
-        """Raises KafkaError."""
+        """Return the group's shard. Raises KafkaError if the id is empty or the shard is not available here."""
         if not group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
         return self._shards.for_key(group_id)
 
     def _group(self, group_id: str) -> tuple[GroupShard, Group]:
-        """A group that exists. Raises KafkaError."""
+        """Return an existing group with its shard. Raises KafkaError otherwise."""
         shard = self._shard(group_id)
         group = shard.groups.get(group_id)
         if group is None:
@@ -76,12 +81,12 @@ class MembershipApis:
         shard.process_events(group)
 
     def rejoin(self, request: Request, member_id: str) -> None:
-        """The group that the member waited in is another one now."""
+        """Handle a pending JoinGroup again, after its group was upgraded to a consumer group."""
         request.message["member_id"] = member_id
         self.join(request)
 
     def _read_join(self, request: Request) -> JoinRequest:
-        """Raises KafkaError."""
+        """Validate and convert the request. Raises KafkaError if it is invalid."""
         header, message = request.header, request.message
         session, rebalance = message["session_timeout_ms"], message["rebalance_timeout_ms"]
         if not message["group_id"]:
@@ -145,7 +150,7 @@ class MembershipApis:
             )
             shard.process_events(group)
         except KafkaError as error:
-            # Members need not know that their coordinator is new.
+            # Members need not notice that the coordinator has moved and is still loading.
             code = ErrorCode.NONE if error.code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else error.code
         request.respond({"error_code": code})
 

@@ -20,10 +20,10 @@ from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
 
 BATCHED_LEAVE_FROM = 3
-"""From this version of LeaveGroup on, several members may leave at once."""
+"""From this version of LeaveGroup on, several members can leave in one request."""
 
 Leaving = list[tuple[str, str | None]]
-"""Member id and ``group.instance.id`` of each."""
+"""The member id and ``group.instance.id`` of each member that leaves."""
 
 
 def respond_to_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
@@ -38,7 +38,10 @@ def respond_to_leave(request: Request, leaving: Leaving, codes: list[ErrorCode])
 
 
 class MixedMembership:
-    """JoinGroup, SyncGroup, Heartbeat and LeaveGroup of a group whose coordinator assigns; each is called when the group is free."""
+    """The classic membership requests on a consumer group.
+
+    Each method is called when the group is not busy. ``code`` is an error if the group was closed first.
+    """
 
     def __init__(self, env: Environment, settings: GroupSettings, topics: TopicResolver) -> None:
         self._env = env
@@ -84,7 +87,7 @@ class MixedMembership:
             shard.process_events(group)
 
     def _as_heartbeat(self, join: JoinRequest, member_id: str, *, new: bool) -> MemberHeartbeat:
-        """Raises KafkaError."""
+        """Convert a JoinGroup to a heartbeat. Raises KafkaError if its subscription cannot be read."""
         try:
             subscription = unpack(SUBSCRIPTION_SCHEMA, join.protocols[0][1])[2]
         except RemoteProtocolError:
@@ -163,6 +166,6 @@ class MixedMembership:
 
 
 def _check(code: ErrorCode) -> None:
-    """Raises KafkaError."""
+    """Raise KafkaError if ``code`` is an error."""
     if code:
         raise KafkaError(code)

@@ -1,4 +1,4 @@
-"""OffsetCommit and TxnOffsetCommit: from their messages to the shards' offsets."""
+"""OffsetCommit (versions 2 to 10) and TxnOffsetCommit (0 to 6; KIP-447, KIP-890)."""
 
 from collections.abc import Callable
 from functools import partial
@@ -16,18 +16,23 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 _UNKNOWN_GROUP = 9
 """From this version of OffsetCommit on, clients understand GROUP_ID_NOT_FOUND."""
 _BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
-"""From these versions on, topics go by their ids."""
+"""From these versions on, requests identify topics by id."""
 _TV2_FROM = 5
-"""From this version of TxnOffsetCommit on, the producer follows ``transaction.version`` 2, and has not added the group to its transaction."""
+"""From this version of TxnOffsetCommit on, the producer uses ``transaction.version`` 2.
+
+It has then not added the group to its transaction.
+"""
 _METADATA_BYTES = 32_767
 
 Offsets = list[tuple[Key, CommittedOffset]]
 
 _TIMESTAMP_MAX = (1 << 63) - 1
-"""The last millisecond that a record can name."""
+"""The largest timestamp that a record can hold, in milliseconds."""
 
 
 class OffsetCommitApis:
+    """The handlers of OffsetCommit and TxnOffsetCommit."""
+
     def __init__(
         self,
         env: Environment,
@@ -105,7 +110,7 @@ class OffsetCommitApis:
             )
 
     def _read(self, request: Request, now: int, expiry: int) -> tuple[Offsets, Callable[[ErrorCode], None]]:
-        """The offsets that can be committed, and how to answer when it is known what became of them."""
+        """Return the valid offsets of the request, and a function that responds with the result of their commit."""
         message = request.message
         group_id = message["group_id"]
         by_id = request.header.version >= _BY_ID[request.header.api]
@@ -143,7 +148,11 @@ class OffsetCommitApis:
         return offsets, respond
 
     def _check(self, shard: GroupShard, message: Message, unknown: ErrorCode, *, transactional: bool) -> None:
-        """Whether who asks may commit offsets of that group; one without a generation makes it. Raises KafkaError: ``unknown`` if there is no such group."""
+        """Check that the client may commit offsets for the group. A commit without a generation creates the group.
+
+        Raises:
+            KafkaError: The group's error, or ``unknown`` if there is no such group.
+        """
         generation = message["generation_id_or_member_epoch"]
         group = shard.groups.get(message["group_id"])
         if group is None:
@@ -161,7 +170,7 @@ class OffsetCommitApis:
 
 
 def _verification_error(code: ErrorCode, version: int) -> ErrorCode:
-    """What a client of that version of TxnOffsetCommit is told when the transaction's coordinator refuses."""
+    """Translate an error of the transaction coordinator for this version of TxnOffsetCommit."""
     if code == ErrorCode.TRANSACTION_ABORTABLE and version < 4:
         return ErrorCode.INVALID_TXN_STATE
     if code == ErrorCode.NETWORK_EXCEPTION:

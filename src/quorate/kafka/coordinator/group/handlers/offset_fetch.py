@@ -1,4 +1,4 @@
-"""OffsetFetch and OffsetDelete: what groups have committed."""
+"""OffsetFetch (versions 1 to 10; KIP-447, KIP-709) and OffsetDelete (version 0, KIP-496)."""
 
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
@@ -11,16 +11,18 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 BY_ID = 10
-"""From this version of OffsetFetch on, topics go by their ids."""
+"""From this version of OffsetFetch on, requests identify topics by id."""
 _BATCHED_FROM = 8
-"""From this version of OffsetFetch on, it asks for several groups."""
+"""From this version of OffsetFetch on, a request has several groups."""
 _MEMBERS = 9
-"""From this version of OffsetFetch on, members of the newer protocol say who they are."""
+"""From this version of OffsetFetch on, members of the consumer protocol send their id and epoch."""
 _GROUP_ERRORS = 2
-"""From this version of OffsetFetch on, its answer has room for an error of the whole group."""
+"""From this version of OffsetFetch on, the response has an error code for the whole group."""
 
 
 class OffsetFetchApis:
+    """The handlers of OffsetFetch and OffsetDelete."""
+
     def __init__(self, image: MetadataImage, shards: CoordinatorShards[GroupShard]) -> None:
         self._image = image
         self._shards = shards
@@ -50,7 +52,7 @@ class OffsetFetchApis:
         request.respond(response)
 
     def _fetch(self, message: Message, version: int, stable: bool) -> Message:
-        """The offsets of one group; ``topics`` None: all of them."""
+        """Return the response entry of one group. If the request's ``topics`` is None, it has all of them."""
         group_id = message["group_id"]
         try:
             shard = self._shards.for_key(group_id)
