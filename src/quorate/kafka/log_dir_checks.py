@@ -92,9 +92,7 @@ class StorageDirectories:
         self.metadata = folders[config.metadata_dir] if config.controller else None
 
     def format_metadata_folder(self, failed: Callable[[str], None]) -> None:
-        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so because it is a log
-        directory.
-        """
+        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so as a log directory."""
         folder = self.metadata
         if folder is None or folder.path in self._found or (self._config.broker and folder in self.logs):
             return

@@ -86,7 +86,7 @@ class Kafka(Workload):
     )
     SLOW_JOBS = ("offset expiry by offsets.retention.minutes",)
     EXPECTED_AT_START = (
-        "is silent and fenced",
+        "its session has expired",
         "this leader may have lost records; it compares logs",
     )
 

@@ -107,9 +107,7 @@ class FetchSession:
         """The session epoch of the next request."""
         self.follower = follower
         self.eager = False
-        """True for a follower that consumers read from. It gets a new high watermark immediately, even without
-        records.
-        """
+        """True for a follower that consumers read from. It gets each new high watermark immediately."""
         self.by_id = by_id
         """True if the client identifies topics by id (Fetch version 13 and later)."""
         self.cached_partitions: dict[Key, CachedPartition] = {}

@@ -134,9 +134,7 @@ class ProduceApi:
         requested: ProduceRequest,
         until: int,
     ) -> bool:
-        """Validate and append one batch. Return False if validation must continue in a later turn. Raises
-        KafkaError.
-        """
+        """Validate and append one batch. Return False if validation needs another turn. Raises KafkaError."""
         topic = produced.topic
         if isinstance(topic, bytes):
             known = self.replicas.image.topic_ids.get(topic)

@@ -26,8 +26,9 @@ NEVER = -1
 
 
 class BrokerSession:
-    """One broker's session. ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect to the next
-    contact.
+    """One broker's session.
+
+    ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect until the next contact.
     """
 
     __slots__ = ("deadline", "dropped")

@@ -61,9 +61,7 @@ class MetadataFetchApis:
         self._bytes = 0
         self._waiting: dict[_DelayedFetch, None] = {}
         self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
-        """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty if there is no such
-        log.
-        """
+        """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty without such a log."""
         self._snapshot: tuple[int, bytes] = (-1, b"")
         """The end offset and the data of the cached snapshot."""
 

@@ -166,8 +166,9 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
 
 
 def _last_leader(old: PartitionState, leader: int, target: _Target, rules: ChangeRules) -> tuple[int, ...]:
-    """Return the last known leader of a leaderless partition, or another complete replica if it is unknown or
-    removed.
+    """Return the last known leader of a leaderless partition.
+
+    If that leader is unknown or was removed, return another replica that has all committed records.
     """
     if leader != NO_LEADER or not rules.elr:
         return ()

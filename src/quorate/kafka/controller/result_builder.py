@@ -1,6 +1,4 @@
-"""Collects the metadata records that one request produces, like Kafka's ``ControllerResult``. The image is not
-changed.
-"""
+"""Collects the metadata records of one request, like Kafka's ``ControllerResult``. The image is not changed."""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from random import Random

@@ -119,9 +119,7 @@ class QuorumController:
         self._balance_at = NEVER
 
     def catch_up(self, then: Callable[[], None]) -> None:
-        """Call ``then`` when this member's image has all changes that were acknowledged before, or the read has
-        failed.
-        """
+        """Call ``then`` when this member's image has all changes acknowledged so far, or the read has failed."""
         self.replica.read(_Read(lambda _: then()))
 
     # ---- requests, on the leader
@@ -363,9 +361,7 @@ class QuorumController:
         return ahead
 
     def _begin(self, initial_state: bytes) -> None:
-        """Initialize a new cluster from the snapshot ``initial_state``, or with the bootstrap records if that is
-        empty.
-        """
+        """Initialize a new cluster from the snapshot ``initial_state``, or with the bootstrap records if empty."""
         if not self.replica.leading or self.image.offset >= 0 or self._ahead is not None:
             return
         ahead = self._take_over()

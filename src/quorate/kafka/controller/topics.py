@@ -118,9 +118,7 @@ def _create(builder: ResultBuilder, wanted: Message, left: int) -> tuple[Message
 
 
 def new_id(builder: ResultBuilder) -> bytes:
-    """Return an unused random UUID (version 4). Its text never starts with ``-``, which tools would read as an
-    option.
-    """
+    """Return an unused random UUID (version 4). Its text never starts with ``-``, which looks like an option."""
     while True:
         drawn = bytearray(builder.random.randbytes(16))
         drawn[6] = drawn[6] & 0x0F | 0x40

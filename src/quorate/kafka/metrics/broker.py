@@ -1,6 +1,4 @@
-"""A broker's metrics, from Kafka's kafka.server, kafka.network, kafka.log, kafka.cluster and
-kafka.coordinator.group.
-"""
+"""A broker's metrics: kafka.server, kafka.network, kafka.log, kafka.cluster and kafka.coordinator.group."""
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator

@@ -1,5 +1,4 @@
-"""The metadata quorum, which takes the place of KRaft: a Multi-Paxos group of controllers, and the brokers that follow
-it.
+"""The metadata quorum, which replaces KRaft: a Multi-Paxos group of controllers, and the brokers that follow it.
 
 * ``member``: a node that is a controller. ``observer``: a node that is only a broker.
 * ``listener``: the requests on the controller listener. ``authentication``: its SASL login and authorization.

@@ -64,9 +64,7 @@ class ReplicaLog(Protocol):
 
     @property
     def repair_offset(self) -> int:
-        """The offset at which the repair of a damaged log begins. The records before it are valid, as far as is
-        known.
-        """
+        """The offset at which a repair begins. The records before it are valid, as far as is known."""
 
     @property
     def truncating(self) -> bool:
@@ -159,9 +157,7 @@ class ProposeIsr:
 
 
 class Poll:
-    """An event: call ``Partition.tick`` again soon, because the replica waits for something that causes no other
-    call.
-    """
+    """An event: call ``Partition.tick`` again soon. The replica waits for something that causes no other call."""
 
     __slots__ = ()
 

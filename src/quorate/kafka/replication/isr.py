@@ -40,9 +40,7 @@ OUTDATED = frozenset(
         ErrorCode.NEW_LEADER_ELECTED,
     )
 )
-"""The errors that mean that the controller has newer state. The proposal counts as pending until that metadata
-arrives.
-"""
+"""The errors that mean that the controller has newer state. The proposal stays pending until that state arrives."""
 
 
 class LeaderState:

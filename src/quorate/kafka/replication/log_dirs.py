@@ -53,8 +53,9 @@ class ReplicaOwner(Protocol):
 
 
 def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
-    """Put the directory with the most recent log last. A longer log may end with records that the other one
-    truncated.
+    """Put the directory with the most recent log last.
+
+    Length alone does not decide: a longer log may end with records that the other one has truncated.
     """
     logs = {each: each.logs[key] for each in directories}
     epochs = {each: found.epochs.epoch_of(found.end_offset - 1) for each, found in logs.items()}

@@ -137,8 +137,9 @@ class LogDirApis:
 
 
 class _DeleteRecordsRequest:
-    """A DeleteRecords request in progress. ``left`` counts partitions without a result, plus one until all are
-    started.
+    """A DeleteRecords request in progress.
+
+    ``left`` counts the partitions without a result, plus one until all are started.
     """
 
     __slots__ = ("_rows", "left", "request")

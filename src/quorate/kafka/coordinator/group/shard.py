@@ -49,9 +49,7 @@ class GroupShard:
         ready: "Callable[[GroupShard], None]",
         rejoin: Callable[[Request, str], None],
     ) -> None:
-        """Start to load. After an upgrade, ``rejoin`` gets each pending JoinGroup of the old group and its member
-        id.
-        """
+        """Start to load. When a group is upgraded, ``rejoin`` gets each pending JoinGroup and its member id."""
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False

@@ -68,9 +68,7 @@ class ConsumerGroupMember:
     ) -> None:
         self.id = id
         self.epoch = epoch
-        """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` is kept in case a response is
-        lost.
-        """
+        """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` covers a lost response."""
         self.previous_epoch = previous_epoch
         self.state = state
         self.assigned = assigned

@@ -52,7 +52,7 @@ def downgrade(group: ConsumerGroup, topics: TopicResolver) -> Message:
     protocol = next(name for name, _ in members[0][1].protocols if group.supports(CONSUMER, (name,)))
     return {
         "protocol_type": CONSUMER,
-        # The highest epoch, so that members that have it are asked to rejoin instead of getting ILLEGAL_GENERATION.
+        # Use the highest epoch, so that its members are asked to rejoin instead of getting ILLEGAL_GENERATION.
         "generation": max(member.epoch for member, _ in members),
         "protocol": protocol,
         "leader": members[0][0].id,

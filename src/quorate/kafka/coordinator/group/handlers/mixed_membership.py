@@ -27,6 +27,7 @@ Leaving = list[tuple[str, str | None]]
 
 
 def respond_to_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
+    """Send the LeaveGroup response, with one error code for each member."""
     if request.header.version < BATCHED_LEAVE_FROM:
         request.respond({"error_code": codes[0]})
         return
