@@ -79,12 +79,12 @@ class KafkaNode:
         config: "ServerConfig",
         failed: Callable[[str], None],
         ready: Callable[[], None] = lambda: None,
-        worlds: Transports | None = None,
+        transports: Transports | None = None,
         unusable: Mapping[str, str] | None = None,
     ) -> None:
         self.env = env
-        self.worlds = worlds or Transports(env)
-        self.worlds.enable_sasl(config)
+        self.transports = transports or Transports(env)
+        self.transports.enable_sasl(config)
         self.config = config
         self._failed = failed
         self._ready = ready
@@ -94,7 +94,7 @@ class KafkaNode:
         self.metadata: ControllerMember | MetadataObserver
         if self.folders.metadata is not None:
             self.metadata = ControllerMember(
-                self.worlds.controllers,
+                self.transports.controllers,
                 disks,
                 config,
                 cluster_id,
@@ -103,7 +103,7 @@ class KafkaNode:
                 self._role_changed,
             )
         else:
-            self.metadata = MetadataObserver(self.worlds.controllers, config, cluster_id)
+            self.metadata = MetadataObserver(self.transports.controllers, config, cluster_id)
         if config.broker:
             self.broker = Broker(self)
 
@@ -167,10 +167,10 @@ class Broker:
             topics.of,
             config.get("replica.lag.time.max.ms") * MILLISECOND,
         )
-        self.fetchers = ReplicaFetcherManager(node.worlds.brokers, config, self.replicas)
+        self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
         creator = AutoTopicCreationManager(metadata, self.replicas.deadlines)
         self.coordinators = CoordinatorService(
-            node.worlds.brokers, config, metadata, self.replicas, self.epoch, creator
+            node.transports.brokers, config, metadata, self.replicas, self.epoch, creator
         )
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
@@ -246,8 +246,8 @@ class Broker:
         config = self.config
         endpoints: dict[str, Endpoint] = {}
         for listener in config.listeners:
-            world = self._node.worlds.listener(listener)
-            bound = world.listen(listener.host, listener.port, self.connections.accept(listener.name))
+            transport = self._node.transports.listener(listener)
+            bound = transport.listen(listener.host, listener.port, self.connections.accept(listener.name))
             self._listeners.append(bound)
             host, port = listener.advertised or (listener.host, listener.port)
             endpoints[listener.name] = Endpoint(host, port or bound.address[1], listener.protocol)

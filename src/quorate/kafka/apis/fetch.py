@@ -93,15 +93,15 @@ class FetchApi:
         own = brokers.get(self.replicas.broker)
         if not (self._by_rack and rack and replica.partition.leading) or own is None or own.rack == rack:
             return -1
-        near = [
+        in_rack = [
             (end, -broker)
             for broker, end in replica.partition.followers_with(offset)
-            if (there := brokers.get(broker)) is not None
-            and there.active
-            and there.rack == rack
-            and request.listener in there.listeners
+            if (registration := brokers.get(broker)) is not None
+            and registration.active
+            and registration.rack == rack
+            and request.listener in registration.listeners
         ]
-        return -max(near)[1] if near else -1
+        return -max(in_rack)[1] if in_rack else -1
 
     def _refresh_idle_partitions(self, session: FetchSession) -> None:
         """Periodically mark all of a follower's partitions as ready.

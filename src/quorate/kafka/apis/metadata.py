@@ -150,8 +150,9 @@ class MetadataApis:
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE
                     if endpoint_type == 2
                     else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
-                    "error_message": "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another "
-                    "type",
+                    "error_message": (
+                        "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another type"
+                    ),
                 }
             )
             return

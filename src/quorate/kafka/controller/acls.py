@@ -21,7 +21,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 def create(builder: ResultBuilder, request: Message) -> Message:
     """Handle CreateAcls. An ACL that already exists succeeds without a record."""
-    there = set(builder.image.acls.values())
+    existing = set(builder.image.acls.values())
     results = []
     for row in request["creations"]:
         acl = acl_of(row, pattern="resource_pattern_type")
@@ -30,8 +30,8 @@ def create(builder: ResultBuilder, request: Message) -> Message:
         except KafkaError as error:
             results.append(result(error))
             continue
-        if acl not in there:
-            there.add(acl)
+        if acl not in existing:
+            existing.add(acl)
             builder.add("AccessControlEntryRecord", {"id": builder.random.randbytes(16), **row_of(acl)})
         results.append({"error_code": ErrorCode.NONE})
     return {"results": results}
@@ -39,28 +39,28 @@ def create(builder: ResultBuilder, request: Message) -> Message:
 
 def _check(acl: Acl) -> None:
     """Raise KafkaError if the ACL is invalid."""
-    why = ""
+    reason = ""
     if acl.type == CLUSTER and acl.name != CLUSTER_NAME:
-        why = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
+        reason = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
     elif not acl.name:
-        why = "Invalid empty resource name"
+        reason = "Invalid empty resource name"
     elif ANY in (acl.type, acl.operation, acl.permission) or acl.pattern not in (LITERAL, PREFIXED):
         raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
     elif acl.type not in RESOURCE_TYPES:
-        why = "Invalid resourceType UNKNOWN"
+        reason = "Invalid resourceType UNKNOWN"
     elif acl.operation not in OPERATIONS:
-        why = "Invalid operation UNKNOWN"
+        reason = "Invalid operation UNKNOWN"
     elif acl.permission not in (DENY, ALLOW):
-        why = "Invalid permissionType UNKNOWN"
+        reason = "Invalid permissionType UNKNOWN"
     elif ":" not in acl.principal:
-        why = (
+        reason = (
             f"Could not parse principal from `{acl.principal}` (no colon is present separating the principal type "
             "from the principal name)"
         )
     elif not acl.host:
-        why = "Host pattern cannot be null or empty"
-    if why:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, why)
+        reason = "Host pattern cannot be null or empty"
+    if reason:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
 def delete(builder: ResultBuilder, request: Message) -> Message:

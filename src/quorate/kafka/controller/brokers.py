@@ -38,8 +38,8 @@ def register(builder: ResultBuilder, request: Message) -> Message:
     _check_features(builder, request["features"])
     for listener in request["listeners"]:
         if not 0 <= (protocol := listener["security_protocol"]) < len(PROTOCOLS):
-            why = f"Unknown security protocol {protocol} of a listener, expected 0 to {len(PROTOCOLS) - 1}"
-            raise KafkaError(ErrorCode.INVALID_REGISTRATION, why)
+            reason = f"Unknown security protocol {protocol} of a listener, expected 0 to {len(PROTOCOLS) - 1}"
+            raise KafkaError(ErrorCode.INVALID_REGISTRATION, reason)
     if known is not None and not same:
         if known.epoch == request["previous_broker_epoch"]:
             builder.update_leaders_and_isr(lambda state: id_ in state.isr, gone=id_)
@@ -83,12 +83,12 @@ def _check_features(builder: ResultBuilder, features: list[Message]) -> None:
         feature["name"]: (feature["min_supported_version"], feature["max_supported_version"]) for feature in features
     }
     for name, level in builder.image.features.items():
-        least, most = supported.get(name, _SUPPORTED_WITHOUT.get(name, (0, 0)))
-        if not least <= level <= most:
+        min_level, max_level = supported.get(name, _SUPPORTED_WITHOUT.get(name, (0, 0)))
+        if not min_level <= level <= max_level:
             raise KafkaError(
                 ErrorCode.UNSUPPORTED_VERSION,
                 f"Unable to register because the broker does not support finalized version {level} of {name}. "
-                f"The broker wants a version between {least} and {most}, inclusive.",
+                f"The broker wants a version between {min_level} and {max_level}, inclusive.",
             )
 
 

@@ -46,7 +46,7 @@ def _check_topic(topic: str, settings: _Changes) -> None:
         # The coordinator sets this, as Kafka's does, and never compresses its records.
         served = served or (topic, name, value) == ("__transaction_state", "compression.type", "uncompressed")
         if not served and definition.parse(value) != definition.default:
-            log.warning("topic %s: %s is a setting of Kafka's that has no effect here", topic, name)
+            log.warning("topic %s: %s is a Kafka setting that has no effect here", topic, name)
 
 
 def alter(builder: ResultBuilder, request: Message) -> Message:
@@ -65,7 +65,7 @@ def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
     """Handle IncrementalAlterConfigs."""
 
     def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
-        now = builder.image.config(type_, name)
+        current = builder.image.config(type_, name)
         found: _Changes = {}
         for row in configs:
             key, operation, value = row["name"], row["config_operation"], row["value"]
@@ -74,7 +74,7 @@ def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
             elif operation == SET:
                 found[key] = value
             elif operation in (APPEND, SUBTRACT):
-                found[key] = _edited(builder, type_, key, found.get(key, now.get(key)), operation, value or "")
+                found[key] = _edited(builder, type_, key, found.get(key, current.get(key)), operation, value or "")
             else:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown config operation {operation}")
         return found
@@ -119,9 +119,9 @@ def _alter(builder: ResultBuilder, request: Message, changes: Callable[[int, str
 
 def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes) -> None:
     image = builder.image
-    now = image.config(type_, name)
-    after = {**now, **changes}
-    after = {key: value for key, value in after.items() if value is not None or key not in now}
+    current = image.config(type_, name)
+    after = {**current, **changes}
+    after = {key: value for key, value in after.items() if value is not None or key not in current}
     if type_ == TOPIC:
         if not name:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Default topic resources are not allowed.")
@@ -143,7 +143,7 @@ def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes)
     else:
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unknown resource type {type_}.")
     for key, value in changes.items():
-        if value != now.get(key):
+        if value != current.get(key):
             builder.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
             if key == MIN_ISR and (type_ == TOPIC or (type_, name) == (BROKER, "")):
                 clear_elr(builder, name, value)
@@ -180,9 +180,9 @@ def _check_broker(builder: ResultBuilder, name: str, changes: _Changes) -> None:
     if MIN_ISR in changes and builder.image.features.get(ELR_FEATURE, 0):
         # All controllers must agree on which replicas are eligible.
         if name:
-            why = f"Broker-level {MIN_ISR} cannot be altered while ELR is enabled."
+            reason = f"Broker-level {MIN_ISR} cannot be altered while ELR is enabled."
         elif changes[MIN_ISR] is None:
-            why = f"Cluster-level {MIN_ISR} cannot be removed while ELR is enabled."
+            reason = f"Cluster-level {MIN_ISR} cannot be removed while ELR is enabled."
         else:
             return
-        raise KafkaError(ErrorCode.INVALID_CONFIG, why)
+        raise KafkaError(ErrorCode.INVALID_CONFIG, reason)

@@ -26,38 +26,40 @@ def update_features(builder: ResultBuilder, request: Message) -> Message:
     return {**result(), "results": done}
 
 
-def _update_feature(builder: ResultBuilder, name: str, level: int, how: int) -> None:
-    why = ""
-    now = builder.image.features.get(name, 0)
-    least, most = SUPPORTED.get(name, (0, 0))
-    if how not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
-        why = "The controller does not support the given upgrade type."
+def _update_feature(builder: ResultBuilder, name: str, level: int, kind: int) -> None:
+    reason = ""
+    current = builder.image.features.get(name, 0)
+    min_level, max_level = SUPPORTED.get(name, (0, 0))
+    if kind not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
+        reason = "The controller does not support the given upgrade type."
     elif level < 0:
-        why = "A feature version cannot be less than 0."
+        reason = "A feature version cannot be less than 0."
     elif name not in SUPPORTED:
-        why = f"Local controller {builder.get('node.id')} does not support this feature."
-    elif not least <= level <= most:
-        why = f"Local controller {builder.get('node.id')} only supports versions {least}-{most}"
-    elif level < now and how == UPGRADE:
-        why = (
+        reason = f"Local controller {builder.get('node.id')} does not support this feature."
+    elif not min_level <= level <= max_level:
+        reason = f"Local controller {builder.get('node.id')} only supports versions {min_level}-{max_level}"
+    elif level < current and kind == UPGRADE:
+        reason = (
             "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe "
             "downgrade."
         )
-    elif level > now and how != UPGRADE:
-        why = "Can't downgrade to a newer version."
-    elif level < now and name == METADATA_VERSION:
+    elif level > current and kind != UPGRADE:
+        reason = "Can't downgrade to a newer version."
+    elif level < current and name == METADATA_VERSION:
         raise KafkaError(
             ErrorCode.INVALID_UPDATE_VERSION,
-            f"Unsupported metadata.version downgrade from {now} to {level}. "
+            f"Unsupported metadata.version downgrade from {current} to {level}. "
             "Refusing to perform the requested downgrade because it might delete metadata information.",
         )
     for broker in builder.image.brokers.values():
-        least, most = broker.features.get(name, (0, 0))
-        if not why and not least <= level <= most:
-            why = f"Broker {broker.id} only supports versions {least}-{most}"
-    if why:
-        raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
-    if level != now:
+        min_level, max_level = broker.features.get(name, (0, 0))
+        if not reason and not min_level <= level <= max_level:
+            reason = f"Broker {broker.id} only supports versions {min_level}-{max_level}"
+    if reason:
+        raise KafkaError(
+            ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {reason}"
+        )
+    if level != current:
         builder.add("FeatureLevelRecord", {"name": name, "feature_level": level})
         if name == ELR_FEATURE and level:
             _unify_min_isr(builder)

@@ -34,34 +34,34 @@ def alter_quotas(builder: ResultBuilder, request: Message) -> Message:
 
 def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
     types = [part["entity_type"] for part in entry["entity"]]
-    why = ""
+    reason = ""
     unknown = next((type_ for type_ in types if type_ not in (USER, CLIENT, IP)), None)
     if not types:
-        why = "Invalid empty client quota entity"
+        reason = "Invalid empty client quota entity"
     elif unknown is not None:
-        why = f"Unhandled client quota entity type: {unknown}"
+        reason = f"Unhandled client quota entity type: {unknown}"
     elif len(set(types)) < len(types):
-        why = f"Invalid client quota entity, duplicate entity entry {next(iter(duplicates(types)))}"
+        reason = f"Invalid client quota entity, duplicate entity entry {next(iter(duplicates(types)))}"
     elif IP in types and len(types) > 1:
-        why = "Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId"
+        reason = "Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId"
     allowed = _IP_QUOTAS if IP in types else _QUOTAS
     entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in entry["entity"]))
-    now = builder.image.quotas.get(entity, {})
+    current = builder.image.quotas.get(entity, {})
     for row in entry["ops"]:
         key, value, remove = row["key"], row["value"], row["remove"]
-        if not why and not remove:
+        if not reason and not remove:
             if key not in allowed:
-                why = f"Invalid configuration key {key}"
+                reason = f"Invalid configuration key {key}"
             elif not math.isfinite(value):
-                why = f"Quota {key} is {value}, expected a finite number"
+                reason = f"Quota {key} is {value}, expected a finite number"
             elif value <= 0:
-                why = f"Quota {key} must be greater than 0"
+                reason = f"Quota {key} must be greater than 0"
             elif key not in _FRACTIONS and (value < 1 or value % 1 > 1e-6):
-                why = f"{key} cannot be a fractional value."
-        if not why and (key in now if remove else now.get(key) != value):
+                reason = f"{key} cannot be a fractional value."
+        if not reason and (key in current if remove else current.get(key) != value):
             builder.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})
-    if why:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, why)
+    if reason:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
 def alter_scram(builder: ResultBuilder, request: Message) -> Message:

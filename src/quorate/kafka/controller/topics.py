@@ -29,16 +29,16 @@ _NO_TOPIC_ID = "This server does not host this topic ID."
 def check_name(name: str) -> None:
     """Raise KafkaError (INVALID_TOPIC_EXCEPTION) unless ``name`` is a valid topic name."""
     if not name:
-        why = "the empty string is not allowed"
+        reason = "the empty string is not allowed"
     elif name in (".", ".."):
-        why = f"'{name}' is not allowed"
+        reason = f"'{name}' is not allowed"
     elif len(name) > NAME_MAX:
-        why = f"the length of '{name}' is longer than the max allowed length {NAME_MAX}"
+        reason = f"the length of '{name}' is longer than the max allowed length {NAME_MAX}"
     elif not _NAME.fullmatch(name):
-        why = f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+        reason = f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
     else:
         return
-    raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic name is invalid: {why}")
+    raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic name is invalid: {reason}")
 
 
 def create(builder: ResultBuilder, request: Message) -> Message:
@@ -202,25 +202,25 @@ def check_assignment(builder: ResultBuilder, replicas: list[int], factor: int | 
     Raises:
         KafkaError: INVALID_REPLICA_ASSIGNMENT.
     """
-    why = ""
+    reason = ""
     if not replicas:
-        why = "an empty replica list."
+        reason = "an empty replica list."
     last = None
     for replica in sorted(replicas):
         if replica not in builder.image.brokers:
-            why = f"broker {replica}, but no such broker is registered."
+            reason = f"broker {replica}, but no such broker is registered."
         elif replica == last:
-            why = f"the broker {replica} more than once."
-        if why:
+            reason = f"the broker {replica} more than once."
+        if reason:
             break
         last = replica
-    if not why and factor is not None and len(replicas) != factor:
-        why = (
+    if not reason and factor is not None and len(replicas) != factor:
+        reason = (
             f"a partition with {len(replicas)} replica(s), but this is not consistent with previous partitions, "
             f"which have {factor} replica(s)."
         )
-    if why:
-        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}")
+    if reason:
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {reason}")
 
 
 def delete(builder: ResultBuilder, request: Message) -> Message:

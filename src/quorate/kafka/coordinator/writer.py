@@ -209,15 +209,15 @@ class CoordinatorWriter:
 
     def _advance(self) -> None:
         """Apply the committed batches in log order."""
-        under_way = self._in_flight
-        while under_way and under_way[0].first_offset >= 0:
-            batch = under_way.popleft()
+        in_flight = self._in_flight
+        while in_flight and in_flight[0].first_offset >= 0:
+            batch = in_flight.popleft()
             offset = batch.first_offset
             for write in batch.writes:
                 write.committed(offset)
                 offset += len(write.records)
                 write.report(ErrorCode.NONE)
-        if under_way and self._waiter is None and (timed_out := under_way[0].timed_out) is not None:
+        if in_flight and self._waiter is None and (timed_out := in_flight[0].timed_out) is not None:
             self._waiter = HighWatermarkWaiter(
                 self._env, self._replica, timed_out.last_offset + 1, self._committed_late
             )

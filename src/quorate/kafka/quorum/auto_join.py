@@ -53,10 +53,10 @@ class AutoJoiner:
 
         self._controllers.request(api, message, on_response, _TIMEOUT)
 
-    def _retry(self, why: str) -> None:
-        if why and why != self._last_failure:
-            log.warning("this node has not joined the controller quorum yet: %s", why)
-        self._last_failure = why
+    def _retry(self, reason: str) -> None:
+        if reason and reason != self._last_failure:
+            log.warning("this node has not joined the controller quorum yet: %s", reason)
+        self._last_failure = reason
         self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.start)
 
     def _added(self, response: Message) -> None:

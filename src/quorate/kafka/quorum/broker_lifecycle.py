@@ -201,9 +201,9 @@ class BrokerLifecycleManager:
 
         self._metadata.controllers.request(api, message, on_response, self._interval)
 
-    def _on_error(self, api: Api, code: ErrorCode, why: str) -> None:
+    def _on_error(self, api: Api, code: ErrorCode, reason: str) -> None:
         if api == Api.BROKER_REGISTRATION and code in _FATAL_ERRORS:
-            self._failed(f"the controllers refuse to register this broker: {why}")
+            self._failed(f"the controllers refuse to register this broker: {reason}")
             return
         if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
             self._failed(
@@ -216,9 +216,9 @@ class BrokerLifecycleManager:
         if code == ErrorCode.STALE_BROKER_EPOCH:
             # The cause is UnregisterBroker, or another process with this node id. As in Kafka, only a restart registers
             # the broker again.
-            log.warning("this broker is no longer part of the cluster: %s", why)
+            log.warning("this broker is no longer part of the cluster: %s", reason)
         else:
-            log.info("%s: %s", api.name, why)
+            log.info("%s: %s", api.name, reason)
         self._wait(self._backoff)
         self._backoff = min(self._backoff * 2, _BACKOFF_MAX)
 
@@ -241,8 +241,8 @@ class BrokerLifecycleManager:
                 for name, endpoint in own.listeners.items()
             ],
             "features": [
-                {"name": name, "min_supported_version": least, "max_supported_version": most}
-                for name, (least, most) in SUPPORTED.items()
+                {"name": name, "min_supported_version": min_level, "max_supported_version": max_level}
+                for name, (min_level, max_level) in SUPPORTED.items()
             ],
             "rack": own.rack,
             "log_dirs": [directory for directory in own.directories if directory not in self._offline_dirs],

@@ -44,8 +44,10 @@ class ControllerApis:
             request.respond(
                 {
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE,
-                    "error_message": "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type "
-                    "BROKER",
+                    "error_message": (
+                        "The request was sent to an endpoint of type CONTROLLER, "
+                        "but we wanted an endpoint of type BROKER"
+                    ),
                 }
             )
             return

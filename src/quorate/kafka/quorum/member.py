@@ -138,12 +138,12 @@ class ControllerMember:
         """Return the controllers' addresses by node id."""
         return addresses(self._host) or self._config.voters
 
-    def _present(self, node: int) -> bool:
+    def _is_connected(self, node: int) -> bool:
         return node == self._config.node_id or self._host.linked(sid_of(node))
 
     def _missing(self, broker: int) -> int | None:
         """Return the grace period of a broker on a disconnected voter. See ``missing`` of ``QuorumController``."""
-        if broker not in self.voters() or self._present(broker):
+        if broker not in self.voters() or self._is_connected(broker):
             return None
         return SILENCE if self._host.links.timed_out(sid_of(broker)) else 0
 

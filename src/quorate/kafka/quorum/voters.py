@@ -137,14 +137,14 @@ class QuorumApis:
         for member in peer.members:
             own = member.sid == host.settings.sid
             lag = 0 if own or peer.leader is None else last - peer.leader.progress(member.sid)
-            heard = now if own or host.linked(member.sid) else -1
+            last_contact = now if own or host.linked(member.sid) else -1
             voters.append(
                 {
                     "replica_id": node_of(member.sid),
                     "replica_directory_id": _directory(member),
                     "log_end_offset": max(end - lag, 0),
-                    "last_fetch_timestamp": heard,
-                    "last_caught_up_timestamp": heard if not lag else -1,
+                    "last_fetch_timestamp": last_contact,
+                    "last_caught_up_timestamp": last_contact if not lag else -1,
                 }
             )
         return {

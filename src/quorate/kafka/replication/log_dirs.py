@@ -125,7 +125,7 @@ class LogDirManager:
             found[-1].confirm_topic_id(longest)
             if expected or replaced or longest.end_offset < reached:
                 # The log may be the unfinished copy of a move whose source is lost.
-                cause = _REPLACED if replaced else "its copy in another log directory had more"
+                cause = _REPLACED if replaced else "its copy in another log directory had more records"
                 longest.report_incomplete(cause, max([reached, *expected]))
                 longest.save_manifest()
             return longest
@@ -136,13 +136,13 @@ class LogDirManager:
         directory = self.wanted.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
-        made = directory.create(topic, partition, topic_id)
+        created = directory.create(topic, partition, topic_id)
         if reached or replaced:
             # The controller may still count on the lost records. The other replicas must not truncate to this log.
             cause = "its folder is gone or set aside" if reached else _REPLACED
-            made.report_incomplete(cause, reached)
-            made.save_manifest()
-        return made
+            created.report_incomplete(cause, reached)
+            created.save_manifest()
+        return created
 
     def _forget_loss(self, key: Key) -> None:
         for each in self.all:

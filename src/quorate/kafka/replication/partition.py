@@ -294,7 +294,9 @@ class Partition:
                 self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch)
                 self._advance_recovery(now)
             if self._leader_state is None:
-                raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, "the leader compares logs with its followers")
+                raise KafkaError(
+                    ErrorCode.LEADER_NOT_AVAILABLE, "the leader is still comparing logs with its followers"
+                )
         return self._require_leader(leader_epoch).on_fetch(
             now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
         )

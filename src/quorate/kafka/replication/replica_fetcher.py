@@ -331,7 +331,12 @@ class ReplicaFetcher:
                 _check(row, self._manager.env)
                 applied = _apply(fetch_state.replica, fetch_state.position, row)
             except KafkaError as error:
-                log.warning("%s-%d: records from broker %d: %s", *_name(fetch_state.replica), self.leader, error)
+                log.warning(
+                    "%s-%d: cannot apply the fetch response of broker %d: %s",
+                    *_name(fetch_state.replica),
+                    self.leader,
+                    error,
+                )
                 applied = False
             if applied and row.diverging is not None:
                 before, fetch_state.diverged = fetch_state.diverged, (fetch_state.position.leader_epoch, row.diverging)

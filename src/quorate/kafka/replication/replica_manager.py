@@ -236,8 +236,8 @@ class ReplicaManager:
         same_topic = topic.id == old.log.topic_id
         self._partition_changed(topic, number, old.partition if same_topic else None)
         old.successor = self.all.get((name, number)) if same_topic else None
-        leads_on = old.partition.leading and old.partition.leader_epoch == leader_epoch
-        old.resume(old.successor if leads_on else None)
+        still_leads = old.partition.leading and old.partition.leader_epoch == leader_epoch
+        old.resume(old.successor if still_leads else None)
         self.recovered()
 
     def _drop(self, replica: PartitionReplica, error: KafkaError) -> None:

@@ -122,8 +122,8 @@ class AlterConfigsApis:
             )
 
 
-def _invalid_configs(why: str, names: list[str]) -> KafkaError:
-    return KafkaError(ErrorCode.INVALID_REQUEST, f"{why}: [{', '.join(names)}]")
+def _invalid_configs(reason: str, names: list[str]) -> KafkaError:
+    return KafkaError(ErrorCode.INVALID_REQUEST, f"{reason}: [{', '.join(names)}]")
 
 
 def _unknown_type(row: Message) -> KafkaError:

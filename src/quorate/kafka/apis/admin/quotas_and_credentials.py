@@ -51,7 +51,7 @@ class QuotaAndCredentialApis:
         for entity, values in self._image.quotas.items():
             names = dict(entity)
             if (not message["strict"] or len(names) == len(wanted)) and all(
-                type_ in names and _matches(names[type_], *how) for type_, how in wanted.items()
+                type_ in names and _matches(names[type_], *kind) for type_, kind in wanted.items()
             ):
                 entries.append(
                     {
@@ -86,6 +86,6 @@ class QuotaAndCredentialApis:
         request.respond({"error_message": "", "results": results})
 
 
-def _matches(name: str | None, how: int, wanted: str | None) -> bool:
+def _matches(name: str | None, kind: int, wanted: str | None) -> bool:
     """Return whether an entity name matches a filter. The default entity has the name None."""
-    return how == _ANY or (name is None if how == _DEFAULT else name == wanted)
+    return kind == _ANY or (name is None if kind == _DEFAULT else name == wanted)

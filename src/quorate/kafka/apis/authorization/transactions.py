@@ -42,16 +42,16 @@ def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> 
         require(CLUSTER_ACTION, CLUSTER)(request, image, handler)
         return
     topics = message["v3_and_below_topics"]
-    mine = request.authorize(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
+    id_allowed = request.authorize(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
     codes = []
     for topic in topics:
-        if not mine:
+        if not id_allowed:
             codes.append(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         elif request.authorize(WRITE, TOPIC, topic["name"]):
             codes.append(ErrorCode.NONE)
         else:
             codes.append(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    if mine and not any(codes):
+    if id_allowed and not any(codes):
         handler(request)
         return
     rows = [

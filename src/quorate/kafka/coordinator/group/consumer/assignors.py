@@ -37,24 +37,24 @@ def _assign_homogeneous(
     members: list[str], all_partitions: list[TopicIdPartition], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
     """Assign for members that all subscribe to the same topics: each gets its quota."""
-    least, extra = divmod(len(all_partitions), len(members))
+    quota, extra = divmod(len(all_partitions), len(members))
     free = dict.fromkeys(all_partitions)
     found: dict[str, list[TopicIdPartition]] = {}
     # The members that had the most partitions keep the remainder.
     for member in sorted(members, key=lambda member: -len(before.get(member, ()))):
         kept = [topic_partition for topic_partition in sorted(before.get(member, ())) if topic_partition in free][
-            : least + (extra > 0)
+            : quota + (extra > 0)
         ]
-        extra -= len(kept) > least
+        extra -= len(kept) > quota
         for topic_partition in kept:
             del free[topic_partition]
         found[member] = kept
     left = list(reversed(free))
     for kept in found.values():
-        while len(kept) < least:
+        while len(kept) < quota:
             kept.append(left.pop())
     for kept in found.values():
-        if left and len(kept) == least:
+        if left and len(kept) == quota:
             kept.append(left.pop())
     return {member: frozenset(kept) for member, kept in found.items()}
 
@@ -92,12 +92,12 @@ def _assign_heterogeneous(
         for topic_partition in all_partitions:
             candidates = by_topic.get(topic_partition[0])
             if candidates:
-                least = min(candidates, key=lambda member: len(found[member]))
+                lightest = min(candidates, key=lambda member: len(found[member]))
                 present = owner[topic_partition]
-                if len(found[least]) + 1 < len(found[present]):
+                if len(found[lightest]) + 1 < len(found[present]):
                     found[present].discard(topic_partition)
-                    found[least].add(topic_partition)
-                    owner[topic_partition] = least
+                    found[lightest].add(topic_partition)
+                    owner[topic_partition] = lightest
                     moved = True
     return {member: frozenset(partitions) for member, partitions in found.items()}
 
@@ -110,10 +110,10 @@ def by_range(
     for topic in sorted(topics):
         members = [member for member in sorted(subscriptions) if topic in subscriptions[member]]
         if members:
-            least, extra = divmod(topics[topic], len(members))
+            quota, extra = divmod(topics[topic], len(members))
             begin = 0
             for index, member in enumerate(members):
-                end = begin + least + (index < extra)
+                end = begin + quota + (index < extra)
                 found[member].update((topic, number) for number in range(begin, end))
                 begin = end
     return {member: frozenset(partitions) for member, partitions in found.items()}

@@ -198,13 +198,13 @@ class ConsumerGroup:
             target = self._assign(members, changes, topics)[member.id]
             changes.assignment_epoch = epoch
         # A partition that the member revokes in this heartbeat, or held under its old id, is free for it.
-        mine = {member.id, *changes.members}
+        own_ids = {member.id, *changes.members}
         member = reconcile(
             member,
             epoch,
             target,
             heartbeat.owned,
-            lambda topic_partition: self._owners.get(topic_partition, member.id) not in mine,
+            lambda topic_partition: self._owners.get(topic_partition, member.id) not in own_ids,
         )
         if not member.same(self.members.get(member.id), SUBSCRIPTION + ASSIGNMENT):
             changes.members[member.id] = member
