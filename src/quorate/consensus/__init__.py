@@ -1,1 +1,1 @@
-"""Replication cores: plain typed state machines without I/O, all driven by the calls of ``contract``."""
+"""Replication cores (Multi-Paxos and Zab): state machines without I/O, driven through the calls in ``contract``."""

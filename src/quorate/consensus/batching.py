@@ -1,8 +1,9 @@
-"""Batches that grow with the load: a busy leader holds new writes back for a moment, so that more of them share one sync.
+"""Adaptive group commit: a busy leader delays new writes briefly, so that more of them share one fsync.
 
-A batch costs each member a sync and some messages, whatever its size. Without a rule, clients that wait for their answers
-fall into small groups which take turns. So a leader expects as many writes as were open at once during its last batch.
-It proposes when they have come, or when its patience ends. A leader with few open writes never waits.
+Each batch costs every member one fsync and a few messages, whatever its size. Without a delay, clients that wait for
+their responses split into small groups that alternate. So the leader expects as many writes as were outstanding during
+its last batch, and proposes when they have arrived or a timeout expires. A leader with few outstanding writes never
+waits.
 
 Sources: PostgreSQL's ``commit_delay`` and ``commit_siblings``; docs/decisions/0032.
 """
@@ -13,31 +14,39 @@ from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
 
 SIBLINGS: Final = 4
-"""With fewer open writes, none is held."""
+"""The minimum number of outstanding writes at which the leader delays any."""
 FULL: Final = 256
-"""So many writes are proposed at once. A larger batch saves little, and the processor would rest while the disk works."""
+"""The batch size that is proposed without delay. A larger batch saves little and leaves the CPU idle during the
+fsync.
+"""
 LINGER_MIN: Final = MILLISECOND
-"""After a commit its clients are expected back for as long as it took, but at least so long."""
+"""After a commit, the leader waits for its clients' next writes as long as the commit took, but at least this long."""
 HELD_MAX: Final = 5 * MILLISECOND
-"""No write is held longer, however far away the followers are."""
+"""The maximum delay of a write, however long the round trip to the followers is."""
 
 
 class Batching:
-    """The rule for one log. Times are nanoseconds."""
+    """The batching policy of one log. Times are in nanoseconds."""
 
     __slots__ = ("_back_by", "_expected", "_held_since", "_proposed_at", "deadline")
 
     def __init__(self) -> None:
         self.deadline = NEVER
-        """When ``holds`` must be asked again; NEVER while nothing is held."""
+        """The time at which ``holds`` must be called again, or NEVER while no write is delayed."""
         self._expected = 0
         self._held_since = NEVER
         self._proposed_at = 0
         self._back_by = 0
-        """Until when the clients of the last batch are expected; NEVER while it is in flight."""
+        """The time until which the clients of the last batch are expected, or NEVER while that batch is in flight."""
 
     def holds(self, waiting: int, in_flight: int, now: int) -> bool:
-        """Whether the ``waiting`` writes should wait on. ``in_flight``: proposed and not committed. Ask at each drain."""
+        """Return whether the waiting writes should be delayed further. Call it on every drain.
+
+        Args:
+            waiting: The number of writes that are not proposed yet.
+            in_flight: The number of writes that are proposed but not committed.
+            now: The current time.
+        """
         expected = self._expected = max(self._expected, waiting + in_flight)
         if not in_flight and self._back_by == NEVER:
             self._back_by = now + max(now - self._proposed_at, LINGER_MIN)

@@ -1,19 +1,18 @@
-"""The contract every replication core answers, so that any of them can carry any replicated state machine.
+"""The interface that every replication core implements, so that any core can replicate any state machine.
 
-A core does no I/O and knows no clock. Its driver calls
+A core does no I/O and reads no clock. Its driver calls:
 
 - ``tick(now)`` at or after ``deadline()``, with ``now`` in nanoseconds;
-- ``receive(sender, message)`` for a message that came over the channel the driver calls ``sender``, after a ``tick`` with
-  the time it came;
-- ``propose(...)`` on a leader, for each payload to be replicated;
-- ``persisted(token)`` when the write of that token, and every write before it, is durable;
+- ``receive(sender, message)`` for a message from the channel ``sender``, after a ``tick`` with its arrival time;
+- ``propose(...)`` on a leader, for each payload to replicate;
+- ``persisted(token)`` when the write with that token and all earlier writes are durable.
 
-and after any number of such calls takes everything that came of them with ``drain()``: what to write, what to send, what
-is committed. One drain may carry hundreds of proposals: one sync covers them, one socket write carries their replies.
+After any number of these calls, ``drain()`` returns their output: writes, messages and committed entries. One drain may
+carry hundreds of proposals. One fsync covers them, and one socket write carries their replies.
 
-The durability rule is kept here and not left to drivers: a message that promises something (a vote, an acknowledgement,
-an accepted epoch) is queued with the token of the write it depends on and stays inside the core until ``persisted`` says
-that the write is durable (:class:`Outbox`). A driver cannot send it too early, because it does not have it.
+The core, not the driver, enforces durability. A message that makes a promise (a vote, an acknowledgement, an accepted
+epoch) is queued with the token of the write that it depends on. It stays in the :class:`Outbox` until ``persisted``
+reports that write, so a driver cannot send it too early.
 """
 
 from collections import deque
@@ -25,16 +24,16 @@ MessageIn = TypeVar("MessageIn", contravariant=True)
 Output = TypeVar("Output", covariant=True)
 
 NEVER: Final = -1
-"""A deadline that never comes."""
+"""A deadline that never expires."""
 
 
 def until(deadline: int, now: int) -> int:
-    """The time left, 0 once it is due, NEVER for one that never comes: what explorers know of a deadline."""
+    """Return the time left until ``deadline``: 0 if it has passed, NEVER for NEVER. Used in model-checker states."""
     return NEVER if deadline == NEVER else max(deadline - now, 0)
 
 
 class Outbox(Generic[Message]):
-    """Messages to send, by channel, in order; those that depend on a write are held until it is durable."""
+    """Outgoing messages, in order per channel. A message that depends on a write is held until the write is durable."""
 
     __slots__ = ("_durable", "_held", "_issued", "_ready")
 
@@ -45,21 +44,22 @@ class Outbox(Generic[Message]):
         self._durable = 0
 
     def token(self) -> int:
-        """A token for a write about to be handed to the driver; tokens grow in the order of the writes."""
+        """Return a token for a write that is about to go to the driver. Tokens increase in write order."""
         self._issued += 1
         return self._issued
 
     @property
     def issued(self) -> int:
-        """The newest token handed out; a message held on it waits for every write so far."""
+        """The newest token. A message that is held on it waits for all writes so far."""
         return self._issued
 
     @property
     def durable(self) -> int:
+        """The token of the newest durable write."""
         return self._durable
 
     def send(self, channel: int, message: Message) -> None:
-        """Send a message that promises nothing about this member's disk."""
+        """Send a message that does not depend on any write."""
         queue = self._ready.get(channel)
         if queue is None:
             self._ready[channel] = [message]
@@ -67,14 +67,15 @@ class Outbox(Generic[Message]):
             queue.append(message)
 
     def send_after(self, token: int, channel: int, message: Message) -> None:
-        """Send once the write of ``token`` is durable."""
+        """Send a message once the write with ``token`` is durable."""
         if token <= self._durable:
             self.send(channel, message)
         else:
-            assert not self._held or self._held[-1][0] <= token, "promises are held in the order of their writes"
+            assert not self._held or self._held[-1][0] <= token, "messages must be held in the order of their writes"
             self._held.append((token, channel, message))
 
     def persisted(self, token: int) -> None:
+        """Record that all writes up to ``token`` are durable, and release the messages that waited for them."""
         assert self._durable <= token <= self._issued, f"token {token} outside {self._durable}..{self._issued}"
         self._durable = token
         held = self._held
@@ -83,18 +84,19 @@ class Outbox(Generic[Message]):
             self.send(channel, message)
 
     def forget(self, channel: int) -> None:
-        """The channel is gone: nothing is sent there any more."""
+        """Drop all messages for a closed channel."""
         self._ready.pop(channel, None)
         if self._held:
             self._held = deque(item for item in self._held if item[1] != channel)
 
     def take(self) -> dict[int, list[Message]]:
-        # an empty one is given away as well: what its taker sends meanwhile must not be in it
+        """Remove and return the messages that are ready, by channel."""
+        # Replace an empty dict too: messages that the caller sends while it iterates must not appear in it.
         ready, self._ready = self._ready, {}
         return ready
 
     def state(self) -> Hashable:
-        """What is in the box, for explorers: channels in the order of their numbers, tokens counted from the durable one.
+        """Return the canonical state for the model checker: channels sorted, tokens relative to the durable one.
 
         Messages must be hashable.
         """
@@ -104,27 +106,30 @@ class Outbox(Generic[Message]):
         return ready, held, self._issued - durable
 
     def ahead(self, token: int) -> int:
-        """By how many tokens a write is ahead of the durable one; 0 if it is durable itself. What explorers know of a token."""
+        """Return the distance of ``token`` from the durable token, or 0 if it is durable. Used in model-checker
+        states.
+        """
         return max(token - self._durable, 0)
 
 
 class Core(Protocol[MessageIn, Output]):
-    """The calls a driver makes; see the module's text."""
+    """The calls that a driver makes. See the module docstring."""
 
     def tick(self, now: int) -> None: ...
 
     def deadline(self) -> int:
-        """When ``tick`` must next be called, in the clock of ``tick``; NEVER if it need not."""
+        """Return the time at which ``tick`` must next be called, or NEVER."""
 
     def receive(self, sender: int, message: MessageIn) -> None: ...
 
     def persisted(self, token: int) -> None: ...
 
     def drain(self) -> Output:
-        """Everything to be done since the last drain."""
+        """Return all output since the last drain."""
 
     def state(self) -> Hashable:
-        """The core's whole state, hashable: equal states behave equally from here on.
+        """Return the core's whole state as a hashable value. Cores with equal states behave identically.
 
-        Canonical: times count from the last event, tokens from the durable one, and what can no longer matter is left out.
+        The state is canonical: times are relative to the last event, tokens are relative to the durable one, and values
+        that no longer matter are omitted.
         """

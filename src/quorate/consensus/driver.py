@@ -1,7 +1,7 @@
 """The drain loop of a process.
 
-Events change the process's cores at once. When all events that the loop had ready are handled, one drain carries out
-what the cores want done.
+Events update the process's cores immediately. When all ready events of the event loop are handled, one drain executes
+the cores' output.
 """
 
 import logging
@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Driver:
-    """``failed(reason)`` is called, once, when this member must stop."""
+    """The base class of the drivers. ``failed(reason)`` is called once when this member must stop."""
 
     def __init__(self, env: Environment, failed: Callable[[str], None]) -> None:
         self.env = env
@@ -27,20 +27,20 @@ class Driver:
         self._scheduled = False
         self._timer: Timer | None = None
         self._timer_at = NEVER
-        """When the timer is due, NEVER while there is none."""
+        """The time at which the timer expires, or NEVER if there is no timer."""
 
     def _carry_out(self) -> None:
-        """Drain the cores and do what they ask for."""
+        """Drain the cores and execute their output."""
 
     def _deadlines(self) -> Iterable[int]:
-        """``_tick`` must be called at the earliest of them, but for NEVER."""
+        """Return the cores' deadlines. ``_tick`` is called at the earliest one that is not NEVER."""
         return ()
 
     def _tick(self, now: int) -> None:
-        """Tell the cores the time."""
+        """Pass the current time to the cores."""
 
     def schedule(self) -> None:
-        """Ask for a drain after the events at hand."""
+        """Schedule a drain after the events that are ready now."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
             self.env.call_soon(self._drain)
@@ -66,12 +66,15 @@ class Driver:
             self._internal_error()
 
     def _internal_error(self) -> None:
-        """An exception is a bug of ours. A committed entry may be half applied: this state must never be served or built upon."""
+        """Stop after an unexpected exception. A committed entry may be half applied, so the state must not be used."""
         log.exception("a bug of ours; this member stops")
         self.failed("an internal error")
 
     def _arm(self) -> None:
-        """One timer for the earliest deadline. A later one than armed needs nothing: the timer looks again."""
+        """Set the timer for the earliest deadline.
+
+        A later deadline needs no change: it is checked when the timer fires.
+        """
         armed = earliest = self._timer_at
         for deadline in self._deadlines():
             if deadline != NEVER and (earliest == NEVER or deadline < earliest):
@@ -89,7 +92,9 @@ class Driver:
         self.schedule()
 
     def _written(self, then: Callable[[], None]) -> Done:
-        """Calls ``then`` when a write is durable. If it failed this member must never acknowledge again."""
+        """Return a write callback that calls ``then`` on success. On failure the member stops and acknowledges
+        nothing.
+        """
 
         def done(error: StorageError | None) -> None:
             if error is not None:

@@ -1,10 +1,12 @@
 """The interface between a replicated service and the group that replicates it.
 
-A *group* is one replicated log with its members; a process may hold many. The host of a group calls the service's
-:class:`StateMachine`; the service calls its :class:`LogReplica`. All calls come from one thread, and none begins while another one runs.
+A *group* is one replicated log with its members; a process may host many. The host calls the service's
+:class:`StateMachine`, and the service calls its :class:`LogReplica`. All calls are made on one thread, and do not
+overlap.
 
-The host handles events in batches. After each batch it applies entries, then releases reads, then reports a change of role, and
-last calls ``flush`` once. The service keeps its replies until ``flush``, so that a batch costs one write per connection.
+The host handles events in batches. After each batch it applies entries, releases reads, reports a change of role, and
+finally calls ``flush`` once. The service buffers its replies until ``flush``, so that a batch costs one write per
+connection.
 """
 
 from collections.abc import Hashable, Iterator
@@ -21,73 +23,81 @@ class LogReplica(Protocol):
 
     @property
     def leader(self) -> int:
-        """The sid of the member that leads as far as this one knows; 0 if it knows of none."""
+        """The sid of the leader as far as this member knows, or 0."""
 
     @property
     def leading(self) -> bool:
-        """Whether this member leads and what it has applied is all that was ever chosen: it may take commands and answer reads."""
+        """Whether this member is the leader and has applied every chosen entry, so that it may serve requests."""
 
     @property
     def applied(self) -> int:
         """The index of the last entry applied here."""
 
     def propose(self, payload: bytes) -> None:
-        """Replicate ``payload``. If it is chosen while this member leads, ``apply`` gets this very object, and such objects in the order
-        they were proposed in; if this member stops leading before, it may be chosen all the same, or never.
+        """Replicate ``payload``.
 
-        Raises LocalProtocolError if this member does not lead.
+        If it is chosen while this member is the leader, ``apply`` receives the same object, in the order of the
+        proposals. If this member loses the leadership first, the payload may or may not be chosen.
+
+        Raises:
+            LocalProtocolError: This member is not the leader.
         """
 
     def read(self, key: Hashable, staleness: int = 0) -> None:
-        """Ask when a read may be answered from what is applied here: ``read_ready(key)`` or ``read_failed(key)`` follows, maybe at once.
+        """Start a read, on any member. ``read_ready(key)`` or ``read_failed(key)`` follows, possibly at once.
 
-        On any member. With ``staleness`` 0 the answer is linearizable: it has all that was acknowledged before this call. With more it may
-        lack what was acknowledged in the last ``staleness`` nanoseconds, and then seldom waits.
+        Args:
+            key: The value that is passed to the callback.
+            staleness: With 0, the read is linearizable: it sees everything acknowledged before this call. Otherwise it
+                may miss the writes of the last ``staleness`` nanoseconds, and rarely waits.
         """
 
 
 class Restorer(Protocol):
-    """Takes a snapshot in pieces, beside the state that is served."""
+    """Loads a snapshot in pieces, separately from the state that is being served."""
 
     def feed(self, piece: bytes) -> None:
-        """Raises CorruptionError if that cannot be a snapshot of this service."""
+        """Load the next piece. Raises CorruptionError if it is not part of a snapshot of this service."""
 
     def finish(self) -> None:
-        """All pieces came. Raises CorruptionError if something is missing."""
+        """Signal the end of the snapshot. Raises CorruptionError if it is incomplete."""
 
 
 class StateMachine(Protocol):
-    """A service, as the group that carries it sees it. Equal entries in equal order make equal states: ``apply`` knows no clock."""
+    """A service as its group sees it. It must be deterministic, so ``apply`` must not read a clock."""
 
     def check(self, payload: bytes) -> None:
-        """An entry that another member sent, before it is in the log. Raises RemoteProtocolError for one that ``apply`` could not carry out."""
+        """Validate another member's entry before it is logged. Raises RemoteProtocolError if it cannot be applied."""
 
     def apply(self, index: int, payload: bytes) -> None:
-        """The entry at ``index`` is chosen. Indices grow, with gaps where entries are not the service's."""
+        """Apply the chosen entry at ``index``. Indices increase, with gaps for entries that are not commands."""
 
     def role_changed(self, leader: int, leading: bool) -> None:
-        """As ``LogReplica.leader`` and ``LogReplica.leading`` say from now on."""
+        """Report the new values of ``LogReplica.leader`` and ``LogReplica.leading``."""
 
     def read_ready(self, key: Hashable) -> None: ...
 
     def read_failed(self, key: Hashable) -> None:
-        """No member leads, or none has led for long enough. The service may ask again, here or at another member."""
+        """Report that a read failed for lack of an established leader. It may be retried on any member."""
 
     def flush(self) -> None:
-        """The batch is over: send what it made."""
+        """End the batch, and send its replies."""
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as of now, in pieces of some 64 KiB; entries are applied while the iterator is read, and do not show in it. At most one
-        at a time is read."""
+        """Return the current state in pieces of about 64 KiB.
+
+        Entries that are applied while the iterator is consumed must not appear in it. At most one iterator is in use at
+        a time.
+        """
 
     def restorer(self) -> Restorer:
-        """For a snapshot that came from another member or from disk."""
+        """Return a restorer for a snapshot from disk or from another member."""
 
     def adopt(self, restorer: Restorer) -> None:
-        """From now on the state is what the finished ``restorer`` holds."""
+        """Replace the state with that of the finished ``restorer``."""
 
 
 class ServiceFactory(Protocol):
-    """Makes the service of one group, empty."""
+    """Creates the empty service of one group."""
 
     def __call__(self, env: Environment, replica: LogReplica) -> StateMachine: ...

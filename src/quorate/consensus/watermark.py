@@ -27,7 +27,7 @@ _MAGIC: Final = b"QUORMARK"
 _VERSION: Final = 1
 _HEADER: Final = Struct(">8sIQH")
 _CHECKED: Final = 508
-"""Bytes before the checksum."""
+"""The number of bytes before the checksum."""
 
 
 def read(disk: Disk, member: int, folder: str) -> bytes:
@@ -64,7 +64,7 @@ class Watermark:
     """Reads and writes the file in the root folder of ``disk``. The owner of the log defines the body."""
 
     def __init__(self, env: Environment, disk: Disk, member: int, folder: str) -> None:
-        """``member`` and ``folder`` are those of :func:`read`."""
+        """Create the accessor. See :func:`read` for ``member`` and ``folder``."""
         self.shown = folder + FILE
         self._env = env
         self._disk = disk

@@ -1,4 +1,4 @@
-"""A ZooKeeper-compatible coordination service: wire codec, sessions, the tree of znodes, and the member that serves it.
+"""A ZooKeeper-compatible coordination service: the protocol, sessions, the tree of znodes, the server and a client.
 
-Formats and behaviour are Apache ZooKeeper's (3.8 where versions differ, newer where a security fix changed it).
+Formats and behaviour follow Apache ZooKeeper 3.8, or a later version where a security fix changed them.
 """

@@ -115,7 +115,7 @@ def test_ours_follows_theirs(tmp_path: Path) -> None:
 
         rejoin_with_uncommitted_tail(ensemble, ours, "/uncommitted")
         assert ours.mode == "follower"
-        assert "cutting the log" in ours.process.output()
+        assert "truncating the log" in ours.process.output()
         assert not exists(ours, "/uncommitted")
         write(ours, "/after-truncation")
 

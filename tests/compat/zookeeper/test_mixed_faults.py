@@ -20,7 +20,7 @@ from quorate.zookeeper.protocol.constants import Op
 
 TAIL = [f"/tail-{number}" for number in range(5)]
 PATIENCE = 30.0
-CUT = "cutting the log"
+CUT = "truncating the log"
 REPLACED = "quorate.zookeeper.persistence.store: snapshot 0x2"
 """A snapshot of the second epoch is installed: taken from the leader."""
 

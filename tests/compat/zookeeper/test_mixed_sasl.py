@@ -78,7 +78,7 @@ def test_a_member_without_the_password_is_not_let_in(tmp_path: Path, stranger: s
             member.start()
         first.wait_serving()
         second.wait_serving()
-        why = "wrong password for user" if password else "called without a login"
+        why = "wrong password for user" if password else "connected without a login"
         wait_until(lambda: why in first.process.output(), PATIENCE, "a refusal")
         assert third.process.alive
         assert third.mode == ""

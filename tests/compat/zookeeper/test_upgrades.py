@@ -60,5 +60,5 @@ def test_a_standalone_server(tmp_path: Path) -> None:
 
 
 def test_a_log_alone_needs_the_setting(tmp_path: Path) -> None:
-    with pytest.raises(AssertionError, match=r"no snapshot that they go on from; expected one, or snapshot\.trust"):
+    with pytest.raises(AssertionError, match=r"no snapshot that they continue from; expected one, or snapshot\.trust"):
         upgraded(OURS, LOG_ALONE[:1], tmp_path, {})

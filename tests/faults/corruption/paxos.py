@@ -80,7 +80,7 @@ NO_SEGMENT = r"journal/\w{8} is (no|a) journal"
 SHORT = SEGMENT + "the journal ends here"
 SNAPSHOT = r"snapshot-\w{16}: offset \d+: "
 NO_SNAPSHOT = r"snapshot-\w{16} is (no|a) snapshot"
-MISSING = r"groups/1: offset 0: no snapshot of what the log lacks"
+MISSING = r"groups/1: offset 0: no snapshot covers the trimmed entries"
 RECORD_FIELDS = {"length": 3, "group": 7, "kind": 8, "durable": 12, "body CRC": 16, "header CRC": 20, "body": 28}
 SNAPSHOT_FIELDS = {
     "group": 15,

@@ -48,7 +48,7 @@ CLEAR = {
     "an unknown request": ("client", CONNECT + struct.pack(">iii", 8, 1, 77), r"unknown request type 77"),
     "an unknown election protocol": ("election", struct.pack(">q", -7), r"unknown protocol -7"),
     "an address too long": ("election", struct.pack(">qqi", -65536, 9, 99999), r"address of 99999 bytes"),
-    "a negative sid": ("election", encode_initial_message(-9, "a:1"), r"greeting with sid -9"),
+    "a negative sid": ("election", encode_initial_message(-9, "a:1"), r"initial election message with sid -9"),
     "a notification too long": (
         "election",
         encode_initial_message(9, "a:1") + OVERSIZED,
@@ -69,7 +69,7 @@ CLEAR = {
         r"first packet of more than 4096 bytes",
     ),
     "a snapshot from a learner": ("quorum", FOLLOWER + encode(Snap(5)), r"SNAP.* learner"),
-    "an acknowledgement first": ("quorum", encode(Acks(5, 5)), r"ACK of learner .*out of turn"),
+    "an acknowledgement first": ("quorum", encode(Acks(5, 5)), r"ACK of learner .*out of order"),
     "a request before the synchronisation": ("quorum", encode(Service(1, b"", None)), r"before it is in sync"),
 }
 

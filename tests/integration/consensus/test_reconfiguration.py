@@ -92,7 +92,7 @@ def test_what_came_to_nothing_is_told_and_may_be_asked_for_again(tmp_path: Path)
             await hosts.propose("a")
             error = await add(hosts, hosts.member(4), 300)
             assert str(error) == (
-                "member 4 did not catch up in 0.3 s: there is no connection with it; see that it runs, with the same cluster's name, and has "
+                "member 4 did not catch up in 0.3 s: there is no connection with it; check that it is running, with the same cluster name and "
                 f"the addresses peer 127.0.0.1:{hosts.ports[4]}"
             )
             sids = (await hosts.leader()).groups[1].peer.acceptor.log.sids
@@ -103,7 +103,7 @@ def test_what_came_to_nothing_is_told_and_may_be_asked_for_again(tmp_path: Path)
             elsewhere = PaxosMember(4, {"peer": "127.0.0.1:1"})
             error = await add(hosts, elsewhere, 300)
             assert isinstance(error, UsageError)
-            assert str(error) == f"member 4 is there already, with the addresses peer 127.0.0.1:{hosts.ports[4]}"
+            assert str(error) == f"member 4 already exists, with the addresses peer 127.0.0.1:{hosts.ports[4]}"
             gone = next(sid for sid in (1, 2, 3) if sid != hosts.leading())
             assert await hosts.change(gone, False) is None
             assert await hosts.change(gone, False) is None, "it is gone already"
@@ -132,8 +132,8 @@ def test_who_asks_for_what_is_under_way_waits_for_it(tmp_path: Path) -> None:
             ask("elsewhere", PaxosMember(4, {"peer": "127.0.0.1:1"}))
             ask("another", hosts.member(5))
             assert {name: str(error) for name, error in told.items()} == {
-                "elsewhere": "another change of members is under way",
-                "another": "another change of members is under way",
+                "elsewhere": "another membership change is in progress",
+                "another": "another membership change is in progress",
             }
             hosts.start(4)
             await hosts.until(lambda: len(told) == 4)

@@ -509,7 +509,7 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         assert kv.put("after", b"") == 3
         status, _, err = quorate(cluster, "member", "add", "99", *cluster.options(5), "--timeout", "1")
         assert status == 1
-        assert "member 99 did not catch up in 1 s: there is no connection with it; see that it runs" in err
+        assert "member 99 did not catch up in 1 s: there is no connection with it; check that it is running" in err
         assert cluster.options(5)[1] in err
         assert "then run the same command again" in err
 
@@ -521,7 +521,7 @@ def test_no_removal_ends_the_majority(tmp_path: Path) -> None:
         for sid in "12":
             status, _, err = quorate(cluster, "member", "remove", sid)
             assert status == 1
-            assert "could not go on, for there is no connection with [3]: start or remove these first" in err
+            assert "would have no quorum, because there is no connection with [3]: start or remove these first" in err
         assert kv.put("after", b"") == 1
         assert quorate(cluster, "member", "remove", "3")[0] == 0
         assert kv.put("after", b"") == 2
@@ -540,7 +540,7 @@ def test_two_processes_with_one_number(tmp_path: Path) -> None:
         )
         process.start()
         try:
-            told = "another process says that it is member 1, too: expected a node.id of its own for each"
+            told = "another process also claims to be member 1: expected a unique node.id for each"
             wait_until(lambda: told in cluster.log(2), PATIENCE, "member 2 complains")
             assert kv.put("k", b"") == 1
         finally:
@@ -555,7 +555,7 @@ def test_the_cluster_key_is_changed_while_the_cluster_serves(tmp_path: Path) -> 
         (tmp_path / "3.key").write_text(new)
         cluster.start(3)
         wait_until(lambda: "does not have this member's cluster key" in cluster.log(3), PATIENCE, "member 3 complains")
-        wait_until(lambda: "it has another cluster key" in cluster.log(1), PATIENCE, "member 1 complains")
+        wait_until(lambda: "it has a different cluster key" in cluster.log(1), PATIENCE, "member 1 complains")
         assert kv.put("k", b"") == 1
         assert cluster.status(3) is not None
         for sid in (1, 2):

@@ -23,7 +23,7 @@ PROBES = (
     "looking: no word from the leader in syncLimit (serving)",
     "looking: the leader cannot be reached",
     "looking: the link to the leader is gone",
-    "looking: the member elected is looking for a leader again",
+    "looking: the elected member is looking for a leader again",
     "looking: too few of its supporters are left",
     "looking: too few voters are connected",
     *[f"fault: {fault}" for fault in SIMULATION.faults],

@@ -48,7 +48,7 @@ def said(epoch: int) -> list[Notification | Packet]:
 def test_epochs(number: int) -> None:
     for wall_ms in (NOW, 0):  # a clock may never have been set
         check(said(100_000_000)[number], wall_ms)
-        with pytest.raises(RemoteProtocolError, match="which no ensemble can have by now"):
+        with pytest.raises(RemoteProtocolError, match="is greater than any ensemble can have by now"):
             check(said(LAST)[number], wall_ms)
 
 

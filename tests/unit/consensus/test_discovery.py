@@ -294,7 +294,7 @@ def test_packets_out_of_turn_are_the_peers_fault() -> None:
         solo.peer.receive(-1, NewLeader(0))
     follower = Solo(1)
     follower.follow(3)
-    with pytest.raises(RemoteProtocolError, match="out of turn"):
+    with pytest.raises(RemoteProtocolError, match="out of order"):
         follower.peer.receive(-1, NewLeader(first_zxid(1)))
 
 

@@ -69,7 +69,7 @@ def test_truncate_drops_the_tail_alone() -> None:
     assert history.truncate(zxid(1, 3)) == zxid(1, 3)
     assert history.last == zxid(1, 3)
     assert history.truncate(zxid(1, 2)) == zxid(1, 2)
-    with pytest.raises(LocalProtocolError, match="cannot forget committed"):
+    with pytest.raises(LocalProtocolError, match="cannot truncate committed"):
         history.truncate(zxid(1, 1))
 
 

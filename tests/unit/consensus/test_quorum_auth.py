@@ -90,7 +90,7 @@ def test_a_caller_without_a_login() -> None:
     [
         (FIRST[:-4] + b"\x7f\xff\xff\xff", "token of 2147483647 bytes"),
         (FIRST[:-4] + b"\xff\xff\xff\xfe", "token of -2 bytes"),
-        (FIRST + b"\0" * 16, "expected a login's next message"),
+        (FIRST + b"\0" * 16, "expected the next SASL message"),
     ],
 )
 def test_malformed_logins(said: bytes, why: str) -> None:

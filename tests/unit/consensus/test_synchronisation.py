@@ -166,7 +166,7 @@ def test_trunc_to_a_point_that_it_lacks_starts_over_from_where_it_ends() -> None
 
 def test_trunc_below_what_is_committed_is_refused() -> None:
     solo = learner(base=zxid(1, 4), accepted_epoch=1, current_epoch=1)
-    with pytest.raises(RemoteProtocolError, match="cannot forget committed"):
+    with pytest.raises(RemoteProtocolError, match="cannot truncate committed"):
         solo.peer.receive(-1, Trunc(zxid(1, 2)))
 
 

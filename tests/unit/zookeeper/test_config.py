@@ -346,7 +346,7 @@ def test_dynamic_file() -> None:
         text, "3", zoo_cfg_dynamic_1f=dynamic, zoo_cfg_dynamic_next=dynamic
     )
     assert refusal(text + "\nserver.4=d:1:2", "3", zoo_cfg_dynamic_1f=dynamic).startswith(
-        "zoo.cfg:6: server.4 must stand in the file that dynamicConfigFile names"
+        "zoo.cfg:6: server.4 must be in the file that dynamicConfigFile names"
     )
 
 
@@ -363,7 +363,7 @@ def test_dynamic_file() -> None:
         ("initLimit=-1", "initLimit is '-1'"),
         ("clientPort=65536", "'65536' is not a port"),
         ("clientPort=", "'' is not a port"),
-        ("electionAlg=0", "electionAlg is 0, but 3 (fast leader election) is the only one there is"),
+        ("electionAlg=0", "electionAlg is 0, but 3 (fast leader election) is the only supported algorithm"),
         ("peerType=witness", "'witness' is not a role"),
         ("standaloneEnabled=maybe", "expected true or false"),
         ("dataDir=", "dataDir is empty"),
@@ -376,7 +376,7 @@ def test_dynamic_file() -> None:
             "metricsProvider.httpPort=x\nmetricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider",
             "'x' is not a port",
         ),
-        ("metricsProvider.className=com.example.Mine", "com.example.Mine is not a metrics provider"),
+        ("metricsProvider.className=com.example.Mine", "com.example.Mine is not a supported metrics provider"),
         ("server.x=a:1:2", "server.x: the server's number must be a whole number"),
         (
             "server.9223372036854775807=a:1:2",
@@ -412,7 +412,7 @@ def test_a_key_that_apache_does_not_know_is_warned_of_with_a_suggestion() -> Non
 
 def test_members_whose_session_ids_may_clash_are_warned_of() -> None:
     assert warned(THREE + "server.257=d:1:2\nserver.258=e:1:2", "257")[0].startswith(
-        "zoo.cfg: server.1 and server.257 give out the same session ids when they start in the same millisecond"
+        "zoo.cfg: server.1 and server.257 generate the same session ids when they start in the same millisecond"
     )
 
 
@@ -459,7 +459,7 @@ def test_harmless_things_that_we_do_not_do_are_warned_of_by_name() -> None:
 def test_a_repeated_key_is_warned_of_and_the_last_counts() -> None:
     config = read("tickTime=1\ntickTime=2")
     assert config.tick_time == 2
-    assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line counts"
+    assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line wins"
 
 
 def test_values_that_apache_takes_for_something_else() -> None:
@@ -475,7 +475,7 @@ def test_values_that_apache_takes_for_something_else() -> None:
         "zoo.cfg:5: snapCount is raised from 1 to 2",
     ]
     assert warned("snapCount=5000 # often") == [
-        "zoo.cfg:3: snapCount is '5000 # often', expected a whole number up to 2147483647; the default counts"
+        "zoo.cfg:3: snapCount is '5000 # often', expected a whole number up to 2147483647; the default is used"
     ]
     assert read("admin.enableServer=no").admin_enabled
 
@@ -574,7 +574,7 @@ def test_the_secure_port_in_a_server_line() -> None:
         ("secureClientPort=2281\nssl.keyStore.location=/k.jks", "3: a port with TLS needs ssl.trustStore.location"),
         ("secureClientPort=x", "3: secureClientPort: 'x' is not a port"),
         (f"{SECURE}\nssl.clientAuth=yes", "6: ssl.clientAuth is 'yes', expected none, want or need"),
-        (f"{SECURE}\nssl.keyStore.type=BCFKS", "6: BCFKS is refused, for only Java reads it"),
+        (f"{SECURE}\nssl.keyStore.type=BCFKS", "6: BCFKS is refused, because only Java reads it"),
         (f"{SECURE}\nssl.keyStore.type=JCEKS", "6: ssl.keyStore.type is 'JCEKS'; expected JKS, PKCS12 or PEM"),
         (SECURE.replace("/t.p12", "/t.pfx"), "5: /t.pfx ends in none of .jks, .p12 and .pem"),
         (f"{SECURE}\nssl.enabledProtocols=TLSv1,TLSv1.1", "6: ssl.enabledProtocols names none of TLSv1.2 and TLSv1.3"),
@@ -629,7 +629,7 @@ def test_tls_between_members() -> None:
 )
 def test_keys_of_tls_matter_with_tls_only(undone: dict[str, Unsupported], needed: str, port: str, line: int) -> None:
     for key, instead in undone.items():
-        assert warned(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it matters with {needed} only"]
+        assert warned(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it applies only with {needed}"]
         for value in instead.harmless:
             assert read(f"{port}\n{key}={value}", "1").warnings == []
         if instead.action == REFUSE:

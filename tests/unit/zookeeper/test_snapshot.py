@@ -369,8 +369,8 @@ def test_snappy_that_is_damaged() -> None:
     packed = snappy(file_of(populated().tree))
     length = packed[16:20]
     for damaged, problem in (
-        (b"", "cut short"),
-        (packed[:-1], "cut short"),
+        (b"", "truncated"),
+        (packed[:-1], "truncated"),
         (b"ZKSN" + packed, "not a Snappy file"),
         (packed[:16] + b"\x7f" + packed[17:], "a block of 2130"),
         # a block that claims to be a gigabyte
@@ -406,9 +406,9 @@ def test_every_cut_is_found() -> None:
         if size not in whole_ones:
             with pytest.raises(CorruptionError):
                 load(data[:size])
-    with pytest.raises(CorruptionError, match="bytes behind the tree are not its seals"):
+    with pytest.raises(CorruptionError, match="bytes after the tree are not valid seals"):
         load(data + b"\0")
-    with pytest.raises(CorruptionError, match="68 bytes behind the tree are not its seals"):
+    with pytest.raises(CorruptionError, match="68 bytes after the tree are not valid seals"):
         load(data + bytes(1000))
 
 
@@ -436,7 +436,7 @@ def test_headers_that_are_none(data: bytes) -> None:
     ("stream", "reason"),
     [
         (INT.pack(-1), "byte 0: -1 sessions"),
-        (INT.pack(0) + INT.pack(-1), "byte 4: -1 access lists"),
+        (INT.pack(0) + INT.pack(-1), "byte 4: -1 ACLs"),
         (INT.pack(0) + INT.pack(1) + LONG.pack(1) + INT.pack(-1), "byte 16: -1 entries"),
         (
             INT.pack(0) + INT.pack(1) + LONG.pack(1) + INT.pack(1) + INT.pack(31) + INT.pack(1 << 30),
@@ -450,8 +450,8 @@ def test_headers_that_are_none(data: bytes) -> None:
         (HEAD + node("/a"), "'/a' comes before its parent"),
         (HEAD + node("") + node("a"), "'a' comes before its parent"),
         (HEAD + node("") + node("/a/b"), "'/a/b' comes before its parent"),
-        (HEAD + node("") + node("/a") + node("/a"), "'/a' is there already"),
-        (HEAD + node("") + node("/a") + node("/a/"), "'/a/' is there already or has no name"),
+        (HEAD + node("") + node("/a") + node("/a"), "'/a' is a duplicate"),
+        (HEAD + node("") + node("/a") + node("/a/"), "'/a/' is a duplicate or has no name"),
         (HEAD + node("") + node(""), "a second root"),
         (HEAD + pack_string("") + INT.pack(1 << 30), "data of 1073741824 bytes"),
         (HEAD + pack_string("") + INT.pack(-2), "data of -2 bytes"),

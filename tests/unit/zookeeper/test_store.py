@@ -150,7 +150,7 @@ class TestStart:
     def test_a_log_without_a_snapshot(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 3))
         (tmp_path / FOLDER / "snapshot.0").unlink()
-        with pytest.raises(StorageError, match="no snapshot that they go on from"):
+        with pytest.raises(StorageError, match="no snapshot that they continue from"):
             recover(tmp_path)
         with Session(tmp_path, StoreSettings(trust_empty_snapshot=True)) as session:
             assert zxids(session.recover().tail) == [1, 2, 3]
@@ -275,7 +275,7 @@ class TestSnapshots:
         newest = tmp_path / FOLDER / "snapshot.100000009"
         newest.write_bytes(newest.read_bytes()[:-3])
         with pytest.raises(
-            CorruptionError, match="lacks the transaction it was made after; transactions would be lost"
+            CorruptionError, match="lacks the snapshot's last transaction; transactions would be lost"
         ):
             recover(tmp_path)
 
@@ -299,7 +299,7 @@ class TestSnapshots:
         assert "a server was stopped while it wrote it" in caplog.text
         # the same, where there is no other snapshot
         (tmp_path / FOLDER / "snapshot.0").write_bytes(contents)
-        with pytest.raises(StorageError, match="no snapshot that they go on from"):
+        with pytest.raises(StorageError, match="no snapshot that they continue from"):
             recover(tmp_path)
         (tmp_path / FOLDER / "log.1").unlink()
         (tmp_path / FOLDER / "acceptedEpoch").unlink()
@@ -439,7 +439,7 @@ class TestTruncate:
             first, second = session.wait(
                 partial(session.store.truncate, 7), partial(session.store.append, [create(EPOCH + 2)])
             )
-            assert "cannot be cut after 0x7, which it does not hold; before that it has 0x5" in str(first)
+            assert "cannot be truncated after 0x7, which it does not hold; before that it has 0x5" in str(first)
             assert second is first  # whoever could not cut must not go on
         assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4, 5, EPOCH + 1]
 
@@ -449,7 +449,7 @@ class TestTruncate:
             session.append(*entries(1, 8))
             snapshot(session, tree)
             (error,) = session.wait(partial(session.store.truncate, 6))
-            assert "cannot be cut back to 0x6, because snapshot.8 already holds what came after" in str(error)
+            assert "cannot be truncated to 0x6, because snapshot.8 already holds later transactions" in str(error)
 
     def test_a_snapshot_under_way_is_given_up(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:

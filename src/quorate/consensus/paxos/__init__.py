@@ -1,17 +1,18 @@
-"""Multi-Paxos for one group of members: a replicated log of opaque commands (decision 7 tells which Multi-Paxos this is).
+"""Multi-Paxos: a replicated log of opaque commands for one group of members. Decision 7 describes the variant.
 
-``messages``
-    what members say to each other, and what the core asks of its disk and tells its service;
-``log``
-    the entries that a member holds, and up to where they are chosen;
-``acceptor``
-    what a member has promised and accepted, and what it answers;
-``leader``
-    phase 1, the pipeline of phase 2, what is chosen, reads;
-``peer``
-    a member: acceptor and leader together, elections and time, behind the contract of ``consensus.contract``.
+The core, without I/O:
 
-Sources: Lamport, "The Part-Time Parliament" (1998) and "Paxos Made Simple" (2001); Haridi and others, "A Faster, More Robust Sequence
-Paxos" (lecture notes and OmniPaxos, 2023) for logs adopted whole; Howard, Malkhi and Spiegelman, "Flexible Paxos" (2016) for
-the sizes of quorums; Ongaro, "Consensus: Bridging Theory and Practice" (2014), chapters 6.4 and 9.6, for reads and probes.
+- ``messages``: messages between members, disk writes, and events for the service;
+- ``log``: a member's entries, and the index up to which they are chosen;
+- ``acceptor``: promises, accepted entries, and the responses to a proposer;
+- ``leader``: phase 1, the phase 2 pipeline, choosing entries, and reads;
+- ``peer``: one member (acceptor, leader, elections and timeouts), which implements ``consensus.contract``.
+
+Around it, ``host`` drives all ``group`` objects of a process, ``journal`` and ``snapshots`` store their state, and
+``links``, ``handshake`` and ``wire`` connect the members.
+
+Sources: Lamport, "The Part-Time Parliament" (1998) and "Paxos Made Simple" (2001); Haridi et al., "A Faster, More
+Robust Sequence Paxos" (lecture notes and OmniPaxos, 2023) for adopting whole logs; Howard, Malkhi and Spiegelman,
+"Flexible Paxos" (2016) for quorum sizes; Ongaro, "Consensus: Bridging Theory and Practice" (2014), sections 6.4 and
+9.6, for reads and probes (pre-vote).
 """

@@ -1,10 +1,10 @@
-"""A member as acceptor and learner: what it has promised and accepted, and how it answers.
+"""The acceptor and learner roles of a Paxos member.
 
-A member makes each promise and each accepted entry durable before it answers. It refuses a ballot below the promised
+An acceptor makes each promise and each accepted entry durable before it responds. It rejects ballots below the promised
 one.
 
-A lease binds the acceptor: until the lease ends, no other proposer gets a promise, so the leader may answer reads
-alone. After a restart the acceptor does not know which leader it was bound to, so it waits for one whole lease.
+While a lease lasts, the acceptor gives no promise to another proposer, so the leader may serve reads locally. After a
+restart the acceptor does not know which leader held the lease, so it waits for one full lease period.
 """
 
 from collections.abc import Hashable
@@ -34,7 +34,7 @@ from quorate.errors import RemoteProtocolError
 
 
 class Acceptor:
-    """``promised``, ``accepted`` and ``log`` are as they will be when all ``writes`` so far are durable."""
+    """The acceptor's state. ``promised``, ``accepted`` and ``log`` include ``writes`` that are not durable yet."""
 
     def __init__(self, log: Log, promised: int, accepted: int, outbox: "Outbox[Message]") -> None:
         self.log = log
@@ -42,11 +42,11 @@ class Acceptor:
         self.accepted = accepted
         """The ballot in which the whole log was accepted."""
         self.bound_until = 0
-        """No promise to another proposer than that of ``bound_to`` before this time."""
+        """The end of the lease. Until then, only the proposer of ``bound_to`` gets a promise."""
         self.bound_to = 0
-        """The ballot whose leader has a lease."""
+        """The ballot whose leader holds the lease."""
         self._synced = 0
-        """The ballot whose log we follow entry by entry."""
+        """The ballot whose log this member follows entry by entry."""
         self.writes: list[Write] = []
         self.events: list[Event] = []
         self._outbox = outbox
@@ -59,7 +59,7 @@ class Acceptor:
         )
 
     def promise(self, ballot: int) -> int:
-        """Promise ``ballot``; the token to wait for."""
+        """Promise ``ballot``. Return the token of the write to wait for."""
         assert ballot >= self.promised
         if ballot > self.promised:
             self.promised = ballot
@@ -68,9 +68,9 @@ class Acceptor:
         return self._outbox.issued
 
     def prepare(self, now: int, sender: int, prepare: Prepare) -> bool:
-        """Answer a Prepare; whether it was promised."""
+        """Respond to a Prepare. Return whether its ballot was promised."""
         if prepare.released and prepare.released == self.bound_to:
-            self.bound_until = now  # who held the lease gave it up
+            self.bound_until = now  # the holder has released the lease
         if not self.may_promise(now, prepare.ballot):
             self._outbox.send(sender, Nack(prepare.ballot, self.promised))
             return False
@@ -79,6 +79,7 @@ class Acceptor:
         return True
 
     def describe(self, prepare: Prepare) -> Promise:
+        """Return the Promise for ``prepare``, with the entries that the proposer lacks."""
         log, accepted = self.log, self.accepted
         if accepted > prepare.accepted:
             first = min(prepare.decided, log.last) + 1
@@ -86,15 +87,15 @@ class Acceptor:
             first = prepare.last + 1
         else:
             first = log.last + 1
-        first = max(first, log.base + 1)  # of what is trimmed there is only a snapshot
+        first = max(first, log.base + 1)  # trimmed entries exist only in a snapshot
         return Promise(prepare.ballot, accepted, log.last, log.decided, first, log.after(first - 1))
 
     # ---- phase 2
 
     def adopt(self, ballot: int, first: int, entries: Entries) -> int:
-        """The log from ``first`` on becomes ``entries``, accepted in ``ballot``; the token to wait for."""
+        """Replace the log from ``first`` on with ``entries``, accepted in ``ballot``. Return the write's token."""
         skipped = self.log.base + 1 - first
-        if skipped > 0:  # a snapshot of ours stands for these
+        if skipped > 0:  # a local snapshot covers these entries
             first, entries = first + skipped, entries[skipped:]
         self.log.replace(first, entries)
         self.accepted = self.promised = self._synced = ballot
@@ -103,7 +104,7 @@ class Acceptor:
         return token
 
     def append(self, entries: Entries) -> int:
-        """``entries`` follow the log, in the ballot it was adopted in; the token to wait for."""
+        """Append ``entries`` in the ballot in which the log was adopted. Return the write's token."""
         self.log.append(entries)
         token = self._outbox.token()
         self.writes.append(AppendLog(entries, token))
@@ -114,14 +115,14 @@ class Acceptor:
             self._outbox.send(sender, Nack(message.ballot, self.promised))
             return
         if message.ballot > self.promised:
-            raise RemoteProtocolError(f"a log in ballot {message.ballot:#x}, which was never promised")
+            raise RemoteProtocolError(f"AcceptSync in ballot {message.ballot:#x}, which was never promised")
         first, entries = message.first, message.entries
         if message.ballot == self.accepted:
-            # within a ballot the leader's log only grows, and a vote for what is here may have been counted
+            # Within a ballot the leader's log only grows, and our vote for existing entries may have been counted.
             known = self.log.last + 1 - first
             if known > len(entries):
                 raise RemoteProtocolError(
-                    f"a log that ends before {self.log.last}, which was accepted in the same ballot"
+                    f"AcceptSync ends before entry {self.log.last}, which was accepted in the same ballot"
                 )
             if known > 0:
                 first, entries = self.log.last + 1, entries[known:]
@@ -134,7 +135,7 @@ class Acceptor:
             self._outbox.send(sender, Nack(message.ballot, self.promised))
             return
         if message.ballot != self._synced:
-            return  # what it follows never came, and phase 1 is on its way again
+            return  # the AcceptSync never arrived, and the leader will repeat phase 1
         if message.entries:
             if message.first != self.log.last + 1:
                 raise RemoteProtocolError(f"entries from {message.first} on do not follow {self.log.last}")
@@ -145,17 +146,17 @@ class Acceptor:
     # ---- snapshots
 
     def trim(self, base: int) -> int:
-        """A snapshot that is on disk stands for the entries up to ``base``; the token to wait for."""
+        """Drop the entries up to ``base``, which a durable snapshot covers. Return the write's token."""
         self.log.trim(base)
         token = self._outbox.token()
         self.writes.append(Install(base, token))
         return token
 
     def install(self, base: int, base_members: Members) -> int:
-        """A snapshot of what is chosen up to ``base`` came from another member, and is on disk; the token to wait for.
+        """Install another member's snapshot of the entries chosen up to ``base``. Return the write's token.
 
-        The ballot in which the log was accepted stays: if what was chosen up to ``base`` was chosen in a later one, every phase-1 quorum
-        has a member that accepted in that, and this log is not adopted.
+        The snapshot must be on disk. The accepted ballot does not change: if those entries were chosen in a later
+        ballot, every phase-1 quorum contains a member that accepted that ballot, so this log is not adopted.
         """
         self.log.install(base, base_members)
         self._synced = 0
@@ -163,17 +164,23 @@ class Acceptor:
         self.writes.append(Install(base, token))
         return token
 
-    # ---- what is chosen
+    # ---- chosen entries
 
     def learn_from_heartbeat(self, ballot: int, decided: int) -> None:
-        """What the leader says between entries. It counts only for a log that this member follows: of another one, what is chosen may be less than what is here."""
+        """Learn the decided index from a heartbeat.
+
+        It applies only to the log that this member follows. In any other log, the local entries may not be the chosen
+        ones.
+        """
         if ballot == self._synced:
             if decided > self.log.last:
-                raise RemoteProtocolError(f"entries up to {decided} are chosen, of which {self.log.last} were sent")
+                raise RemoteProtocolError(f"entries up to {decided} are chosen, but only {self.log.last} were sent")
             self.learn(decided)
 
     def learn(self, decided: int) -> None:
-        """All up to ``decided`` is chosen, as the leader says in whose ballot our log was accepted: what of it we hold is, too."""
+        """Mark the local entries up to ``decided`` as chosen. The index comes from the leader of the accepted
+        ballot.
+        """
         log = self.log
         decided = min(decided, log.last)
         if decided > log.decided:

@@ -1,4 +1,4 @@
-"""One Paxos group of a process: the core, the service it carries, snapshots, and changes of members. The ``host`` drives it."""
+"""One Paxos group of a process: its core, its service, snapshots and membership changes. ``host`` drives it."""
 
 import logging
 from collections.abc import Callable, Hashable
@@ -36,9 +36,16 @@ log = logging.getLogger(__name__)
 
 
 class Limits:
-    """``snapshot_bytes`` and ``snapshot_entries``: so much log makes a snapshot due; ``kept_entries`` stay behind it, for members that lag.
-    ``chunk_bytes``: of a snapshot, sent at once; ``held_bytes``: of log that may come while a member fetches one, beyond the size
-    of that, 0 for four times ``snapshot_bytes``."""
+    """The snapshot limits of a group.
+
+    Args:
+        snapshot_bytes: The bytes of log after which a snapshot is due.
+        snapshot_entries: The number of entries after which a snapshot is due.
+        kept_entries: The number of entries before a snapshot that are kept for lagging members.
+        chunk_bytes: The bytes of a snapshot that are sent in one message.
+        held_bytes: The bytes, beyond the snapshot's size, by which the log may grow while a member downloads it. 0
+            means four times ``snapshot_bytes``.
+    """
 
     __slots__ = ("chunk_bytes", "held_bytes", "kept_entries", "snapshot_bytes", "snapshot_entries")
 
@@ -59,7 +66,7 @@ class Limits:
 
 
 class GroupHost(Protocol):
-    """What a group needs of its host."""
+    """The parts of the host that a group uses."""
 
     @property
     def env(self) -> Environment: ...
@@ -68,19 +75,19 @@ class GroupHost(Protocol):
     def snapshot_disk(self) -> Disk: ...
 
     def touch(self, group: "Group") -> None:
-        """Something has come of a call: drain this group."""
+        """Mark the group as having output, and schedule a drain."""
 
     def send_item(self, sid: int, group: int, kind: int, body: list[bytes]) -> None: ...
 
     def failed(self, reason: str) -> None:
-        """This member must stop."""
+        """Stop this member."""
 
     def role_changed(self) -> None:
-        """A group has another leader, or none."""
+        """Report that a group's leader has changed or is unknown."""
 
 
 class _Reads:
-    """Reads that wait together. ``force``: when."""
+    """A batch of reads that were requested at ``requested_at`` and wait together."""
 
     __slots__ = ("keys", "requested_at")
 
@@ -90,7 +97,7 @@ class _Reads:
 
 
 class Group:
-    """Implements consensus.replicated.LogReplica. The host sets ``service`` and ``peer`` before anything else."""
+    """One replicated log, as a ``state_machine.LogReplica``. The host must set ``service`` and ``peer`` before use."""
 
     service: StateMachine
     peer: PaxosPeer
@@ -106,14 +113,14 @@ class Group:
         self._queued_reads: list[Hashable] = []
         self._waiting: list[tuple[int, _Reads]] = []
         self._fresh_at = -1
-        """What is applied has all that was acknowledged before this time; -1 if that is not known of any."""
+        """The applied state includes everything acknowledged before this time; -1 if no such time is known."""
         self._log_bytes = 0
-        """Since the last snapshot was begun."""
+        """The bytes of log since the last snapshot started."""
         self._logged = 0
-        """Bytes, ever."""
+        """The total bytes of log."""
         self._holds = snapshot_transfer.SnapshotHolds(limits.held_bytes)
         self._backups: list[tuple[int, Callable[[int], None]]] = []
-        """What their snapshots must reach, and whom to tell."""
+        """The waiting backups: the index that the snapshot must reach, and the callback."""
         self._snapshot = 0
         """The index of the newest snapshot."""
         self._writer: snapshots.Writer | None = None
@@ -121,7 +128,7 @@ class Group:
         self._reconfiguration: Reconfiguration | None = None
         self._pending_hand_over: tuple[int, ChangeCallback] | None = None
 
-    # ---- the service's side
+    # ---- calls from the service
 
     @property
     def leading(self) -> bool:
@@ -138,24 +145,24 @@ class Group:
         self._queued_reads.append(key)
         self._owner.touch(self)
 
-    # ---- the host's side
+    # ---- calls from the host
 
     def restored(self, index: int, log_bytes: int) -> None:
-        """At start: the service has the snapshot of ``index`` (0 for none), and the log so many bytes."""
+        """Record the recovered state: the index of the loaded snapshot (0 for none) and the size of the log."""
         self.applied = self._snapshot = index
         self._log_bytes = log_bytes
 
     def drain(self) -> PaxosOutput:
         if self._queued_reads:
             now = self._owner.env.now()
-            # a lease is judged by the time that it is, not by that of the last event: the process may have slept since
+            # Check the lease against the current time, not that of the last event: the process may have been paused.
             self.peer.tick(now)
             keys, self._queued_reads = self._queued_reads, []
             self.peer.read(_Reads(now, keys))
         return self.peer.drain()
 
     def check(self, entries: Entries) -> None:
-        """Those of another member, before they get into the log. Raises RemoteProtocolError."""
+        """Validate another member's entries before they enter the log. Raises RemoteProtocolError."""
         for entry in entries:
             if entry.kind == Kind.COMMAND:
                 self.service.check(entry.payload)
@@ -163,7 +170,7 @@ class Group:
                 members.check(entry.payload)
 
     def handle(self, events: list[Event]) -> None:
-        """After what was drained with them is written and sent."""
+        """Handle the events of a drain, after its writes are submitted and its messages sent."""
         for event in events:
             if isinstance(event, Chosen):
                 self._apply(event)
@@ -215,11 +222,11 @@ class Group:
         elif role.leader:
             log.info("group %d: member %d leads, ballot %#x", self.group, role.leader, role.ballot)
         else:
-            log.info("group %d: nobody leads", self.group)
+            log.info("group %d: no leader", self.group)
         if not role.ready and self._reconfiguration is not None:
-            self._advance_reconfiguration()  # a leader that was removed steps down when that is chosen
+            self._advance_reconfiguration()  # a removed leader steps down once its removal is chosen
             self._end_reconfiguration(
-                LocalProtocolError("this member does not lead any more; whether the change is made is not known")
+                LocalProtocolError("this member is no longer the leader; the outcome of the change is unknown")
             )
         handing = self._pending_hand_over
         if handing is not None and (role.ready or role.leader not in (0, self.peer.settings.sid)):
@@ -232,14 +239,14 @@ class Group:
     # ---- snapshots
 
     def make_room(self) -> None:
-        """The journal is long because of this group: keep nothing that a snapshot stands for, or make one."""
+        """Let the journal shrink: trim all entries that a snapshot covers, or take a new snapshot."""
         if self._snapshot > self.peer.acceptor.log.base:
             self._trim(self._snapshot)
         else:
             self._maybe_snapshot(force=True)
 
     def _maybe_snapshot(self, force: bool = False) -> None:
-        """``force``: whatever the limits say, if anything was applied since the last one."""
+        """Start a snapshot if one is due. With ``force``, start one if anything was applied since the last one."""
         limits = self._limits
         due = self._log_bytes >= limits.snapshot_bytes or self.applied - self._snapshot >= limits.snapshot_entries
         if self._writer is not None or self.applied == self._snapshot or not (due or force):
@@ -271,7 +278,10 @@ class Group:
         self._trim(index - self._limits.kept_entries)
 
     def back_up(self, callback: Callable[[int], None]) -> None:
-        """Have a snapshot with all that is applied now, and tell its index once it is on disk: 0 if nothing was ever applied."""
+        """Ensure a snapshot of everything applied so far.
+
+        ``callback`` gets its index once it is on disk, or 0 if nothing was ever applied.
+        """
         self._backups.append((self.applied, callback))
         self._notify_backups()
 
@@ -286,11 +296,14 @@ class Group:
             self._maybe_snapshot(force=True)
 
     def serve(self, sid: int, body: bytes) -> None:
-        """Send the chunk of a snapshot that ``sid`` asks for. Raises RemoteProtocolError."""
+        """Send the snapshot chunk that member ``sid`` requests. Raises RemoteProtocolError."""
         self.read_snapshot(sid, body, lambda chunk: self._owner.send_item(sid, self.group, wire.SNAPSHOT_CHUNK, chunk))
 
     def read_snapshot(self, sid: int, body: bytes, callback: Callable[[list[bytes]], None]) -> None:
-        """``callback`` gets the chunk that ``body`` asks for, see ``snapshot_transfer``. The snapshot is held for ``sid``; 0 stands for a backup. Raises RemoteProtocolError."""
+        """Read the chunk that the request ``body`` names (see ``snapshot_transfer``), and pass it to ``callback``.
+
+        The snapshot is held for member ``sid``; 0 means a backup. Raises RemoteProtocolError.
+        """
 
         def done(chunk: list[bytes] | StorageError) -> None:
             if isinstance(chunk, StorageError):
@@ -318,7 +331,7 @@ class Group:
 
     def _lagging(self, event: Lagging) -> None:
         download = self._download
-        # what is here is read and installed first: another one would come into the same file
+        # Install a completed download first: another one would write to the same file.
         if download is not None and (download.source == event.source or download.downloaded):
             return
         if download is not None:
@@ -341,7 +354,7 @@ class Group:
         self._owner.send_item(source, self.group, wire.SNAPSHOT_REQUEST, [body])
 
     def chunk(self, sender: int, body: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Handle a received snapshot chunk. Raises RemoteProtocolError."""
         if self._download is not None:
             self._download.chunk(sender, body)
 
@@ -350,7 +363,7 @@ class Group:
             self._download.request()
 
     def _downloaded(self, path: str) -> None:
-        """A snapshot is here, as a file: give it to the service piece by piece, and the file its name; then take it up."""
+        """Feed a downloaded snapshot to the service piece by piece, rename its file, and then adopt it."""
         env, disk = self._owner.env, self._owner.snapshot_disk
         restorer = self.service.restorer()
         try:
@@ -386,7 +399,7 @@ class Group:
         env.call_soon(step)
 
     def _rejected(self, error: QuorateError) -> None:
-        log.error("group %d: a snapshot that came cannot be used: %s", self.group, error)
+        log.error("group %d: cannot use the downloaded snapshot: %s", self.group, error)
         self._download = None
         self.peer.resync()
         self._owner.touch(self)
@@ -395,11 +408,11 @@ class Group:
         self._download = None
         self._snapshot = max(self._snapshot, index)
         if index <= self.peer.acceptor.log.decided:
-            # it caught up by itself meanwhile, but may have been told of more since
+            # This member caught up in the meantime, but the leader may have more entries by now.
             self.peer.resync()
             self._owner.touch(self)
             return
-        log.info("group %d: caught up to %d by a snapshot", self.group, index)
+        log.info("group %d: caught up to %d from a snapshot", self.group, index)
         self.service.adopt(restorer)
         self.applied = index
         self._log_bytes = 0
@@ -407,28 +420,26 @@ class Group:
         self._release()
         self._owner.touch(self)
 
-    # ---- members
+    # ---- membership
 
     def change(self, member: PaxosMember, adding: bool, timeout: int, callback: ChangeCallback) -> None:
-        """Add a member, or remove it if it is not ``adding``; ``timeout`` in nanoseconds.
+        """Add or remove a member. ``timeout`` is the time in nanoseconds that a new member has to catch up.
 
-        May be asked for again, whatever came of it before: what is done stays as it is, and what is under way is waited for.
+        The call is idempotent: a completed change succeeds again, and a change in progress is awaited.
         """
         log_, now = self.peer.acceptor.log, self._owner.env.now()
         existing = next((found for found in log_.members if found.sid == member.sid), None)
         if not self.leading:
             callback(
-                LocalProtocolError(f"this member does not lead group {self.group}; {self.leader or 'nobody'} does")
+                LocalProtocolError(f"this member does not lead group {self.group}; {self.leader or 'no member'} does")
             )
         elif self._reconfiguration is not None:
             if self._reconfiguration.same(member, adding):
                 self._reconfiguration.renew(now, timeout, callback)
             else:
-                callback(QuorateError("another change of members is under way"))
+                callback(QuorateError("another membership change is in progress"))
         elif existing is not None and adding and existing.addresses != member.addresses:
-            callback(
-                UsageError(f"member {member.sid} is there already, with the addresses {format_addresses(existing)}")
-            )
+            callback(UsageError(f"member {member.sid} already exists, with the addresses {format_addresses(existing)}"))
         elif (existing is not None) == adding:
             callback(None)
         else:
@@ -438,12 +449,12 @@ class Group:
             self._owner.touch(self)
 
     def membership(self) -> tuple[int, bool]:
-        """Changes whenever members do, or become chosen."""
+        """Return a value that changes whenever the membership changes or becomes chosen."""
         entries = self.peer.acceptor.log
         return entries.members_at, entries.members_at <= entries.decided
 
     def learner(self) -> PaxosMember | None:
-        """One that is being added."""
+        """Return the member that is being added, if any."""
         return (
             self._reconfiguration.member if self._reconfiguration is not None and self._reconfiguration.adding else None
         )
@@ -485,6 +496,7 @@ class Group:
                 callback(error)
 
     def hand_over(self, sid: int, callback: ChangeCallback) -> None:
+        """Transfer the leadership to member ``sid``."""
         try:
             self.peer.hand_over(sid)
         except QuorateError as error:
@@ -496,7 +508,7 @@ class Group:
     # ---- time
 
     def tick(self, now: int, timeout: int) -> None:
-        """``timeout``: how long to wait for a chunk before it is asked for again."""
+        """Advance the time. A snapshot chunk is requested again after ``timeout`` nanoseconds."""
         self.peer.tick(now)
         if self._holds.expire(now, timeout):
             self._trim(self._snapshot - self._limits.kept_entries)

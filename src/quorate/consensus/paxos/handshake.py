@@ -1,20 +1,22 @@
-"""How two members greet: each proves that it has the cluster's key before the other one reads anything else from it.
+"""The handshake between two members. Each proves that it has the cluster key before the other reads any frame from it.
 
-    the one that dials          the one that is dialled
+    dialler                     listener
     Hello                  ->
                            <-   Hello, proof
     u8 1, proof            ->
                            <-   u8 1
 
-A u8 of 0 says that the other end's proof is refused, and ends the connection. Frames follow (``wire``).
+A u8 of 0 rejects the peer's proof and ends the connection. After the handshake, frames follow (``wire``).
 
-A proof is HMAC-SHA256 of the prover's role and both Hellos, with the cluster's key (RFC 2104). A Hello has 32 random bytes,
-the cluster, and the numbers of its sender and of the member that it looks for. So no proof is worth anything on another
-connection, from the other end, for another member or for another cluster. The first 8 of these bytes are the same in all
-greetings of a process, so that two processes that say they are the same member are told apart. A cluster without a key has an empty one: its
-members greet in the same way, and anybody who knows the cluster's name can.
+A proof is the HMAC-SHA256 (RFC 2104) of the prover's role and both Hellos, under the cluster key. A Hello contains 32
+random bytes, the cluster id, and the sids of the sender and the intended receiver. So a proof cannot be replayed on
+another connection, in the other direction, or for another member or cluster.
 
-While the key is changed a member has several: it proves itself with the first, and takes any.
+The first 8 random bytes are the same in all handshakes of a process. They distinguish two processes that claim the same
+sid.
+
+A cluster without a key uses the empty key, so any client that knows the cluster's name can complete the handshake.
+During key rotation a member has several keys: it signs with the first and accepts all of them.
 """
 
 import hmac
@@ -27,27 +29,27 @@ MAGIC = b"QPAX"
 VERSION = 2
 NONCE_SIZE = 32
 PROCESS_SIZE = 8
-"""So many of the random bytes are the same in all greetings of a process."""
+"""The number of random bytes that are the same in all handshakes of a process."""
 
 Keys = Callable[[], Sequence[bytes]]
-"""The cluster's keys at this time, at least one."""
+"""A function that returns the current cluster keys, at least one."""
 
 _PREAMBLE = Struct(">4sH")
-"""Magic and version: what every version's Hello begins with."""
+"""The magic and the version, with which the Hello of every version starts."""
 _HELLO = Struct(">4sHQHH32s")
-"""Magic, version, cluster, the sender's sid, the receiver's, random bytes."""
+"""The magic, version, cluster id, sender's sid, receiver's sid, and random bytes."""
 _PROOF_SIZE = 32
 _YES, _NO = b"\1", b"\0"
 _DIALS, _IS_DIALLED = b"dials", b"is dialled"
 
 
 def no_key() -> Sequence[bytes]:
-    """The keys of a cluster without one."""
+    """Return the keys of a cluster that has no key."""
     return (b"",)
 
 
 class HandshakeError(RemoteProtocolError):
-    """The greeting came to nothing. ``response``: what the other end is to be told before the connection ends."""
+    """The handshake failed. ``response`` must be sent to the peer before the connection is closed."""
 
     def __init__(self, message: str, response: bytes = b"") -> None:
         super().__init__(message)
@@ -55,7 +57,7 @@ class HandshakeError(RemoteProtocolError):
 
 
 class Handshake:
-    """One end's part. ``begin`` and ``feed`` return what is to be sent; afterwards ``done`` says whether both ends are satisfied."""
+    """One side of a handshake. ``begin`` and ``feed`` return the bytes to send; ``done`` is set on success."""
 
     __slots__ = (
         "_cluster",
@@ -72,9 +74,17 @@ class Handshake:
     )
 
     def __init__(self, cluster: int, sid: int, expected: int, nonce: bytes, keys: Sequence[bytes]) -> None:
-        """``expected``: the sid of the member that was dialled; 0 if the other end dialled. ``nonce``: NONCE_SIZE bytes that nobody can guess."""
+        """Create the state of one side.
+
+        Args:
+            cluster: The cluster id.
+            sid: This member's sid.
+            expected: The sid of the member that was dialled, or 0 for an incoming connection.
+            nonce: NONCE_SIZE unpredictable bytes.
+            keys: The cluster keys.
+        """
         self.sid = expected
-        """The other end's, as it says; true once the greeting is over."""
+        """The sid that the peer claims. It is authenticated once ``done`` is set."""
         self.done = False
         self._cluster = cluster
         self._own_sid = sid
@@ -91,14 +101,14 @@ class Handshake:
 
     @property
     def process(self) -> bytes:
-        """By which the other end's process is known again."""
+        """The bytes that identify the peer's process."""
         return self._peer_hello[-NONCE_SIZE:][:PROCESS_SIZE]
 
     def begin(self) -> bytes:
         return self._hello
 
     def feed(self, data: bytes) -> bytes:
-        """Raises Refused."""
+        """Process received bytes, and return the bytes to send. Raises HandshakeError."""
         self._received += data
         response = b""
         while not self.done and len(self._received) >= self._size:
@@ -106,7 +116,7 @@ class Handshake:
         return response
 
     def rest(self) -> bytes:
-        """What came behind the greeting, once it is over."""
+        """Return the bytes that were received after the end of the handshake."""
         rest, self._received = self._received, b""
         return rest
 
@@ -117,17 +127,15 @@ class Handshake:
     def _then(self, size: int, step: Callable[[], bytes]) -> None:
         self._size, self._step = size, step
 
-    # ---- steps, each with as many bytes as it needs
+    # ---- steps; each runs when enough bytes have arrived
 
     def _read_preamble(self) -> bytes:
-        """Another version's Hello may be shorter: it is told apart first."""
+        """Check the version first, because the Hello of another version may be shorter."""
         magic, version = _PREAMBLE.unpack_from(self._received)
         if magic != MAGIC:
-            raise HandshakeError(f"no member of a cluster: it greets with {magic!r}")
+            raise HandshakeError(f"the peer is not a cluster member: its handshake starts with {magic!r}")
         if version != VERSION:
-            raise HandshakeError(
-                f"the other end speaks version {version} of the members' protocol; this member speaks {VERSION}"
-            )
+            raise HandshakeError(f"the peer uses version {version} of the member protocol, expected {VERSION}")
         self._then(_HELLO.size, self._read_hello)
         return b""
 
@@ -138,7 +146,7 @@ class Handshake:
         if cluster != self._cluster:
             raise HandshakeError(f"member {sid} belongs to cluster {cluster:#x}, this one to {self._cluster:#x}")
         if to != self._own_sid or sid in (0, self._own_sid) or (dialled and sid != dialled):
-            raise HandshakeError(f"member {sid} looks for member {to}; this is {self._own_sid}")
+            raise HandshakeError(f"member {sid} wants to reach member {to}, but this is member {self._own_sid}")
         if dialled:
             self._then(_PROOF_SIZE, self._read_listener_proof)
             return b""
@@ -174,7 +182,7 @@ class Handshake:
 
     def _check(self, role: bytes, dialling: bytes, dialled: bytes) -> None:
         found = self._take(_PROOF_SIZE)
-        # all are compared, so that the time tells nothing
+        # Compare against every key, so that the timing reveals nothing.
         fits = [hmac.compare_digest(found, self._proof(key, role, dialling, dialled)) for key in self._keys]
         if not any(fits):
             what = (
@@ -186,7 +194,5 @@ class Handshake:
 
     def _check_verdict(self) -> None:
         if self._take(len(_YES)) != _YES:
-            what = (
-                "another cluster key than this member" if any(self._keys) else "a cluster key, and this member has none"
-            )
-            raise HandshakeError(f"member {self.sid} refuses this member: it has {what}")
+            what = "a different cluster key" if any(self._keys) else "a cluster key, and this member has none"
+            raise HandshakeError(f"member {self.sid} rejects this member: it has {what}")

@@ -1,8 +1,8 @@
-"""The member of a process in all its groups: their cores, one journal, one connection to each other member, one timer.
+"""The driver of all Paxos groups in a process. The groups share one journal, one timer and one connection per member.
 
-Events (bytes, timers, completed writes, calls by services) only change state and ask for a drain. The drain then runs
-once for all events in all groups: one write and one sync of the journal, one frame to each member, one flush of each
-service.
+Events (received bytes, timers, completed writes, calls from services) only update state and schedule a drain. The drain
+runs once for all events in all groups, with one write and one fsync of the journal, one frame to each member, and one
+flush of each service.
 """
 
 import logging
@@ -33,12 +33,11 @@ from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 log = logging.getLogger(__name__)
 
 _SEGMENTS = 3
-"""With more of the journal than so many segments, groups that keep the oldest make a snapshot."""
+"""The number of journal segments above which the groups that pin the oldest one take a snapshot."""
 
 
 class HostSettings:
-    """Times are nanoseconds. ``members``: those that every group begins with; this one is not among them if it is to be added later, and
-    then they are whom it dials. ``groups``: their numbers. ``listen``: (host, port) for other members."""
+    """The settings of a host. Times are in nanoseconds. See ``PaxosSettings`` for the quorum and timing arguments."""
 
     __slots__ = (
         "accept_quorum",
@@ -79,7 +78,16 @@ class HostSettings:
         folder: str = "",
         keys: Keys = no_key,
     ) -> None:
-        """``folder`` is put before file names in messages. ``keys``: by which members know each other."""
+        """Create the settings.
+
+        Args:
+            members: The initial members of every group. If this member is not listed, it is to be added later, and it
+                dials the listed members.
+            listen: The (host, port) for connections from other members.
+            groups: The numbers of the groups.
+            folder: The prefix of file names in messages.
+            keys: The cluster keys with which members authenticate each other.
+        """
         self.sid = sid
         self.members = tuple(members)
         self.listen = listen
@@ -112,10 +120,11 @@ class HostSettings:
 
 
 class Host(Driver):
-    """Implements links.Receiver and group.Owner.
+    """The driver of a process's groups. It implements ``links.Receiver`` and ``group.GroupHost``.
 
-    Construction recovers from disk: raises CorruptionError, StorageError, UsageError. ``failed(reason)`` is called when this member must
-    stop. ``snapshot_disk`` may be the journal's; another one on the same folder keeps snapshots from delaying the log.
+    The constructor recovers from disk, and raises CorruptionError, StorageError or UsageError. ``failed(reason)`` is
+    called when this member must stop. ``snapshot_disk`` may be the journal's disk, but a second Disk on the same folder
+    keeps snapshots from delaying the log.
     """
 
     def __init__(
@@ -130,9 +139,11 @@ class Host(Driver):
         *,
         watermark_disk: Disk | None = None,
     ) -> None:
-        """``role_changed`` is called when a group has another leader, or none.
+        """Recover the groups from disk.
 
-        The journal's watermark is written to ``watermark_disk``, by default ``snapshot_disk``.
+        Args:
+            role_changed: Called when a group's leader changes or becomes unknown.
+            watermark_disk: The disk for the journal's watermark, by default ``snapshot_disk``.
         """
         super().__init__(env, failed)
         self._role_changed = role_changed
@@ -144,7 +155,7 @@ class Host(Driver):
         self._addresses: dict[int, tuple[str, int]] = {}
         self._changes = ChangeRouter(self.send_item)
         self._memberships: dict[int, tuple[int, bool]] = {}
-        """Of each group, when the addresses were last looked at."""
+        """The membership of each group when the addresses were last refreshed."""
         self.journal = Journal(
             journal_disk, segment=settings.segment, preallocate=settings.preallocate, folder=settings.folder
         )
@@ -169,11 +180,11 @@ class Host(Driver):
             raise CorruptionError(
                 settings.folder + snapshots.folder_of(number),
                 0,
-                f"no snapshot of what the log lacks up to {found.base}",
+                f"no snapshot covers the trimmed entries up to {found.base}",
             )
         base, entries = found.base, found.entries
         if index > found.last:
-            # it came from another member, and the crash came before the log was told
+            # The snapshot came from another member, and the process crashed before the journal recorded it.
             base, entries = index, []
             self.journal.write([(number, Install(index, 0))], self._cleaned)
         group.peer = PaxosPeer(
@@ -191,7 +202,7 @@ class Host(Driver):
         return group
 
     def _restore(self, group: Group) -> tuple[int, Members]:
-        """Load the newest snapshot, if there is one: its index and members."""
+        """Load the newest snapshot, if there is one. Return its index and members."""
         available = snapshots.indices(self.snapshot_disk, group.group)
         if not available:
             return 0, ()
@@ -199,18 +210,20 @@ class Host(Driver):
         reader = snapshots.Reader(self.snapshot_disk, path, group.group, self.settings.folder)
         if reader.index != available[-1]:
             raise CorruptionError(
-                self.settings.folder + path, 0, f"it holds the state as of index {reader.index:#x}, unlike its name"
+                self.settings.folder + path,
+                0,
+                f"it holds the state as of index {reader.index:#x}, which does not match its name",
             )
         restorer = group.service.restorer()
         for _ in reader.feed(restorer):
-            """All at once: nothing else goes on yet."""
+            """Load it without yielding, because nothing else runs yet."""
         group.service.adopt(restorer)
         return reader.index, reader.members
 
-    # ---- life
+    # ---- start and stop
 
     def start(self) -> None:
-        """Listen and begin, once what recovery found is durable. Raises UsageError if the port is unavailable."""
+        """Listen, and start once the recovered state is durable. Raises UsageError if the port is unavailable."""
         self.links.listen(*self.settings.listen)
         self.journal.settle(self._written(self._begin))
 
@@ -281,7 +294,7 @@ class Host(Driver):
                     if isinstance(message, HeartbeatReply):
                         replies.setdefault(sid, []).append((group.group, message))
                         continue
-                    # what goes to several members is packed once
+                    # A message for several members is packed only once.
                     pieces = packed.get(id(message))
                     if pieces is None:
                         pieces = packed[id(message)] = wire.pack(group.group, message)
@@ -309,7 +322,7 @@ class Host(Driver):
     # ---- links
 
     def linked(self, sid: int) -> bool:
-        """Whether there is a connection with that member."""
+        """Return whether there is a connection to member ``sid``."""
         return sid in self._connected
 
     def link_up(self, sid: int) -> None:
@@ -366,13 +379,13 @@ class Host(Driver):
 
     def _deliver(self, now: int, sid: int, number: int, message: Message, bounds: Bounds) -> None:
         group = self.groups.get(number)
-        if group is not None:  # else it is a group that this member does not have yet
+        if group is not None:  # messages for a group that this member does not have yet are ignored
             group.check(validation.check(message, sid, self.settings.sid, bounds))
             group.peer.tick(now)
             group.peer.receive(sid, message)
             self.touch(group)
 
-    # ---- members
+    # ---- membership
 
     def _refresh_addresses(self) -> None:
         known: dict[int, PaxosMember] = {}
@@ -396,19 +409,20 @@ class Host(Driver):
             self.links.set_addresses(addresses)
 
     def add_member(self, group: int, member: PaxosMember, timeout: int, callback: ChangeCallback) -> None:
-        """Have the leader add a member to a group: it is sent the log first, for at most ``timeout`` nanoseconds."""
+        """Request that the leader add a member to a group. The member has ``timeout`` nanoseconds to catch up first."""
         self._change(group, ChangeRequest(ADD, member, timeout), callback)
 
     def remove_member(self, group: int, sid: int, timeout: int, callback: ChangeCallback) -> None:
+        """Request that the leader remove a member from a group."""
         self._change(group, ChangeRequest(REMOVE, PaxosMember(sid, {}), timeout), callback)
 
     def hand_over(self, group: int, sid: int, callback: ChangeCallback) -> None:
-        """Have the leader of a group let another member lead."""
+        """Request that the leader of a group transfer its leadership to member ``sid``."""
         self._change(group, ChangeRequest(LEAD, PaxosMember(sid, {}), 0), callback)
 
     def _change(self, group: int, change: ChangeRequest, callback: ChangeCallback) -> None:
         if group not in self.groups:
-            callback(UsageError(f"there is no group {group} here"))
+            callback(UsageError(f"there is no group {group} on this member"))
             return
         self._changes.submit(self.groups[group], self.linked, change, callback)
         self._refresh_addresses()

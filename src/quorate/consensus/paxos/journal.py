@@ -1,31 +1,37 @@
-"""The log on disk: one for all groups of a process, so that one sync covers them all.
+"""The write-ahead log. All groups of a process share it, so that one fsync covers them all.
 
-Files ``journal/<number>`` ("segments", numbered in hex from 1) begin with a 16-byte header and hold records:
+The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16-byte header, followed by records:
 
-    u32 length of the body, u32 group, u8 kind, u32 durable, u32 CRC-32 of the body, u32 CRC-32 of the head before it; body; u8 255
+    u32 body length, u32 group, u8 kind, u32 durable, u32 CRC-32 of the body, u32 CRC-32 of the preceding fields;
+    body; u8 255
 
-``durable`` is how much of the segment was known to be on disk when the record was written. Kinds:
+``durable`` is the length of the segment that was known to be on disk when the record was written. The kinds are:
 
     PROMISE  ballot
-    ADOPT    ballot, first, parted, entries: the log from ``first`` on becomes the ``parted`` entries of the PARTs before and
-             these; all or nothing
-    PART     first of the adoption, first, entries: nothing without the ADOPT that follows
+    ADOPT    ballot, first, parted, entries: atomically replaces the log from ``first`` on with the ``parted``
+             entries of the preceding PART records and these entries
+    PART     first index of the adoption, first, entries: has no effect without the ADOPT that follows
     APPEND   first, entries
-    INSTALL  index: a snapshot stands for all up to it
-    STATE    promised, accepted, base, last: what the segments before come to; at the head of each segment, for every group
+    INSTALL  index: a snapshot covers all entries up to it
+    STATE    promised, accepted, base, last: the result of all earlier segments; each segment starts with one
+             for every group
 
-A segment is begun when all before it is durable. One can go once it is not the newest and each group's snapshot stands for all that the
-group had in it (the ``last`` of the next segment's STATE).
+A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once each
+group's snapshot covers the group's entries in it (up to ``last`` in the next segment's STATE).
 
-What a crash explains
-    A write may end at any byte, and of what waits for its sync any sector may be lost, and then reads as zeros. So a bad record is a
-    torn tail, and is cut with all behind it, if it is not there to its end and nothing is behind it, or if a sector that it lies in reads as
-    zeros from the record's beginning on and no record behind it says that this place was durable. Anything else is corruption, and is
-    refused: cutting it could lose what was acknowledged.
+Crash recovery
+    A write may end at any byte. Any sector that is not synced yet may be lost, and then reads as zeros. So a bad record
+    is a torn tail, and is truncated with everything after it, in two cases:
 
-What the journal cannot show
-    A truncated or deleted newest segment, or an old copy of it, looks like a shorter journal. So recovery also refuses a
-    journal that ends before its watermark (``consensus.watermark``): u32 segment number, u64 offset.
+    - the record is incomplete and no data follows it;
+    - one of its sectors reads as zeros from the start of the record on, and no later record shows that this offset was
+      durable.
+
+    Any other bad record is corruption and raises an error, because truncating it could lose acknowledged entries.
+
+Lost files
+    A truncated or deleted newest segment, or an old copy of it, looks like a shorter journal. So recovery also rejects
+    a journal that ends before its watermark (``consensus.watermark``): u32 segment number, u64 offset.
 """
 
 import re
@@ -45,7 +51,7 @@ FOLDER = "journal"
 MAGIC = b"QUORJRNL"
 VERSION = 1
 HEADER = Struct(">8sII")
-"""Magic, version, the segment's number."""
+"""The magic, the version, and the segment's number."""
 RECORD = Struct(">IIBIII")
 _HEAD = Struct(">IIBII")
 _Q = Struct(">Q")
@@ -66,7 +72,7 @@ _MARGIN = 4096
 
 
 class GroupLog:
-    """What the journal holds of one group: entries after ``start``, the first ``base - start`` of which a snapshot stands for."""
+    """The recovered log of one group: the entries after ``start``. A snapshot covers the first ``base - start``."""
 
     __slots__ = ("accepted", "base", "entries", "parts", "promised", "start")
 
@@ -95,7 +101,7 @@ class GroupLog:
 
 
 class _Segment:
-    """``ends``: the last index of each group when the next segment was begun; None while there is none."""
+    """A segment. ``ends`` is the last index of each group when the next segment started, or None for the newest."""
 
     __slots__ = ("ends", "number")
 
@@ -105,7 +111,7 @@ class _Segment:
 
 
 class _Position:
-    """What is remembered of a group while running."""
+    """The state of a group that the journal keeps in memory while it runs."""
 
     __slots__ = ("accepted", "base", "last", "promised")
 
@@ -121,9 +127,14 @@ def path_of(number: int) -> str:
 
 
 class Journal:
-    """Sizes are bytes: a segment is ended when it has grown beyond ``segment``, files grow by ``preallocate`` (0: as they are written).
+    """The journal of one process. Call ``recover`` first.
 
-    ``recover`` comes first. After an error every later write ends with that error, and the member must stop.
+    After an error, every later write fails with that error, and the member must stop.
+
+    Args:
+        segment: The size in bytes beyond which a new segment starts.
+        preallocate: The step in bytes by which files grow; 0 disables preallocation.
+        folder: The prefix of file names in messages.
     """
 
     def __init__(self, disk: Disk, *, segment: int = 64 << 20, preallocate: int = 16 << 20, folder: str = "") -> None:
@@ -136,18 +147,18 @@ class Journal:
         self._offset = 0
         self._allocated = 0
         self._durable = 0
-        """Of the segment that is written now."""
+        """The durable length of the current segment."""
         self._watermark = (0, 0)
-        """Segment and offset behind the last durable write."""
+        """The segment and offset after the last durable write."""
         self._unsynced = 0
         self._unready = False
-        """What recovery repaired is not durable yet."""
+        """True until the repairs of recovery are durable."""
         self._waiting: deque[tuple[list[tuple[int, Write]], int, Done]] = deque()
 
     # ---- writing
 
     def write(self, writes: Iterable[tuple[int, Write]], done: Done) -> None:
-        """(group, write) of any groups, in order; ``done`` when all of them are on disk."""
+        """Write (group, write) pairs in order, and call ``done`` when all of them are durable."""
         work = list(writes)
         size = sum(
             len(entry.payload)
@@ -201,7 +212,7 @@ class Journal:
 
     def _record(self, group: int, kind: int, body: list[bytes], pieces: list[bytes]) -> None:
         data = body[0] if len(body) == 1 else b"".join(body)
-        # what is durable is filled in when it is written
+        # ``_seal`` fills in the durable length when the record is written.
         pieces += (_HEAD.pack(len(data), group, kind, 0, crc32(data)), data, _END)
 
     def _start(self, writes: list[tuple[int, Write]], done: Done) -> None:
@@ -241,7 +252,7 @@ class Journal:
         return _WATERMARK.pack(*self._watermark)
 
     def _seal(self, pieces: list[bytes]) -> None:
-        """Heads get what is durable by now, and their own checksum."""
+        """Add the current durable length and the header checksum to each record header."""
         durable = self._durable
         for at in range(0, len(pieces), 3):
             length, group, kind, _, checksum = _HEAD.unpack(pieces[at])
@@ -249,7 +260,7 @@ class Journal:
             pieces[at] = head + crc32(head).to_bytes(4)
 
     def _begin(self, pieces: list[bytes]) -> list[Operation]:
-        """A new segment, which begins with the state of every group."""
+        """Start a new segment with the STATE record of every group."""
         number = 1
         if self._segments:
             self._segments[-1].ends = {group: position.last for group, position in self._groups.items()}
@@ -267,7 +278,7 @@ class Journal:
     # ---- old segments
 
     def remove_old(self, done: Done) -> None:
-        """Remove the segments of which nothing is needed any more. To be called when an INSTALL is durable."""
+        """Remove the segments that are no longer needed. Call it when an INSTALL record is durable."""
         operations: list[Operation] = []
         while len(self._segments) > 1:
             ends = self._segments[0].ends
@@ -279,7 +290,7 @@ class Journal:
             self._disk.submit([*operations, Sync(FOLDER)], done)
 
     def oldest_needed_by(self) -> list[int]:
-        """The groups that keep the oldest of several segments from being removed: a snapshot of theirs would help."""
+        """Return the groups that prevent the removal of the oldest segment until they take a snapshot."""
         if len(self._segments) < 2:
             return []
         ends = self._segments[0].ends
@@ -293,10 +304,18 @@ class Journal:
     # ---- recovery
 
     def recover(self, watermark: bytes = b"") -> tuple[dict[int, GroupLog], list[str]]:
-        """What each group has, and what is worth a line in the program's log. Raises CorruptionError, UsageError, StorageError.
+        """Read the journal, and truncate a torn tail. No write starts before the truncation is durable.
 
-        The torn tail that a crash left is cut; nothing is written before that is durable. The journal must reach
-        ``watermark``, an earlier result of :meth:`watermark`, unless that is empty.
+        Args:
+            watermark: An earlier result of :meth:`watermark` that the journal must reach, or empty.
+
+        Returns:
+            The log of each group, and warnings to log.
+
+        Raises:
+            CorruptionError: The journal is damaged or too short.
+            UsageError: A file is not a journal of a known format.
+            StorageError: The disk failed.
         """
         disk = self._disk
         disk.make_folder(FOLDER)
@@ -306,12 +325,14 @@ class Journal:
         repairs: list[Operation] = []
         for position, number in enumerate(numbers):
             if position and number != numbers[position - 1] + 1:
-                raise CorruptionError(self._folder + path_of(number), 0, f"segment {number - 1:x} before it is missing")
+                raise CorruptionError(
+                    self._folder + path_of(number), 0, f"the preceding segment {number - 1:x} is missing"
+                )
             newest = position + 1 == len(numbers)
             reader = _Reader(disk, path_of(number), self._folder + path_of(number), number)
             if self._segments:
                 self._segments[-1].ends = {group: log.last for group, log in groups.items()}
-            # a segment counts once the states at its head are whole: those before it can go then
+            # A segment is valid once all its STATE records are complete. Only then can earlier segments be removed.
             unstated = set(groups)
             seen = False
             for offset, group, kind, body in reader:
@@ -333,7 +354,7 @@ class Journal:
             if reader.torn:
                 notes.append(f"{reader.shown}: {reader.torn}, cut")
             if not seen:
-                # it was begun, and nothing that counts became durable
+                # The segment was started, but no valid content became durable.
                 repairs += (Remove(path_of(number)), Sync(FOLDER))
                 if self._segments:
                     self._segments[-1].ends = None
@@ -344,7 +365,7 @@ class Journal:
             if reader.torn:
                 repairs.append(Truncate(path_of(number), reader.end))
                 self._allocated = reader.end
-            # what was found may be in the cache alone
+            # The recovered data may exist only in the page cache.
             repairs += (Sync(path_of(number)), Sync(FOLDER))
         if watermark:
             self._check_end(*_WATERMARK.unpack(watermark))
@@ -359,7 +380,7 @@ class Journal:
             log.install(log.base)
             self._groups[group] = _Position(log)
         if self._segments and self._segments[-1].number != numbers[-1]:
-            # its number is used again, for the first write
+            # The first write reuses the number of the removed segment.
             self._offset = 0
         if repairs:
             self._unready = True
@@ -377,11 +398,14 @@ class Journal:
             )
 
     def settle(self, done: Done) -> None:
-        """``done`` when what recovery found is durable: it may be in the cache alone, and nothing may be said on the strength of it before."""
+        """Call ``done`` when the recovered state is durable.
+
+        It may exist only in the page cache, and no message may depend on it before then.
+        """
         self.write((), done)
 
     def _ready(self, error: StorageError | None) -> None:
-        """If that failed the disk is dead, and so fails the first write."""
+        """Start the waiting writes. If the repairs failed, the disk has failed, and so will the first write."""
         self._unready = False
         self._start_waiting()
 
@@ -391,7 +415,7 @@ def _is_segment(name: str) -> bool:
 
 
 def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begins: bool) -> None:
-    """``begins``: the first that is left of this group."""
+    """Apply one record to ``log``. ``begins`` is true for the oldest remaining record of the group."""
     try:
         if kind == PROMISE:
             (log.promised,) = _Q.unpack(body)
@@ -403,9 +427,11 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
         elif kind == PART:
             adopted, first = _QQ.unpack_from(body)
             if first == adopted:
-                log.parts = []  # what is left of one that a crash cut short
+                log.parts = []  # discard the parts of an adoption that a crash interrupted
             if first != adopted + len(log.parts):
-                raise CorruptionError(shown, offset, f"entries from {first} on do not follow those of the part before")
+                raise CorruptionError(
+                    shown, offset, f"entries from {first} on do not follow those of the previous PART record"
+                )
             log.parts += unpack_entries(body, _QQ.size)
         elif kind == ADOPT:
             ballot, first, parted = _QQI.unpack_from(body)
@@ -413,7 +439,8 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
                 raise CorruptionError(
                     shown,
                     offset,
-                    f"{parted} entries of {len(log.parts)} parted ones from {first} on do not follow {log.last}",
+                    f"ADOPT from {first} with {parted} entries in parts does not match last index {log.last} and "
+                    f"{len(log.parts)} such entries",
                 )
             entries = [*(log.parts if parted else ()), *unpack_entries(body, _QQI.size)]
             log.parts = []
@@ -427,7 +454,7 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
             if begins:
                 log.promised, log.accepted, log.base, log.start = promised, accepted, base, last
             elif (promised, accepted, base, last) != (log.promised, log.accepted, log.base, log.last):
-                raise CorruptionError(shown, offset, "the segments before come to something else")
+                raise CorruptionError(shown, offset, "the STATE record does not match the earlier segments")
         else:
             raise CorruptionError(shown, offset, f"a record of unknown kind {kind}")
     except (RemoteProtocolError, struct.error) as error:
@@ -435,8 +462,11 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
 
 
 class _Reader:
-    """Iterates over (offset, group, kind, body) of one segment. Afterwards ``end`` is the offset behind the last whole record, 0 if not
-    even the header became durable, and ``torn`` says what follows, '' if nothing does."""
+    """An iterator over the (offset, group, kind, body) records of one segment.
+
+    After the iteration, ``end`` is the offset after the last complete record, or 0 if the header never became durable.
+    ``torn`` describes the data after it, and is empty if there is none.
+    """
 
     def __init__(self, disk: Disk, path: str, shown: str, number: int) -> None:
         self.shown = shown
@@ -466,23 +496,23 @@ class _Reader:
             offset = self.end = start + length + len(_END)
 
     def _header(self) -> bool:
-        """Check the file's header; False if it never became durable."""
+        """Check the file's header. Return False if it never became durable."""
         head = self._data[: HEADER.size]
         expected = HEADER.pack(MAGIC, VERSION, self._number)
         if head != expected and expected.startswith(head.rstrip(b"\0")):
             self.torn = "no header" if self._data.strip(b"\0") else ""
             return False
         if len(head) < HEADER.size or not head.startswith(MAGIC):
-            raise UsageError(f"{self.shown} is no journal: it begins with {head[:8]!r}")
+            raise UsageError(f"{self.shown} is not a journal: it begins with {head[:8]!r}")
         _, version, number = HEADER.unpack(head)
         if version != VERSION:
-            raise UsageError(f"{self.shown} is a journal of format {version}; format {VERSION} is known")
+            raise UsageError(f"{self.shown} is a journal of format {version}, expected format {VERSION}")
         if number != self._number:
-            raise CorruptionError(self.shown, 0, f"it says that it is segment {number:x}")
+            raise CorruptionError(self.shown, 0, f"its header names segment {number:x}")
         return True
 
     def _head(self, offset: int) -> tuple[int, int, int, int, int] | None:
-        """The fields of a record's head; None if it is none."""
+        """Return the fields of the record header at ``offset``, or None if it is invalid."""
         head = self._data[offset : offset + RECORD.size]
         if len(head) < RECORD.size or crc32(head[: _HEAD.size]).to_bytes(4) != head[_HEAD.size :]:
             return None
@@ -490,7 +520,10 @@ class _Reader:
         return length, group, kind, durable, checksum
 
     def _bad(self, offset: int, length: int) -> None:
-        """No good record at ``offset``: the end, a torn tail, or corruption. ``length`` of the body is 0 if it cannot be trusted."""
+        """Classify an invalid record as the end of the log, a torn tail or corruption.
+
+        ``length`` is the length of its body, or 0 if that cannot be trusted.
+        """
         data_end = len(self._data.rstrip(b"\0"))
         if data_end <= offset:
             return
@@ -499,9 +532,9 @@ class _Reader:
             self.torn = f"incomplete record at offset {offset}"
             return
         if not self._lost_sector(offset, record_end):
-            raise CorruptionError(self.shown, offset, "a record that does not check out, though all of it was written")
+            raise CorruptionError(self.shown, offset, "the record is invalid, although it was written completely")
         if any(durable > offset for durable in self._durable_behind(record_end if length else offset)):
-            raise CorruptionError(self.shown, offset, "a record that does not check out, though it was durable")
+            raise CorruptionError(self.shown, offset, "the record is invalid, although it was durable")
         self.torn = f"torn record at offset {offset}"
 
     def _lost_sector(self, offset: int, record_end: int) -> bool:
@@ -514,7 +547,7 @@ class _Reader:
         return False
 
     def _durable_behind(self, offset: int) -> Iterator[int]:
-        """What the records behind ``offset`` say was durable when they were written."""
+        """Yield the ``durable`` field of each record after ``offset``."""
         for found in _KINDS.finditer(self._data, offset):
             head = self._head(found.start() - _KIND_AT)
             if head is not None:

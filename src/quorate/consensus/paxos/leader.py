@@ -1,16 +1,16 @@
-"""A member as proposer: phase 1, then the pipeline of phase 2, what is chosen, and reads without a write.
+"""The proposer role of a Paxos member: phase 1, the phase 2 pipeline, choosing entries, and reads.
 
-Phase 1 is done once for the whole log. Of the logs of a phase-1 quorum, the leader adopts the one with the greatest
-(accepted ballot, length) as a whole: it contains every chosen entry. The leader proposes that log again in its own
-ballot. Only entries that a phase-2 quorum accepts in this ballot count as chosen. (To count acceptances of older
-ballots is the mistake of figure 8 in the Raft paper.)
+Phase 1 runs once for the whole log. Among the logs of a phase-1 quorum, the leader adopts the one with the greatest
+(accepted ballot, length), which contains every chosen entry. It proposes that log again in its own ballot. An entry is
+chosen only when a phase-2 quorum accepts it in this ballot. (Counting acceptances from older ballots is the error in
+figure 8 of the Raft paper.)
 
-A read adds nothing to the log. The leader notes the decided index when the read comes, and waits until a phase-2 quorum
-has answered a heartbeat that was sent afterwards. With its answer, a member confirms that it has promised no other
-member a ballot. Such a quorum meets every phase-1 quorum, so no other member could lead, and the index is current.
+A read adds nothing to the log. The leader records the decided index when the read arrives, and waits until a phase-2
+quorum has replied to a later heartbeat. Each reply confirms that its sender has promised no ballot to another member.
+That quorum intersects every phase-1 quorum, so no other member can be the leader, and the index is current.
 
-With a lease, the answers to earlier heartbeats are enough for a while: the acceptors that answered are bound for
-``lease``. The leader counts that time from before it asked, and allows for clocks that go wrong by ``clock_error``.
+With a lease, replies to earlier heartbeats suffice for a while, because those acceptors promise nothing else for
+``lease``. The leader measures the lease from the time it sent the heartbeat, and subtracts ``clock_error`` for drift.
 """
 
 from collections import deque
@@ -45,8 +45,11 @@ _NO_ENTRIES: Entries = ()
 
 
 class _Follower:
-    """``accepted``: durable there, in our ballot; ``heard``: the number of our latest heartbeat it answered; ``synced``: it was sent our
-    log, and is sent what is proposed, too."""
+    """The leader's view of one follower.
+
+    ``accepted`` is the index that is durable there in our ballot. ``heard`` is the number of the latest heartbeat that
+    it replied to. ``synced`` is true once it was sent our log; it then also receives new proposals.
+    """
 
     __slots__ = ("accepted", "heard", "synced")
 
@@ -57,7 +60,7 @@ class _Follower:
 
 
 class PaxosLeader:
-    """From Prepare to the loss of the ballot. ``established``: phase 1 is over."""
+    """The proposer of one ballot, from Prepare until it loses the ballot. ``established`` is true after phase 1."""
 
     def __init__(
         self,
@@ -70,11 +73,11 @@ class PaxosLeader:
         learners: Iterable[int] = (),
         released: int = 0,
     ) -> None:
-        """``learners``: those that are sent the log though they are no members yet."""
+        """Start phase 1. ``learners`` receive the log although they are not members yet."""
         self.ballot = ballot
         self.established = False
         self.ready = False
-        """Something is chosen in our ballot, and so is all before it."""
+        """True once an entry of our ballot is chosen, and with it all earlier entries."""
         self._settings = settings
         self._acceptor = acceptor
         self._outbox = outbox
@@ -82,41 +85,41 @@ class PaxosLeader:
         self.prepared: set[int] = set()
         """The members that were sent a Prepare."""
         self._token = token
-        """Of our own promise."""
+        """The token of the write of our own promise."""
         self.outranked = False
-        """This ballot cannot succeed: we are no member any more, or lack entries."""
+        """True if this ballot cannot succeed, because we are no longer a member or lack entries."""
         self.lagging = 0
-        """The member that has what we lack, as a snapshot; 0 if nothing is lacking."""
+        """The member that has the entries we lack only as a snapshot, or 0."""
         self.handing_to = 0
-        """The member that is to lead next: no more commands until it does; 0 if none is."""
+        """The target of a leadership transfer, or 0. No commands are accepted during a transfer."""
         self._handed = False
-        """It was told to. Whatever comes of that, our lease may be over at any time."""
+        """True once Lead was sent. From then on, our lease may end at any time."""
         self._promises: dict[int, Promise] = {}
         self._adopted = (0, 0)
-        """(accepted ballot, last index) of the log that we adopted."""
+        """The (accepted ballot, last index) of the log that we adopted."""
         self._first = 0
         """The index of our ballot's first entry."""
         self._followers: dict[int, _Follower] = {}
-        """Those that hold our log and are sent what is proposed."""
+        """The members that have promised, by sid."""
         self._rejecting: set[int] = set()
-        """Those that another leader's lease still keeps from promising."""
+        """The members that cannot promise yet because of another leader's lease."""
         self._queue: list[PaxosEntry] = []
         self._unsynced: deque[tuple[int, int]] = deque()
-        """(token, last index) of our own appends under way."""
+        """The (token, last index) of our own appends that are not durable yet."""
         self._durable = 0
-        """What our own disk has accepted in our ballot."""
+        """The last index that is durable on our own disk in our ballot."""
         self._announced = 0
-        """The decided index that followers were told of."""
+        """The decided index that was last sent to the followers."""
         self._number = 0
         self._sent: deque[tuple[int, int]] = deque()
-        """(number, time) of heartbeats that a lease may still begin with."""
+        """The (number, send time) of the heartbeats from which a lease may still start."""
         self._lease_until = 0
         self._confirmed = 0
-        """The latest heartbeat that a phase-2 quorum has answered."""
+        """The number of the latest heartbeat that a phase-2 quorum has replied to."""
         self.confirmed_at = now
-        """When a quorum was last heard from."""
+        """The time at which a quorum last confirmed our leadership."""
         self._reads: deque[tuple[int, Hashable, int]] = deque()
-        """(heartbeat to be confirmed, key, index)."""
+        """The waiting reads, as (heartbeat to be confirmed, key, index)."""
         for sid in (*acceptor.log.sids, *learners):
             if sid not in self.prepared:
                 self.prepare(sid)
@@ -124,7 +127,7 @@ class PaxosLeader:
     # ---- phase 1
 
     def prepare(self, sid: int) -> None:
-        """Ask a member for its promise: all of them at first, later each that connects anew."""
+        """Send a Prepare to a member: initially to all members, later to each one that reconnects."""
         if sid == self._settings.sid:
             return
         self.prepared.add(sid)
@@ -133,11 +136,11 @@ class PaxosLeader:
         acceptor = self._acceptor
         log = acceptor.log
         prepare = Prepare(self.ballot, acceptor.accepted, log.last, log.decided, self._released)
-        # a ballot that our disk does not know of yet might be used again after a crash
+        # Wait for our own promise: a ballot that is not durable could be reused after a crash.
         self._outbox.send_after(self._token, sid, prepare)
 
     def rejected(self, sid: int) -> None:
-        """It will promise later: it is asked again with the next heartbeat."""
+        """Note that a member cannot promise yet. The Prepare is repeated with the next heartbeat."""
         self._rejecting.add(sid)
 
     def retry_prepares(self) -> None:
@@ -156,7 +159,7 @@ class PaxosLeader:
             self.check_promises(now)
 
     def check_promises(self, now: int) -> None:
-        """Phase 1 ends when a quorum has promised, we among them: of those who are members by the log that is to be adopted."""
+        """End phase 1 if a quorum that includes us has promised. The log to be adopted defines the members."""
         if self.established or self.outranked or self._outbox.durable < self._token:
             return
         acceptor = self._acceptor
@@ -183,7 +186,7 @@ class PaxosLeader:
         if 1 + sum(sid in sids for sid in self._promises) < self._settings.quorums(len(sids))[0]:
             return
         if entries and log.contradicts(first, entries):
-            # the best log of a quorum has all that is chosen: that member has lost its disk, or lies
+            # The best log of a quorum contains every chosen entry, so that member has lost its disk or is faulty.
             del self._promises[source]
             self.check_promises(now)
             return
@@ -197,9 +200,9 @@ class PaxosLeader:
             self._synchronise(sid, promise)
 
     def _members_with(self, first: int, entries: Entries) -> tuple[int, ...]:
-        """The sids of the members that the log would have with ``entries`` from ``first`` on."""
+        """Return the sids of the members that the log would have with ``entries`` from ``first`` on."""
         log = self._acceptor.log
-        # a snapshot that came in the midst of phase 1 stands for what the promises have up to its base
+        # A snapshot that was installed during phase 1 covers the promised entries up to its base.
         kept = max(first - 1, log.base)
         for entry in reversed(entries[kept + 1 - first :]):
             if entry.kind == Kind.MEMBERS:
@@ -210,7 +213,7 @@ class PaxosLeader:
         log = self._acceptor.log
         accepted, last = self._adopted
         if promise.accepted == self.ballot:
-            first = promise.last + 1  # it came back: all it has is ours
+            first = promise.last + 1  # it reconnected, so all its entries are ours
         elif promise.accepted == accepted:
             first = max(min(promise.last, last), promise.decided) + 1
         else:
@@ -223,7 +226,7 @@ class PaxosLeader:
         self._outbox.send(sid, AcceptSync(self.ballot, first, log.after(first - 1), log.decided))
 
     def progress(self, sid: int) -> int:
-        """The index up to which a member holds the log durably, in our ballot."""
+        """Return the index up to which a member holds the log durably in our ballot."""
         follower = self._followers.get(sid)
         return 0 if follower is None else follower.accepted
 
@@ -234,11 +237,11 @@ class PaxosLeader:
 
     @property
     def changing(self) -> bool:
-        """A change of members is about to be written."""
+        """Whether a membership change is queued to be written."""
         return any(entry.kind == Kind.MEMBERS for entry in self._queue)
 
     def flush(self) -> None:
-        """Write and send what was proposed since the last drain, and tell what is decided."""
+        """Write and send the entries proposed since the last drain, together with the decided index."""
         acceptor = self._acceptor
         log = acceptor.log
         entries = tuple(self._queue)
@@ -263,7 +266,7 @@ class PaxosLeader:
         follower = self._followers.get(sender)
         if message.ballot == self.ballot and message.last > self._acceptor.log.last:
             raise RemoteProtocolError(
-                f"entries up to {message.last} accepted, of which {self._acceptor.log.last} were sent"
+                f"entries up to {message.last} accepted, but only {self._acceptor.log.last} were sent"
             )
         if message.ballot == self.ballot and follower is not None and message.last > follower.accepted:
             follower.accepted = message.last
@@ -283,7 +286,7 @@ class PaxosLeader:
         self.check_promises(now)
 
     def _choose(self) -> None:
-        """Whatever a phase-2 quorum has accepted in this ballot is chosen."""
+        """Choose all entries that a phase-2 quorum has accepted in this ballot."""
         followers, own = self._followers, self._settings.sid
         sids = self._acceptor.log.sids
         held = [followers[sid].accepted for sid in sids if sid in followers]
@@ -337,43 +340,43 @@ class PaxosLeader:
         self._release_reads()
 
     def leased(self, now: int) -> bool:
-        """Whether no other member can lead before the lease ends. Then our decided index is current."""
+        """Return whether we hold a lease. No other member can then be the leader, so our decided index is current."""
         return self.ready and not self._handed and now < self._lease_until
 
     def read(self, now: int, key: Hashable) -> None:
-        """A ReadReady follows, or a ReadFailed if the ballot is lost."""
+        """Start a read. It ends with a ReadReady event, or with ReadFailed if the ballot is lost."""
         index = self._acceptor.log.decided
         if self._settings.lease and self.leased(now):
             self._acceptor.events.append(ReadReady(key, index))
             return
-        # an answer that is under way may have been given before the read was asked for: it waits for the next heartbeat
+        # A reply that is in flight may predate the read, so the read waits for the next heartbeat.
         self._reads.append((self._number + 1, key, index))
 
     @property
     def wants_heartbeat(self) -> bool:
-        """A read waits for one that has not been sent."""
+        """Whether a read is waiting for a heartbeat that has not been sent yet."""
         return bool(self._reads) and self._reads[-1][0] > self._number
 
     def _release_reads(self) -> None:
         reads, events = self._reads, self._acceptor.events
         while self.ready and reads and reads[0][0] <= self._confirmed:
             _, key, index = reads.popleft()
-            # what was decided when it was asked for may not have been known to be before we were ready
+            # Before we were ready, the decided index may have been behind the chosen entries.
             events.append(ReadReady(key, max(index, self._first)))
 
     def fail_reads(self) -> None:
         self._acceptor.events.extend(ReadFailed(key) for _, key, _ in self._reads)
         self._reads.clear()
 
-    # ---- members
+    # ---- membership
 
     def hand_over(self, sid: int) -> None:
-        """Let the member ``sid`` lead, once it holds all we have; until then no command is to be proposed."""
+        """Transfer the leadership to member ``sid`` once it has our whole log. Propose no commands until then."""
         self.handing_to = sid
         self._hand_over()
 
     def cancel_hand_over(self) -> None:
-        """It did not take over: go on."""
+        """Cancel a leadership transfer that did not complete."""
         self.handing_to = 0
 
     def _hand_over(self) -> None:
@@ -387,10 +390,10 @@ class PaxosLeader:
         self._promises.pop(sid, None)
         self._rejecting.discard(sid)
 
-    # ---- for explorers
+    # ---- for the model checker
 
     def state(self, now: int) -> Hashable:
-        """Canonical: tokens from the durable one, times from now, reads by what they wait for."""
+        """Return the canonical state, with tokens relative to the durable one and times relative to ``now``."""
         ahead = self._outbox.ahead
         return (
             (self.ballot, self.established, self.ready, self._adopted, self._first, ahead(self._token)),

@@ -1,15 +1,15 @@
-"""One connection to every other member, which all groups share.
+"""The connections between members: one per pair, shared by all groups.
 
-Of two members the one with the greater sid dials. The other one dials too if it has waited for a while, because the
-greater may not know it: a newcomer is missing in an older configuration file, and a member may have been away while
-others were replaced. If both dial at once, both ends keep the connection of the greater sid.
+The member with the greater sid dials. The other one also dials after a delay, because the greater one may not know it:
+an older configuration file lacks new members, and a member may have been down while others were replaced. If both dial
+at once, both keep the connection that the greater sid dialled.
 
-Both ends first prove that they belong to the cluster (``handshake``). Frames follow (``wire``); an empty frame only
-shows that the sender is alive. An end hangs up when it hears nothing for ``idle``, so that it detects
-a cut network. It also hangs up when its peer does not read.
+Both sides first authenticate (``handshake``). Then frames follow (``wire``); an empty frame is a keepalive. A member
+closes a connection that is silent for ``idle``, which detects a network partition. It also closes a connection whose
+peer does not read.
 
-A member that gets too little CPU is silent too. If one comes back soon after an end has hung up, that end bears twice
-the silence of it from then on, up to eight times ``idle``, and less again when all was well for a while.
+A member that is starved of CPU is silent too. If it reconnects soon after such a timeout, its idle timeout doubles, up
+to eight times ``idle``. The timeout shrinks again after a stable period.
 """
 
 import logging
@@ -23,46 +23,51 @@ from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 log = logging.getLogger(__name__)
 
 QUEUE_MAX = 256 << 20
-"""Bytes that may wait for a member that does not read, besides one frame."""
+"""The maximum bytes, plus one frame, that are queued for a member that does not read."""
 _REDIAL_MIN = 20 * MILLISECOND
 _REDIAL_MAX = 500 * MILLISECOND
 _TIMEOUT_FACTOR_MAX = 8
-"""So many times ``idle`` is the longest silence that is borne."""
+"""The maximum idle timeout, as a multiple of ``idle``."""
 _STABLE_TIMEOUTS = 32
-"""After so many times the silence that is borne of a member, without a false alarm, it halves."""
+"""A member's idle timeout halves after this many timeout periods without a false alarm."""
 _HANDSHAKE_IDLE_FACTOR = 4
-"""So many times ``idle`` the other end may be silent while it greets."""
+"""The idle timeout during the handshake, as a multiple of ``idle``."""
 _HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
-"""So long a greeting may take."""
+"""The maximum duration of a handshake."""
 _UNIDENTIFIED_MAX = 64
-"""Accepted connections whose greeting is not over. With one more the oldest is closed: nobody can take the place of the members."""
+"""The maximum number of incoming connections in the handshake.
+
+One more closes the oldest, so that idle connections cannot lock out the members.
+"""
 _WARNING_INTERVAL = 60_000 * MILLISECOND
-"""The same complaint about the same host is logged once in this time."""
+"""The same warning about the same host is logged once in this interval."""
 _PROCESSES_MAX = 8
-"""Of one member that are remembered."""
+"""The number of processes that are remembered per member."""
 _WARNINGS_MAX = 64
-"""Different complaints that are logged in that time."""
+"""The maximum number of different warnings per interval."""
 
 
 class Receiver(Protocol):
+    """The callbacks through which the links report to the host."""
+
     def link_up(self, sid: int) -> None:
-        """Frames can be exchanged with this member; whatever went before is lost or done."""
+        """Report a new connection to a member. Earlier frames were either delivered or lost."""
 
     def link_down(self, sid: int) -> None: ...
 
     def received(self, sid: int, frame: bytes) -> None:
-        """Raises RemoteProtocolError to have the connection dropped."""
+        """Handle a frame. Raise RemoteProtocolError to close the connection."""
 
 
 class _Link:
-    """One connection, from either side. Implements runtime.environment.Handler."""
+    """One incoming or outgoing connection. It implements ``common.environment.Handler``."""
 
     def __init__(self, links: "Links", expected: int) -> None:
-        """``expected``: the sid that we dialled, 0 if the other end dialled."""
+        """Create the handler. ``expected`` is the sid that we dialled, or 0 for an incoming connection."""
         self.sid = 0
-        """The other end's sid; 0 until it has proved itself."""
+        """The peer's sid, or 0 until it has authenticated."""
         self.process = b""
-        """The other end's, see ``handshake``."""
+        """The id of the peer's process; see ``handshake``."""
         self.opened_at = self.heard_at = links.env.now()
         self.sent_at = self.heard_at
         self.connection: Connection | None = None
@@ -70,7 +75,7 @@ class _Link:
         self._links = links
         self._expected = expected
         self._handshake: Handshake | None = None
-        """While it lasts."""
+        """The handshake, while it is in progress."""
         self._frames = wire.Frames()
 
     def connected(self, connection: Connection) -> None:
@@ -95,7 +100,7 @@ class _Link:
                 links.receiver.received(self.sid, frame)
 
     def _feed_handshake(self, state: Handshake, data: bytes) -> bytes:
-        """The bytes that follow the greeting, if it is over."""
+        """Advance the handshake. If it is complete, return the bytes that follow it."""
         connection = self.connection
         if connection is None:
             return b""
@@ -116,10 +121,10 @@ class _Link:
         return state.rest()
 
     def writing_paused(self) -> None:
-        """The link's queue is looked at when something is sent."""
+        """Do nothing: ``Links.send`` checks the length of the queue."""
 
     def writing_resumed(self) -> None:
-        """As above."""
+        """Do nothing: ``Links.send`` checks the length of the queue."""
 
     def closed(self, reason: str) -> None:
         self.connection = None
@@ -127,7 +132,7 @@ class _Link:
 
 
 class _ProtocolDetector:
-    """A connection of which is not known yet whether a member or a guest has come. Implements runtime.environment.Handler."""
+    """A handler that passes a connection to a ``_Link`` or to the fallback handler, depending on its first bytes."""
 
     def __init__(self, links: "Links", fallback: Callable[[], Handler]) -> None:
         self._links = links
@@ -170,6 +175,8 @@ class _ProtocolDetector:
 
 
 class Links:
+    """The connections of this member to all other members."""
+
     def __init__(
         self,
         env: Environment,
@@ -180,12 +187,19 @@ class Links:
         eager: bool = False,
         keys: Keys = handshake.no_key,
     ) -> None:
-        """``idle``: nanoseconds of silence after which a member counts as gone, and at least so many before the lesser dials. ``eager``: when a member becomes known the lesser dials
-        at once too, for the greater may have paused; and connections may take long to make. ``keys``: those of the cluster."""
+        """Create the links.
+
+        Args:
+            idle: The nanoseconds of silence after which a member counts as down. The lesser sid also waits at least
+                this long before it dials.
+            eager: If true, the lesser sid also dials a newly listed member at once, because the greater one may be
+                paused. The time that a slow connect takes then does not count as silence.
+            keys: The cluster keys.
+        """
         self.env = env
         self.receiver = receiver
         self.fallback: Callable[[], Handler] | None = None
-        """Serves connections at the members' port that do not greet as members do."""
+        """Creates the handler for connections to the member port that do not start with the member handshake."""
         self._sid = sid
         self._cluster = cluster
         self._idle = idle
@@ -193,9 +207,9 @@ class Links:
         self._keys = keys
         self._process = b""
         self._processes: dict[int, dict[bytes, int]] = {}
-        """Of each member, when which of its processes came first."""
+        """The time at which each process of each member first connected."""
         self._warnings: dict[tuple[str, str], int] = {}
-        """By host and words: when they were logged."""
+        """The time at which each (host, message) was logged."""
         self._addresses: dict[int, tuple[str, int]] = {}
         self._links: dict[int, _Link] = {}
         self._open: dict[_Link, None] = {}
@@ -206,15 +220,15 @@ class Links:
         self._listener: Listener | None = None
         self._timer: Timer | None = None
         self._check_at = 0
-        """When the links are to be looked at next."""
+        """The time of the next check of the links."""
         self._silent: dict[int, int] = {}
-        """Members that were hung up on because of their silence, and when."""
+        """The members whose connection was closed for silence, with the time."""
         self._idle_timeouts: dict[int, tuple[int, int]] = {}
-        """Of members that were silent and alive: how much silence is borne, and since when."""
+        """The (idle timeout, time of its last change) of the members that timed out although they were alive."""
         self._closed = True
-        """Not begun yet, or over."""
+        """True before ``begin`` and after ``close``."""
 
-    # ---- life
+    # ---- start and stop
 
     def listen(self, host: str, port: int) -> None:
         """Bind the address.
@@ -254,8 +268,8 @@ class Links:
     def set_addresses(self, addresses: Mapping[int, tuple[str, int]]) -> None:
         """Set the other members and their addresses.
 
-        Connections to members that are no longer listed are closed. A member that never was listed may stay: it knows
-        us.
+        Connections to members that are no longer listed are closed. A member that was never listed may stay connected,
+        because it knows this one.
         """
         before, self._addresses = self._addresses, {sid: at for sid, at in addresses.items() if sid != self._sid}
         for sid in before:
@@ -285,7 +299,7 @@ class Links:
             self.env.connect(*address, _Link(self, sid), self._idle // MILLISECOND)
 
     def _redial(self, sid: int) -> None:
-        """Sooner at first, later and later while it does not answer; the lesser of two gives the greater its time."""
+        """Dial again with exponential backoff. The lesser sid waits longer, so that the greater one dials first."""
         if sid in self._links or sid in self._redials or sid not in self._addresses or self._closed:
             return
         if sid > self._sid:
@@ -301,16 +315,16 @@ class Links:
 
         self._redials[sid] = self.env.call_at(self.env.now() + pause, again)
 
-    # ---- what links tell
+    # ---- calls from the links
 
     def new_handshake(self, expected: int) -> Handshake:
-        """This end's part. ``expected``: the sid that we dialled, 0 if the other end dialled."""
+        """Return our side of a handshake. ``expected`` is the sid that we dialled, or 0 for an incoming connection."""
         nonce = self.env.secret(handshake.NONCE_SIZE)
         self._process = self._process or nonce[: handshake.PROCESS_SIZE]
         return Handshake(self._cluster, self._sid, expected, self._process + nonce[len(self._process) :], self._keys())
 
     def warn(self, host: str, message: str) -> None:
-        """Log what is wrong with a connection from or to ``host``, but not each time that it is tried again."""
+        """Log a problem with a connection to or from ``host``, with a rate limit."""
         now = self.env.now()
         self._warnings = {warning: at for warning, at in self._warnings.items() if now - at < _WARNING_INTERVAL}
         if (host, message) not in self._warnings and len(self._warnings) < _WARNINGS_MAX:
@@ -318,7 +332,7 @@ class Links:
             log.warning("members: no connection with %s: %s", host, message)
 
     def is_slow_connect(self, silence: int) -> bool:
-        """Whether a connection took so long to make (TLS, a login, a busy machine) that the other end would soon count as gone, though it could not speak yet."""
+        """Return whether a connect took so long (TLS, a login, a busy machine) that the idle timer must restart."""
         return self._eager and silence >= self._idle // 2
 
     def opened(self, link: _Link) -> None:
@@ -331,7 +345,7 @@ class Links:
                 unidentified[0].connection.abort()
 
     def current(self, link: _Link) -> bool:
-        """Whether this is the connection with its member; it is not if there is a newer one."""
+        """Return whether ``link`` is the current connection to its member, and not one that was replaced."""
         return self._links.get(link.sid) is link
 
     def up(self, link: _Link) -> None:
@@ -343,17 +357,17 @@ class Links:
             if link.connection is not None:
                 self.warn(
                     link.connection.peer[0],
-                    f"another process says that it is member {sid}, too: expected a node.id of its own for each",
+                    f"another process also claims to be member {sid}: expected a unique node.id for each",
                 )
                 link.connection.abort()
             return
         if before is not None and before.dialled != link.dialled and link.dialled != (self._sid > sid):
-            # both dialled; if the other connection is dead, its silence will tell
+            # Both sides dialled. If the other connection is dead, its idle timeout will close it.
             if link.connection is not None:
                 link.connection.abort()
             return
         now = self.env.now()
-        # it was back when it called, or took our call: to greet takes a starved member its time
+        # Use the time of the connect, because the handshake of a starved member is slow.
         if link.opened_at - self._silent.pop(sid, now) in range(1, _TIMEOUT_FACTOR_MAX * self._idle):
             self._idle_timeouts[sid] = (min(2 * self._idle_timeout(sid), _TIMEOUT_FACTOR_MAX * self._idle), now)
         timer = self._redials.pop(sid, None)
@@ -368,7 +382,10 @@ class Links:
         self.receiver.link_up(sid)
 
     def _is_duplicate(self, link: _Link, before: _Link) -> bool:
-        """Whether two processes live that say they are the same member. One that was started again is not heard of any more when the new one has come."""
+        """Return whether two live processes claim the same sid.
+
+        After a normal restart, the old process is silent once the new one has connected.
+        """
         known = self._processes.setdefault(link.sid, {})
         since = known.setdefault(link.process, self.env.now())
         if len(known) > _PROCESSES_MAX:
@@ -382,7 +399,7 @@ class Links:
         if self.current(link):
             del self._links[link.sid]
             if self.env.now() - link.opened_at >= self._idle:
-                # one that ends sooner may be wrong with its first message, each time
+                # Keep the backoff after a short-lived connection: its first message may fail every time.
                 self._pauses.pop(link.sid, None)
             log.info("lost member %d: %s", link.sid, reason)
             self.receiver.link_down(link.sid)
@@ -392,23 +409,23 @@ class Links:
     # ---- sending
 
     def send(self, sid: int, frame: bytes) -> None:
-        """To a member that is up; nothing happens if it is not."""
+        """Send a frame to a member, or drop the frame if the member is not connected."""
         link = self._links.get(sid)
         if link is None or link.connection is None:
             return
         if link.connection.queued() > QUEUE_MAX:
-            log.warning("member %d does not read: hanging up", sid)
+            log.warning("member %d does not read: closing the connection", sid)
             link.connection.abort()
             return
         link.sent_at = self.env.now()
         link.connection.write(frame)
 
     def timed_out(self, sid: int) -> bool:
-        """Whether the last connection with this member ended because it was silent: it may live."""
+        """Return whether the last connection to this member was closed for silence, so that it may still be alive."""
         return sid in self._silent
 
     def _idle_timeout(self, sid: int) -> int:
-        """How long a member may be silent; 0: one that has not said yet which it is."""
+        """Return the idle timeout of a member. Sid 0 means a peer that has not authenticated yet."""
         if not sid:
             return _HANDSHAKE_IDLE_FACTOR * self._idle
         timeout, since = self._idle_timeouts.get(sid, (self._idle, 0))
@@ -418,9 +435,9 @@ class Links:
         return timeout
 
     def _check_links(self) -> None:
-        """Show that we are alive, and find the members that are not."""
+        """Send keepalives, and close the connections that have timed out."""
         now = self.env.now()
-        # after a pause of this process, what the others sent meanwhile has yet to be read
+        # After a pause of this process, data from the peers may still be unread.
         stalled = now - self._check_at >= self._idle // 4
         for link in list(self._open):
             connection = link.connection
@@ -430,7 +447,7 @@ class Links:
                 connection.abort()
             elif now - link.heard_at >= self._idle_timeout(link.sid) and not stalled:
                 if link.sid:
-                    log.info("member %d is silent: hanging up", link.sid)
+                    log.info("member %d is silent: closing the connection", link.sid)
                     self._silent[link.sid] = now
                 connection.abort()
             elif link.sid and now - link.sent_at >= self._idle // 4:

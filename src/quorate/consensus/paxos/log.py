@@ -1,4 +1,4 @@
-"""The entries that a member holds."""
+"""The in-memory log of a Paxos member."""
 
 from collections.abc import Hashable, Sequence
 
@@ -9,9 +9,10 @@ from quorate.errors import RemoteProtocolError
 
 
 class Log:
-    """Entries after ``base``, which a snapshot stands for. ``decided``: the index up to which it is chosen, as far as the member knows.
+    """The entries after ``base``, the index up to which a snapshot covers the log.
 
-    ``members`` is who they are after the last entry, chosen or not.
+    ``decided`` is the index up to which this member knows that the log is chosen. ``members`` is the configuration
+    after the last entry, whether that is chosen or not.
     """
 
     __slots__ = ("_configurations", "_entries", "base", "decided", "members", "sids")
@@ -19,14 +20,14 @@ class Log:
     def __init__(
         self, entries: Sequence[PaxosEntry] = (), decided: int = 0, *, base: int = 0, base_members: Members = ()
     ) -> None:
-        """``base_members``: as the snapshot, or the group's beginning, has them."""
+        """Create a log. ``base_members`` is the configuration of the snapshot, or the group's initial one."""
         self._entries: list[PaxosEntry] = []
         self.base = base
         self.decided = max(decided, base)
         self._configurations: list[tuple[int, Members]] = [(base, base_members)]
         self.members = base_members
         self.sids: tuple[int, ...] = ()
-        """Of ``members``, in order."""
+        """The sids of ``members``, in order."""
         self._latest()
         self.append(entries)
 
@@ -40,24 +41,24 @@ class Log:
 
     @property
     def members_at(self) -> int:
-        """The index of the entry that made ``members``; the base's if it was before."""
+        """The index of the entry that set ``members``, or ``base`` if that entry was trimmed."""
         return self._configurations[-1][0]
 
     def members_of(self, index: int) -> Members:
-        """The members after the entry at ``index``, which is not before ``base``."""
+        """Return the members after the entry at ``index``, which must not be before ``base``."""
         return next(found for at, found in reversed(self._configurations) if at <= index)
 
     def after(self, index: int) -> Entries:
-        """The entries after ``index``, which is not before ``base``."""
+        """Return the entries after ``index``, which must not be before ``base``."""
         return tuple(self._entries[index - self.base :])
 
     def between(self, first: int, last: int) -> Entries:
-        """Both ends included; ``first`` is after ``base``."""
+        """Return the entries from ``first`` to ``last`` inclusive. ``first`` must be after ``base``."""
         base = self.base
         return tuple(self._entries[first - base - 1 : last - base])
 
     def append(self, entries: Sequence[PaxosEntry]) -> None:
-        """Raises RemoteProtocolError for a list of members that cannot be read."""
+        """Append entries. Raises RemoteProtocolError for a malformed member list."""
         changed = False
         for index, entry in enumerate(entries, self.last + 1):
             if entry.kind == Kind.MEMBERS:
@@ -68,12 +69,15 @@ class Log:
             self._latest()
 
     def replace(self, first: int, entries: Sequence[PaxosEntry]) -> None:
-        """From ``first`` on it becomes ``entries``. Raises RemoteProtocolError if that would leave a gap or change what is chosen."""
+        """Replace the log from ``first`` on with ``entries``.
+
+        Raises RemoteProtocolError if that would leave a gap or change a chosen entry.
+        """
         if first > self.last + 1:
             raise RemoteProtocolError(f"entries from {first} on would leave a gap after {self.last}")
         assert first > self.base
         if self.contradicts(first, entries):
-            raise RemoteProtocolError(f"entries from {first} on contradict what is chosen up to {self.decided}")
+            raise RemoteProtocolError(f"entries from {first} on contradict the chosen entries up to {self.decided}")
         del self._entries[first - self.base - 1 :]
         while self._configurations[-1][0] >= first:
             self._configurations.pop()
@@ -81,19 +85,19 @@ class Log:
         self.append(entries)
 
     def contradicts(self, first: int, entries: Sequence[PaxosEntry]) -> bool:
-        """Whether ``entries``, from ``first`` on, are not what is chosen as far as this member knows."""
-        kept = max(self.base + 1, first)  # a snapshot stands for what is before
+        """Return whether ``entries``, starting at ``first``, differ from the entries known to be chosen."""
+        kept = max(self.base + 1, first)  # a snapshot covers the earlier entries
         chosen = self.decided - kept + 1
         return chosen > 0 and tuple(entries[kept - first :][:chosen]) != self.between(kept, self.decided)
 
     def trim(self, base: int) -> None:
-        """A snapshot stands for the entries up to ``base``, all of them chosen."""
+        """Drop the entries up to ``base``, which are chosen and covered by a snapshot."""
         assert base <= self.decided
         if base > self.base:
             self._forget(base, self.members_of(base))
 
     def install(self, base: int, base_members: Members) -> None:
-        """A snapshot of what is chosen up to ``base`` has come from another member; what is after it stays."""
+        """Start the log after another member's snapshot at ``base``. Later entries are kept."""
         assert base > self.decided
         self._forget(base, base_members)
         self.decided = base

@@ -1,9 +1,9 @@
-"""The members of a group, as its log records them: the payload of an entry of Kind.MEMBERS.
+"""The configuration of a group, as stored in the payload of a Kind.MEMBERS entry.
 
-Members change one at a time. A new configuration is in force from its place in the log on, chosen or not. Any quorum of
-the old configuration meets any quorum of the new one, so nothing can be chosen without the knowledge of both (Ongaro,
-"Consensus", 2014, 4.1 and 4.2). That holds under two conditions: the configuration before is chosen, and so is an entry
-of the leader's own ballot.
+Members change one at a time. A new configuration takes effect at its position in the log, whether it is chosen or not.
+Every quorum of the old configuration intersects every quorum of the new one, so the two cannot choose different entries
+(Ongaro, "Consensus", 2014, 4.1 and 4.2). This requires that the previous configuration and an entry of the leader's own
+ballot are both chosen.
 """
 
 import struct
@@ -16,13 +16,13 @@ from quorate.errors import RemoteProtocolError, UsageError
 _COUNT = Struct(">H")
 _MEMBER = Struct(">HH")
 PEER = "peer"
-"""The name of the address at which a member listens for the others."""
+"""The name of the address on which a member listens for other members."""
 MEMBERS_MAX = 31
 ADDRESSES_MAX = 1024
 
 
 class PaxosMember:
-    """``addresses``: "host:port" by what is there (``peer``, ``client``, …); nothing of it matters to the protocol."""
+    """A member. ``addresses`` maps names (``peer``, ``client``, ...) to "host:port"; the core does not use them."""
 
     __slots__ = ("addresses", "sid")
 
@@ -44,7 +44,10 @@ Members = tuple[PaxosMember, ...]
 
 
 def pack(members: Iterable[PaxosMember]) -> bytes:
-    """In the order of their sids. Raises UsageError for more than MEMBERS_MAX, or addresses of more than ADDRESSES_MAX bytes."""
+    """Encode the members, sorted by sid.
+
+    Raises UsageError for more than MEMBERS_MAX members, or if a member's addresses exceed ADDRESSES_MAX bytes.
+    """
     ordered = sorted(members, key=lambda member: member.sid)
     if len(ordered) > MEMBERS_MAX:
         raise UsageError(f"{len(ordered)} members: expected at most {MEMBERS_MAX}")
@@ -60,7 +63,7 @@ def pack(members: Iterable[PaxosMember]) -> bytes:
 
 
 def check(payload: bytes) -> None:
-    """That this can be what a group becomes. Raises RemoteProtocolError."""
+    """Raise RemoteProtocolError unless ``payload`` is a valid new configuration."""
     found = unpack(payload)
     if not found:
         raise RemoteProtocolError("a group without members")
@@ -70,7 +73,7 @@ def check(payload: bytes) -> None:
 
 
 def unpack(payload: bytes) -> Members:
-    """Raises RemoteProtocolError."""
+    """Decode a member list. Raises RemoteProtocolError."""
     found: list[PaxosMember] = []
     try:
         (count,) = _COUNT.unpack_from(payload)
@@ -83,10 +86,10 @@ def unpack(payload: bytes) -> Members:
             addresses = dict(line.split("=", 1) for line in text.split("\n")) if text else {}
             found.append(PaxosMember(sid, addresses))
     except (ValueError, OverflowError) as error:
-        raise RemoteProtocolError(f"a list of members that cannot be read: {error}") from None
+        raise RemoteProtocolError(f"malformed member list: {error}") from None
     except struct.error as error:
-        raise RemoteProtocolError(f"a list of members that ends early: {error}") from None
+        raise RemoteProtocolError(f"truncated member list: {error}") from None
     sids = [member.sid for member in found]
     if at != len(payload) or sids != sorted(set(sids)) or len(sids) > MEMBERS_MAX or 0 in sids:
-        raise RemoteProtocolError(f"a list of {count} members, numbered {sids}, in {len(payload)} bytes")
+        raise RemoteProtocolError(f"invalid member list: {count} members with sids {sids} in {len(payload)} bytes")
     return tuple(found)

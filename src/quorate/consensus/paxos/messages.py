@@ -1,6 +1,7 @@
-"""The messages, writes and events of a Paxos member. A ballot is ``round << 16 | sid``: no two members share one.
+"""The messages, writes and events of a Paxos member.
 
-An index counts the entries of the log from 1; ``decided`` is the index up to which a log is chosen.
+A ballot is ``round << 16 | sid``, so no two members share one. Log indices start at 1. ``decided`` is the index up to
+which a log is chosen.
 """
 
 from collections.abc import Hashable
@@ -19,12 +20,12 @@ def round_of(ballot: int) -> int:
 
 
 def proposer_of(ballot: int) -> int:
-    """The sid of the member whose ballot this is; 0 for the ballot 0, which belongs to no member."""
+    """Return the sid of the member that owns ``ballot``, or 0 for ballot 0."""
     return ballot & SID_MAX
 
 
 class Record:
-    """Equal by type and fields; hashable, for explorers."""
+    """The base class of these records. They compare by type and fields, and are hashable for the model checker."""
 
     __slots__: tuple[str, ...] = ()
 
@@ -42,15 +43,19 @@ class Record:
 
 
 class Kind(IntEnum):
+    """The type of a log entry."""
+
     COMMAND = 0
-    """The service's."""
+    """A command of the service."""
     NOOP = 1
-    """What a new leader proposes first: once it is chosen, all before it is known to be."""
+    """The first entry that a new leader proposes. Once it is chosen, all earlier entries are known to be chosen."""
     MEMBERS = 2
-    """The members from here on (``members``)."""
+    """A new configuration; see ``members``."""
 
 
 class PaxosEntry(Record):
+    """One log entry: a ``Kind`` and its payload."""
+
     __slots__ = ("kind", "payload")
 
     def __init__(self, kind: int, payload: bytes) -> None:
@@ -61,11 +66,14 @@ class PaxosEntry(Record):
 Entries = tuple[PaxosEntry, ...]
 
 
-# ---- between members
+# ---- messages between members
 
 
 class Probe(Record):
-    """Would you promise this ballot? The answer changes nothing, so a member that comes back disturbs no leader."""
+    """A pre-vote: would the receiver promise this ballot?
+
+    It changes no state, so a member that rejoins does not disrupt the leader.
+    """
 
     __slots__ = ("ballot",)
 
@@ -74,7 +82,7 @@ class Probe(Record):
 
 
 class ProbeReply(Record):
-    """``promised``: the greatest ballot that the sender has promised."""
+    """The reply to a Probe. ``promised`` is the greatest ballot that the sender has promised."""
 
     __slots__ = ("ballot", "granted", "promised")
 
@@ -85,9 +93,10 @@ class ProbeReply(Record):
 
 
 class Prepare(Record):
-    """Phase 1 for all that is not decided at the sender, whose log is described so that only what it lacks comes back.
+    """Phase 1a, for all entries that are not decided at the sender.
 
-    ``released``: the ballot of a leader that handed over to the sender and so gave up its lease; 0 if none did.
+    It describes the sender's log, so that the Promise carries only the missing entries. ``released`` is the ballot of a
+    leader that transferred its leadership to the sender and so released its lease, or 0.
     """
 
     __slots__ = ("accepted", "ballot", "decided", "last", "released")
@@ -101,8 +110,11 @@ class Prepare(Record):
 
 
 class Promise(Record):
-    """The sender's log was accepted in ``accepted`` and ends at ``last``. ``entries``, from ``first`` on, are what the proposer lacks
-    of it, if it is the better log; a ``first`` beyond that shows that the sender has only a snapshot of what is between."""
+    """Phase 1b. The sender's log was accepted in ballot ``accepted`` and ends at ``last``.
+
+    If it is the better log, ``entries`` (starting at ``first``) are those that the proposer lacks. A ``first`` beyond
+    the first missing index means that the sender has the entries in between only as a snapshot.
+    """
 
     __slots__ = ("accepted", "ballot", "decided", "entries", "first", "last")
 
@@ -116,7 +128,7 @@ class Promise(Record):
 
 
 class AcceptSync(Record):
-    """The log from ``first`` on becomes ``entries``, and is accepted in this ballot."""
+    """The first phase 2a message of a ballot: replace the log from ``first`` on with ``entries``, and accept it."""
 
     __slots__ = ("ballot", "decided", "entries", "first")
 
@@ -128,7 +140,7 @@ class AcceptSync(Record):
 
 
 class Accept(Record):
-    """Phase 2 of ``entries``, from ``first`` on; and ``decided``, for learners."""
+    """Phase 2a for ``entries``, starting at ``first``. It also carries ``decided`` for the learners."""
 
     __slots__ = ("ballot", "decided", "entries", "first")
 
@@ -140,7 +152,7 @@ class Accept(Record):
 
 
 class Accepted(Record):
-    """Durable up to ``last`` in this ballot."""
+    """Phase 2b: the sender's log is durable up to ``last`` in this ballot."""
 
     __slots__ = ("ballot", "last")
 
@@ -150,7 +162,7 @@ class Accepted(Record):
 
 
 class Heartbeat(Record):
-    """The proposer leads still; ``number`` counts its heartbeats."""
+    """A sign that the proposer is still the leader. ``number`` counts its heartbeats."""
 
     __slots__ = ("ballot", "decided", "number")
 
@@ -161,7 +173,7 @@ class Heartbeat(Record):
 
 
 class HeartbeatReply(Record):
-    """The sender has promised nothing newer than ``ballot``."""
+    """A confirmation that the sender has promised no ballot greater than ``ballot``."""
 
     __slots__ = ("ballot", "number")
 
@@ -171,7 +183,7 @@ class HeartbeatReply(Record):
 
 
 class Behind(Record):
-    """The receiver lacks entries up to ``base``, of which the proposer has only a snapshot: it has to fetch that first."""
+    """A notice that the receiver must download a snapshot: it lacks entries up to ``base``, which are trimmed."""
 
     __slots__ = ("ballot", "base")
 
@@ -181,7 +193,7 @@ class Behind(Record):
 
 
 class Lead(Record):
-    """The proposer of ``ballot`` hands over: it answers no reads and takes no commands any more, and the receiver has its whole log."""
+    """A leadership transfer. The proposer of ``ballot`` has stopped serving, and the receiver has its whole log."""
 
     __slots__ = ("ballot",)
 
@@ -190,7 +202,7 @@ class Lead(Record):
 
 
 class ReadRequest(Record):
-    """From what index on may a read be answered that came before this? ``number`` is the sender's."""
+    """A request for the index at which a read that arrived earlier may be served. The sender picks ``number``."""
 
     __slots__ = ("number",)
 
@@ -199,7 +211,7 @@ class ReadRequest(Record):
 
 
 class ReadReply(Record):
-    """``index`` is -1 if the sender does not lead."""
+    """The reply to a ReadRequest. ``index`` is -1 if the sender is not the leader."""
 
     __slots__ = ("index", "number")
 
@@ -209,7 +221,11 @@ class ReadReply(Record):
 
 
 class Nack(Record):
-    """``ballot`` is refused, because of ``promised``. If that is not greater, the sender will promise ``ballot`` if asked again later."""
+    """A rejection of ``ballot``, with the ballot that the sender has promised.
+
+    If ``promised`` is not greater than ``ballot``, the sender will promise ``ballot`` when the Prepare is repeated
+    later.
+    """
 
     __slots__ = ("ballot", "promised")
 
@@ -236,10 +252,12 @@ Message = (
 )
 
 
-# ---- for the disk, in order; the token is durable when the write and all before it are
+# ---- disk writes, in order; a token is durable when its write and all earlier ones are
 
 
 class StorePromise(Record):
+    """Store the promised ballot."""
+
     __slots__ = ("ballot", "token")
 
     def __init__(self, ballot: int, token: int) -> None:
@@ -248,8 +266,10 @@ class StorePromise(Record):
 
 
 class AdoptLog(Record):
-    """The log from ``first`` on becomes ``entries``, accepted (and promised) in ``ballot``: all of it or nothing, for what it replaces may
-    be chosen by this member's vote."""
+    """Replace the log from ``first`` on with ``entries``, promised and accepted in ``ballot``.
+
+    The write must be atomic, because the replaced entries may have been chosen with this member's vote.
+    """
 
     __slots__ = ("ballot", "entries", "first", "token")
 
@@ -261,7 +281,7 @@ class AdoptLog(Record):
 
 
 class AppendLog(Record):
-    """``entries`` follow the log, accepted in the ballot that it was adopted in; a crash may leave a beginning of them."""
+    """Append ``entries`` in the ballot in which the log was adopted. A crash may leave a prefix of them."""
 
     __slots__ = ("entries", "token")
 
@@ -271,7 +291,7 @@ class AppendLog(Record):
 
 
 class Install(Record):
-    """A snapshot, which is on disk, stands for all entries up to ``index``; entries after it stay."""
+    """Record that a durable snapshot covers all entries up to ``index``. Later entries are kept."""
 
     __slots__ = ("index", "token")
 
@@ -283,11 +303,11 @@ class Install(Record):
 Write = StorePromise | AdoptLog | AppendLog | Install
 
 
-# ---- for the service, in order
+# ---- events for the service, in order
 
 
 class Chosen(Record):
-    """``entries``, from ``first`` on, are chosen and may be applied."""
+    """The ``entries`` starting at index ``first`` are chosen and may be applied."""
 
     __slots__ = ("entries", "first")
 
@@ -297,8 +317,11 @@ class Chosen(Record):
 
 
 class LeaderChange(Record):
-    """``leader``: the sid of who leads as far as this member knows, 0 if nobody. ``ready``: this member leads, and what it has applied
-    up to here is all that was ever chosen: it may take commands and reads."""
+    """The leader has changed. ``leader`` is its sid as far as this member knows, or 0 if there is none.
+
+    ``ready`` is true if this member is the leader and the preceding events include every chosen entry. It may then
+    accept commands and reads.
+    """
 
     __slots__ = ("ballot", "leader", "ready")
 
@@ -309,7 +332,7 @@ class LeaderChange(Record):
 
 
 class ReadReady(Record):
-    """The read of this key may be answered once everything up to ``index`` is applied."""
+    """The read with this key may be served once all entries up to ``index`` are applied."""
 
     __slots__ = ("index", "key")
 
@@ -319,7 +342,7 @@ class ReadReady(Record):
 
 
 class ReadFailed(Record):
-    """The member does not lead any more; the read is to be asked for elsewhere."""
+    """The read with this key failed because the leader was lost. It should be retried elsewhere."""
 
     __slots__ = ("key",)
 
@@ -328,7 +351,7 @@ class ReadFailed(Record):
 
 
 class Lagging(Record):
-    """Entries that this member lacks exist at ``source`` only as a snapshot: it is to be fetched, then ``Peer.installed``."""
+    """Member ``source`` has the missing entries only as a snapshot. Download it, then call ``PaxosPeer.installed``."""
 
     __slots__ = ("source",)
 

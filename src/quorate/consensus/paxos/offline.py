@@ -1,4 +1,4 @@
-"""What the folder of a stopped member, or a copy of it, has of a group: for exports, and for clusters that begin with it."""
+"""Reads a group's state from the data folder of a stopped member, or a copy of it, for exports and restores."""
 
 from quorate.common.disk import Disk
 from quorate.consensus.paxos import snapshots
@@ -10,9 +10,10 @@ from quorate.errors import CorruptionError
 
 
 def read(disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: str) -> tuple[int, Members, list[bytes]]:
-    """Feed the newest snapshot to ``restorer``, if there is one. Returns the last index, the snapshot's members, and the commands logged after it.
+    """Feed the newest snapshot, if there is one, to ``restorer``.
 
-    ``folder`` is put before file names in messages. Raises CorruptionError, StorageError, UsageError.
+    Return the last index, the snapshot's members, and the commands logged after the snapshot. ``folder`` is the prefix
+    of file names in messages. Raises CorruptionError, StorageError or UsageError.
     """
     available = snapshots.indices(disk, group)
     index = 0
@@ -20,11 +21,11 @@ def read(disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: st
     if available:
         reader = snapshots.Reader(disk, snapshots.path_of(group, available[-1]), group, folder)
         for _ in reader.feed(restorer):
-            """All at once: nothing else goes on."""
+            """Load it without yielding, because nothing else runs."""
         index, members = reader.index, reader.members
     if index < found.base:
         raise CorruptionError(
-            folder + snapshots.folder_of(group), 0, f"no snapshot of what the log lacks up to {found.base}"
+            folder + snapshots.folder_of(group), 0, f"no snapshot covers the trimmed entries up to {found.base}"
         )
     entries = enumerate(found.entries, found.start + 1)
     commands = [entry.payload for at, entry in entries if at > index and entry.kind == Kind.COMMAND]

@@ -1,17 +1,15 @@
-"""One member of a Paxos group, behind the contract of ``consensus.contract``: roles, elections and time.
+"""One member of a Paxos group: roles, elections and timeouts. It implements ``consensus.contract``.
 
-A member waits for a random time between one and two election timeouts. If it hears of no leader meanwhile, it asks the
-others whether they would promise it a ballot. This probe changes nothing; a member consents if it has heard of no
-leader either. With the consent of a phase-1 quorum the member prepares a ballot above all that it has heard of.
+A member that hears from no leader for a random time between one and two election timeouts sends a probe (a pre-vote).
+The probe changes no state, and another member grants it if it has not heard from a leader either. With grants from a
+phase-1 quorum, the member prepares a ballot greater than any that it has seen.
 
-So a member that comes back, or is cut off from some others, cannot depose a leader that works. Two members that want to
-lead at once back off for random times. A leader steps down when no phase-2 quorum has confirmed it for an election
-timeout.
+So a member that rejoins, or is partitioned from some members, cannot depose a working leader. Competing candidates back
+off for random times. A leader steps down when no phase-2 quorum has confirmed it for an election timeout.
 
-On a machine with too little CPU, members that live are silent for longer than that, and one election would follow the
-other. So a member learns: when one that it had given up speaks again, and its connection had lasted, the member's
-election timeout doubles. After a quiet time it halves again. A process that dies closes its connections, and is
-replaced as fast as ever.
+On a machine that is short of CPU, live members can be silent for longer than that, which would cause repeated
+elections. So the timeout adapts: it doubles when a suspected member sends a message on the same connection, and halves
+after a stable period. A process that dies closes its connections, so it is replaced as quickly as before.
 """
 
 from collections.abc import Hashable, Sequence
@@ -55,13 +53,13 @@ from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
 
 _TIMEOUT_FACTOR_MAX = 8
-"""The most by which an election timeout grows."""
+"""The maximum factor by which the election timeout grows."""
 _STABLE_TIMEOUTS = 32
-"""For so many of its present election timeouts a member must see no false alarm before that timeout halves."""
+"""The election timeout halves after this many timeout periods without a false alarm."""
 
 
 class _RemoteRead(Record):
-    """The key of a read that another member asked for."""
+    """The key of a read that another member requested."""
 
     __slots__ = ("number", "sid")
 
@@ -71,7 +69,7 @@ class _RemoteRead(Record):
 
 
 class PaxosOutput:
-    """What came of the calls since the last drain. ``messages`` by the receiver's sid."""
+    """The output of the core since the last drain. ``messages`` is keyed by the receiver's sid."""
 
     __slots__ = ("events", "messages", "writes")
 
@@ -82,10 +80,10 @@ class PaxosOutput:
 
 
 class PaxosPeer:
-    """``promised``, ``accepted``, ``entries`` and ``decided`` are what the disk has; ``decided`` may be less than the truth.
+    """The core of one member of one group.
 
-    Channels are sids. The driver keeps one connection to every other member and says when one is there (``connected``) and when it
-    is gone (``disconnected``); messages of one connection come in order.
+    Channels are sids. The driver keeps one connection to every other member, and reports its state through
+    ``connected`` and ``disconnected``. The messages of one connection arrive in order.
     """
 
     def __init__(
@@ -101,47 +99,56 @@ class PaxosPeer:
         base: int = 0,
         members: Members = (),
     ) -> None:
-        """``entries`` are those after ``base``; ``members`` who they are at ``base``, those of the settings without addresses if not given."""
+        """Create the core from the recovered state.
+
+        Args:
+            promised: The promised ballot on disk.
+            accepted: The accepted ballot on disk.
+            entries: The entries on disk after ``base``.
+            decided: An index up to which the log is known to be chosen. It may be too low.
+            base: The index up to which the log is trimmed.
+            members: The configuration at ``base``. The default is the members in ``settings``, without addresses.
+        """
         self.settings = settings
         self.outbox: Outbox[Message] = Outbox()
         members = members or tuple([PaxosMember(sid, {}) for sid in settings.members])
         log = Log(entries, decided, base=base, base_members=members)
         self.acceptor = Acceptor(log, promised, accepted, self.outbox)
         self.learners: dict[int, None] = {}
-        """Those that are sent the log without being members yet, while this one leads."""
+        """The sids that receive the log while this member is the leader, although they are not members yet."""
         self.leader: PaxosLeader | None = None
         self.following = 0
-        """The ballot of the leader that this member has heard from; 0 if of none for too long."""
+        """The ballot of the leader that this member follows, or 0 after an election timeout."""
         self._random = random
         self._now = now
         self._reachable: set[int] = set()
         self._round = round_of(promised)
-        """The greatest heard of."""
+        """The greatest round seen."""
         self._probe = 0
-        """The ballot that we ask about; 0 if we don't."""
+        """The ballot of our current probe, or 0."""
         self._grants: set[int] = set()
         self._deadline = 0
         self._election_timeout = settings.election_timeout
-        """The present election timeout."""
+        """The current, adapted election timeout."""
         self._timeout_changed_at = now
-        """When it was changed last."""
+        """The time at which the election timeout last changed."""
         self._suspected: set[int] = set()
-        """Members that were silent for too long, though they were connected."""
+        """The members that timed out although they were connected."""
         self._paused = False
-        """This process was held up, and may not have read yet what the others sent."""
+        """True if this process was paused, so that messages from the others may still be unread."""
         self._heard_at = now - settings.election_timeout
-        """When a leader was last heard from."""
+        """The time of the last message from a leader."""
         self._reads: dict[int, Hashable] = {}
-        """Asked for at the leader, by our number."""
-        # an answer to what the process before this one asked may come yet: it must be nobody's
+        """The reads that were forwarded to the leader, by request number."""
+        # Start at a random number, so that a late reply to the previous process matches no read.
         self._read_number = random.getrandbits(62)
         self._handing_until = NEVER
         if settings.lease and promised:
-            # to whom we were bound is not known: to nobody
+            # The lease holder before the restart is unknown, so promise nothing for one lease period.
             self.acceptor.bound_until = now + settings.lease
         self._reset_election_timer(now)
         if settings.eager:
-            # a single member has nobody to wait for
+            # A group with a single member does not need to wait.
             self._schedule_early_probe()
 
     # ---- the contract
@@ -152,13 +159,13 @@ class PaxosPeer:
         return self.leader is not None and self.leader.ready and not self.leader.handing_to
 
     def propose(self, payload: bytes) -> None:
-        """Raises LocalProtocolError if this member does not lead."""
+        """Propose a command. Raises LocalProtocolError if this member is not the leader."""
         if self.leader is None or not self.leading:
-            raise LocalProtocolError("a command for a member that does not lead")
+            raise LocalProtocolError("cannot propose a command: this member does not lead")
         self.leader.propose(PaxosEntry(Kind.COMMAND, payload))
 
     def read(self, key: Hashable) -> None:
-        """Ask when a read may be answered from the applied state; on any member: ReadReady or ReadFailed follows."""
+        """Start a read, on any member. It ends with a ReadReady or a ReadFailed event."""
         if self.leader is not None:
             self.leader.read(self._now, key)
             return
@@ -173,30 +180,32 @@ class PaxosPeer:
     # ---- snapshots
 
     def trim(self, base: int) -> None:
-        """A snapshot on disk stands for all entries up to ``base``, which are applied."""
+        """Drop the entries up to ``base``, which are applied and covered by a durable snapshot."""
         self.acceptor.trim(base)
 
     def installed(self, base: int, members: Members) -> None:
-        """The service now has the state as of ``base`` from another member, and it is on disk here. ``base`` must be after what is decided
-        here."""
+        """Report that the service has adopted another member's snapshot at ``base``, and that it is on disk.
+
+        ``base`` must be greater than the local decided index.
+        """
         acceptor = self.acceptor
         acceptor.install(base, members)
         self.resync()
 
     def resync(self) -> None:
-        """Have the leader ask again how far our log goes, and send what follows: a snapshot was fetched, or came to nothing."""
+        """Make the leader repeat its Prepare and send the missing entries, after a snapshot download ends or fails."""
         ballot = self.acceptor.promised
         if self.leader is None and proposer_of(ballot) in self._reachable:
             self.outbox.send_after(self.outbox.issued, proposer_of(ballot), Nack(ballot, ballot))
 
-    # ---- members
+    # ---- membership
 
     @property
     def members(self) -> Members:
         return self.acceptor.log.members
 
     def add_learner(self, sid: int) -> None:
-        """Send the log to one that may become a member, as long as this member leads."""
+        """Replicate the log to a future member for as long as this member is the leader."""
         self.learners[sid] = None
         if self.leader is not None and sid in self._reachable:
             self.leader.prepare(sid)
@@ -205,19 +214,22 @@ class PaxosPeer:
         self.learners.pop(sid, None)
 
     def reaches(self, sid: int) -> bool:
-        """Whether there is a connection with it."""
+        """Return whether there is a connection to member ``sid``."""
         return sid in self._reachable
 
     def change_members(self, members: Members) -> None:
-        """Propose that these are the members, one more or one less than now.
+        """Propose a new configuration that adds or removes one member.
 
-        Raises LocalProtocolError if this member does not lead, QuorateError if another change is under way, UsageError if it cannot be.
+        Raises:
+            LocalProtocolError: This member is not the leader.
+            QuorateError: Another change is in progress.
+            UsageError: The change is invalid or unsafe.
         """
         leader, log = self.leader, self.acceptor.log
         if leader is None or not self.leading:
-            raise LocalProtocolError("a change of members for a member that does not lead")
+            raise LocalProtocolError("cannot change the membership: this member does not lead")
         if log.members_at > log.decided or leader.changing:
-            raise QuorateError("another change of members is under way")
+            raise QuorateError("another membership change is in progress")
         before, after = {member.sid for member in log.members}, {member.sid for member in members}
         if len(before ^ after) != 1 or len(after) != len(members):
             raise UsageError(
@@ -227,19 +239,24 @@ class PaxosPeer:
             raise UsageError("the last member cannot be removed")
         if not self.settings.may_change(len(before), len(after)):
             raise UsageError(
-                f"with phase-2 quorums of {self.settings.accept_quorum} a group of {len(before)} cannot become one of {len(after)} safely"
+                f"with phase-2 quorums of {self.settings.accept_quorum} a group of {len(before)} cannot become one "
+                f"of {len(after)} safely"
             )
         silent = sorted(after - self._reachable - {self.settings.sid})
         if len(after) - len(silent) < max(self.settings.quorums(len(after))):
             raise UsageError(
-                f"members {sorted(after)} could not go on, for there is no connection with {silent}: start or remove these first"
+                f"members {sorted(after)} would have no quorum, because there is no connection with {silent}: start "
+                "or remove these first"
             )
         leader.propose(PaxosEntry(Kind.MEMBERS, pack(members)))
 
     def hand_over(self, sid: int) -> None:
-        """Let another member lead. Raises LocalProtocolError if this one does not, UsageError if that is no member."""
+        """Transfer the leadership to member ``sid``.
+
+        Raises LocalProtocolError if this member is not the leader, and UsageError if ``sid`` is not another member.
+        """
         if self.leader is None or not self.leading:
-            raise LocalProtocolError("a hand-over by a member that does not lead")
+            raise LocalProtocolError("cannot transfer the leadership: this member does not lead")
         if sid not in self.acceptor.log.sids or sid == self.settings.sid:
             raise UsageError(
                 f"member {sid} cannot take over from {self.settings.sid}: the members are {self.acceptor.log.sids}"
@@ -318,7 +335,7 @@ class PaxosPeer:
         elif sid == proposer_of(self.following):
             self._fail_reads()
             if self.settings.eager:
-                # if it lives, the others hear it still, and refuse to elect another one
+                # If the leader is alive, the others still hear it and reject the probe.
                 self._heard_at = self._now - self._election_timeout
                 self._schedule_early_probe()
 
@@ -329,7 +346,7 @@ class PaxosPeer:
         self._deadline = since + timeout + self._random.randrange(timeout)
 
     def _schedule_early_probe(self) -> None:
-        """Nobody seems to lead: ask soon, if a quorum can be reached. The members take turns, so that they do not outbid one another."""
+        """Probe soon, if a quorum is reachable. Members take turns by sid, so that their ballots do not compete."""
         sids = self.acceptor.log.sids
         available = sorted(sid for sid in sids if sid in self._reachable or sid == self.settings.sid)
         if self.settings.sid in available and len(available) >= self.settings.quorums(len(sids))[0]:
@@ -337,7 +354,7 @@ class PaxosPeer:
             self._deadline = min(self._deadline, turn)
 
     def _start_probe(self) -> None:
-        """No leader is known: ask whether a quorum would promise us a ballot."""
+        """Send a probe to all members, because no leader is known."""
         if self.following:
             self._suspected = {proposer_of(self.following)} & self._reachable
             self.following = 0
@@ -377,7 +394,7 @@ class PaxosPeer:
         self._check_outranked()
 
     def _next_heartbeat_time(self) -> int:
-        """At the same instants in all groups of a process, so that their heartbeats go out together."""
+        """Return the next heartbeat time. All groups of a process use the same instants, so they share frames."""
         heartbeat = self.settings.heartbeat
         return (self._now // heartbeat + 1) * heartbeat
 
@@ -389,7 +406,7 @@ class PaxosPeer:
             self._step_down()
 
     def _removed(self) -> bool:
-        """This member leads, and it is chosen that it is no member any more."""
+        """Return whether the removal of this member is chosen."""
         log = self.acceptor.log
         return self.settings.sid not in log.sids and log.members_at <= log.decided
 
@@ -407,7 +424,7 @@ class PaxosPeer:
         self._reset_election_timer(self._now)
 
     def _follow(self, ballot: int) -> None:
-        """Its proposer leads, or is about to."""
+        """Follow the proposer of ``ballot``, which is the leader or about to be."""
         self._probe = 0
         self._round = max(self._round, round_of(ballot))
         if self.leader is not None:
@@ -431,10 +448,10 @@ class PaxosPeer:
     # ---- messages
 
     def receive(self, sender: int, message: Message) -> None:
-        """Raises RemoteProtocolError for a message that breaks the protocol: the connection must end."""
+        """Handle a message. Raises RemoteProtocolError for a protocol violation; the connection must then be closed."""
         acceptor, now = self.acceptor, self._now
         if sender in self._suspected:
-            # it was alive all the time
+            # The timeout was a false alarm.
             self._suspected.clear()
             self._election_timeout = min(
                 2 * self._election_timeout, _TIMEOUT_FACTOR_MAX * self.settings.election_timeout
@@ -515,7 +532,7 @@ class PaxosPeer:
             self.acceptor.events.append(ReadFailed(key) if reply.index < 0 else ReadReady(key, reply.index))
 
     def _reply_to_remote_reads(self, events: list[Event]) -> list[Event]:
-        """Reads that other members asked for are answered to them."""
+        """Send the results of remote reads to their members. Return the remaining events."""
         own: list[Event] = []
         for event in events:
             if isinstance(event, ReadReady | ReadFailed) and isinstance(event.key, _RemoteRead):
@@ -534,14 +551,14 @@ class PaxosPeer:
         if nack.promised <= leader.ballot:
             leader.rejected(sender)
         elif leader.ready and not leader.handing_to and self._now - leader.confirmed_at < self._election_timeout:
-            # one that was away has promised a ballot that came to nothing: it must promise again, and a quorum is with us
+            # A rejoining member has promised a ballot that failed. We still have a quorum, so prepare a greater one.
             leader.fail_reads()
             self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
             self._prepare(ballot_of(self._round + 1, self.settings.sid))
         else:
             self._step_down()
 
-    # ---- for explorers
+    # ---- for the model checker
 
     def state(self) -> Hashable:
         now = self._now

@@ -1,10 +1,9 @@
-"""A change of members in progress: what the leader knows of a member that is being added or removed.
+"""The leader's state of a membership change in progress.
 
-A newcomer becomes a member only when it has caught up, so that it does not slow down the quorum. The number of entries
-that it lacks says little: with hundreds of commands on their way, it always lacks some. So the leader sends them in
-rounds (Ongaro, "Consensus", 2014, 4.2.1). In each round the newcomer gets what the log had when the round began, while
-clients write more. When a round takes less than an election timeout, the newcomer has caught up: clients can wait for
-the rest.
+A new member joins only when it has caught up, so that it does not slow down the quorum. Its lag in entries is a poor
+measure, because with hundreds of commands in flight it always lacks some. So the leader replicates in rounds (Ongaro,
+"Consensus", 2014, 4.2.1). Each round sends the entries that the log had when the round started, while clients write
+more. When a round takes less than an election timeout, the member has caught up, and clients can wait for the rest.
 """
 
 from collections.abc import Callable
@@ -13,15 +12,15 @@ from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import QuorateError
 
 ChangeCallback = Callable[[QuorateError | None], None]
-"""Called once, with what kept it from being done."""
+"""The callback of a change. It is called once, with the error or None."""
 
 _LAG_MAX = 8
-"""A member that lacks at most so many entries has caught up, however long that took."""
+"""A member that lacks at most this many entries has caught up, however long the round took."""
 _SECOND = 1_000_000_000
 
 
 class Reconfiguration:
-    """``adding``: it is to be added; removed otherwise. ``timeout``: nanoseconds that it may take to catch up."""
+    """The addition (``adding``) or removal of one member. A new member has ``timeout`` nanoseconds to catch up."""
 
     __slots__ = ("_round_start", "_round_target", "_timeout", "adding", "callbacks", "deadline", "member", "proposed")
 
@@ -29,17 +28,17 @@ class Reconfiguration:
         self.member = member
         self.adding = adding
         self.callbacks: list[ChangeCallback] = []
-        """To be told."""
+        """The callbacks of all requests for this change."""
         self.proposed = False
-        """The change is in the log."""
+        """True once the change is in the log."""
         self._round_target = 0
-        """The last index of the log when the round began; 0 before the first."""
+        """The last index of the log when the current round started, or 0 before the first round."""
         self._round_start = 0
-        """When the round did."""
+        """The time at which the current round started."""
         self.renew(now, timeout, ended)
 
     def renew(self, now: int, timeout: int, ended: ChangeCallback) -> None:
-        """The same is asked for; it has all its time from now on."""
+        """Add another request for the same change, and restart the timeout."""
         self.callbacks.append(ended)
         self._timeout = timeout
         self.deadline = now + timeout
@@ -48,7 +47,14 @@ class Reconfiguration:
         return adding == self.adding and (member == self.member if adding else member.sid == self.member.sid)
 
     def caught_up(self, now: int, progress: int, last: int, timeout: int) -> bool:
-        """``progress``: the index up to which it holds the log, of ``last``; 0 if that is not known. ``timeout``: a round must be shorter."""
+        """Return whether the new member has caught up, and start the next round if one has ended.
+
+        Args:
+            now: The current time.
+            progress: The index up to which the member holds the log, or 0 if that is unknown.
+            last: The last index of the leader's log.
+            timeout: The time within which a round must finish.
+        """
         if not progress:
             return False
         if progress + _LAG_MAX >= last or (
@@ -60,19 +66,20 @@ class Reconfiguration:
         return False
 
     def timeout_error(self, reachable: bool, progress: int, last: int) -> QuorateError:
-        """What kept it from catching up in its time."""
+        """Return the error that explains why the member did not catch up in time."""
         member = self.member
         if not reachable:
-            reason = f"there is no connection with it; see that it runs, with the same cluster's name, and has the addresses {format_addresses(member)}"
-        elif not progress:
             reason = (
-                f"it is connected, but a snapshot and the log up to {last} are still on their way; give it more time"
+                "there is no connection with it; check that it is running, with the same cluster name and the "
+                f"addresses {format_addresses(member)}"
             )
+        elif not progress:
+            reason = f"it is connected, but a snapshot and the log up to {last} are still being sent; give it more time"
         else:
             reason = f"it holds the log up to {progress} of {last}; give it more time"
         return QuorateError(f"member {member.sid} did not catch up in {self._timeout / _SECOND:g} s: {reason}")
 
 
 def format_addresses(member: PaxosMember) -> str:
-    """Its addresses, for people."""
+    """Return a member's addresses as text for messages."""
     return ", ".join(f"{name} {address}" for name, address in member.addresses.items()) or "none"

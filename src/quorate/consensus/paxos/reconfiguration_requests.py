@@ -1,7 +1,7 @@
-"""Changes of members that an operator asks any member for: it has each one made by the leader of its group.
+"""Routes membership changes and leadership transfers from any member to the group's leader.
 
-Request: ``u64 number, u8 what, u16 sid, u64 patience``, and for a new member its record (``members``). Answer: ``u64 number,
-u8 status``, and what went wrong, as text. ``number`` is the asking member's.
+A request is ``u64 number, u8 action, u16 sid, u64 timeout``, followed for a new member by its record (``members``). A
+response is ``u64 number, u8 status``, followed by the error text. The requesting member picks ``number``.
 """
 
 import struct
@@ -22,11 +22,14 @@ _PENDING_MAX = 1000
 _TEXT_MAX = 1000
 
 Send = Callable[[int, int, int, list[bytes]], None]
-"""An item to a member: its sid, the group, the item's kind, its body."""
+"""A function that sends an item. Its arguments are the receiver's sid, the group, the item's kind and its body."""
 
 
 class ChangeRequest:
-    """``member``: one to be added, with its addresses; else only its sid counts. ``timeout``: nanoseconds that it may take to catch up."""
+    """A request to add or remove ``member``, or to make it the leader.
+
+    Only ADD uses the member's addresses. ``timeout`` is the time in nanoseconds that a new member has to catch up.
+    """
 
     __slots__ = ("action", "member", "timeout")
 
@@ -36,7 +39,7 @@ class ChangeRequest:
         self.timeout = timeout
 
     def begin(self, group: Group, callback: ChangeCallback) -> None:
-        """At the group's leader."""
+        """Start the change on the group's leader."""
         if self.action == LEAD:
             group.hand_over(self.member.sid, callback)
         else:
@@ -44,25 +47,29 @@ class ChangeRequest:
 
 
 class ChangeRouter:
-    """Those that were asked for at this member, or at this leader by others."""
+    """Forwards this member's change requests to the leader, and handles those that other members forward."""
 
     def __init__(self, send: Send) -> None:
         self._send = send
         self._number = 0
         self._waiting: dict[int, tuple[int, ChangeCallback]] = {}
-        """By number: the leader that was asked, and the callback."""
+        """The leader and the callback of each forwarded request, by request number."""
 
     def submit(
         self, group: Group, linked: Callable[[int], bool], change: ChangeRequest, callback: ChangeCallback
     ) -> None:
-        """LocalProtocolError says that no member leads, or another one since: it may be asked for again."""
+        """Start a change, or forward it to the leader.
+
+        A LocalProtocolError in the callback means that there is no leader, or that it has changed. The caller may
+        retry.
+        """
         leader = group.leader
         if group.leading:
             change.begin(group, callback)
         elif not linked(leader):
-            callback(LocalProtocolError(f"group {group.group} has no leader that this member reaches"))
+            callback(LocalProtocolError(f"group {group.group} has no leader that this member can reach"))
         elif len(self._waiting) >= _PENDING_MAX:
-            callback(QuorateError("too many changes of members are under way"))
+            callback(QuorateError("too many membership changes are in progress"))
         else:
             self._number += 1
             self._waiting[self._number] = leader, callback
@@ -72,20 +79,20 @@ class ChangeRouter:
             self._send(leader, group.group, wire.CHANGE, [head, *packed])
 
     def handle_request(self, sender: int, group: Group, body: bytes) -> None:
-        """By another member. Raises RemoteProtocolError."""
+        """Handle a request that another member forwarded. Raises RemoteProtocolError."""
         try:
             number, action, sid, timeout = _REQUEST.unpack_from(body)
         except struct.error as error:
-            raise RemoteProtocolError(f"a change of members in {len(body)} bytes: {error}") from None
+            raise RemoteProtocolError(f"malformed membership change of {len(body)} bytes: {error}") from None
         if action == ADD:
             found = members.unpack(body[_REQUEST.size :])
             if [member.sid for member in found] != [sid]:
-                raise RemoteProtocolError(f"a change that adds member {sid}, with a record of {found}")
+                raise RemoteProtocolError(f"a request to add member {sid} carries the record {found}")
             member = found[0]
         elif action in (REMOVE, LEAD) and len(body) == _REQUEST.size and sid:
             member = PaxosMember(sid, {})
         else:
-            raise RemoteProtocolError(f"a change of members of unknown kind {action}")
+            raise RemoteProtocolError(f"membership change of unknown kind {action}")
 
         def callback(error: QuorateError | None) -> None:
             status, text = _DONE, ""
@@ -103,9 +110,11 @@ class ChangeRouter:
         ChangeRequest(action, member, timeout).begin(group, callback)
 
     def handle_response(self, sender: int, body: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Handle the leader's response. Raises RemoteProtocolError."""
         if len(body) < _RESPONSE.size:
-            raise RemoteProtocolError(f"an answer to a change of members in {len(body)} bytes")
+            raise RemoteProtocolError(
+                f"response to a membership change has {len(body)} bytes, expected at least {_RESPONSE.size}"
+            )
         number, status = _RESPONSE.unpack_from(body)
         leader, callback = self._waiting.get(number, (0, _ignore))
         if leader != sender:
@@ -118,15 +127,15 @@ class ChangeRouter:
             callback(kind(body[_RESPONSE.size :].decode("utf-8", "replace")))
 
     def lost(self, sid: int) -> None:
-        """The connection with that member is gone."""
+        """Fail the requests that were forwarded to member ``sid``, whose connection was lost."""
         for number in [number for number, (leader, _) in self._waiting.items() if leader == sid]:
             _, callback = self._waiting.pop(number)
             callback(
                 LocalProtocolError(
-                    f"the connection with member {sid}, which leads, was lost; whether the change is made is not known"
+                    f"the connection to the leader, member {sid}, was lost; the outcome of the change is unknown"
                 )
             )
 
 
 def _ignore(error: QuorateError | None) -> None:
-    """Waits for an answer that comes twice."""
+    """Ignore a duplicate response."""

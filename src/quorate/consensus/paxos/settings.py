@@ -7,12 +7,7 @@ SID_MAX = 0xFFFF
 
 
 class PaxosSettings:
-    """Times are nanoseconds, ``clock_error`` millionths by which a clock's rate may be wrong; ``lease`` 0 for none.
-
-    ``members``: the sids that the group begins with; none for a member that is to be added. Any phase-1 quorum must meet any phase-2
-    quorum; by default both are majorities. ``eager``: elections begin when connections say so, and not only when a leader was silent for long: at the start of a
-    group, and when the leader's process dies, which closes its connections.
-    """
+    """The settings of one member of a group. Times are in nanoseconds."""
 
     __slots__ = ("accept_quorum", "clock_error", "eager", "election_timeout", "heartbeat", "lease", "members", "sid")
 
@@ -28,9 +23,22 @@ class PaxosSettings:
         clock_error: int = 1000,
         eager: bool = False,
     ) -> None:
-        """``accept_quorum``: the size of phase-2 quorums, 0 for majorities; phase-1 quorums are as large as it takes to meet them.
+        """Validate and store the settings.
 
-        Raises UsageError for a quorum that cannot be, or a lease that outlives the patience of an election.
+        Args:
+            sid: This member's id.
+            members: The sids of the initial members; empty for a member that is to be added later.
+            accept_quorum: The size of phase-2 quorums, or 0 for majorities. Phase-1 quorums are just large enough to
+                intersect them.
+            heartbeat: The interval between heartbeats.
+            election_timeout: The minimum silence of the leader before an election.
+            lease: The duration of the leader's lease, or 0 for none.
+            clock_error: The maximum drift of a clock, in parts per million.
+            eager: If true, connection events also start elections: when the group starts, and when the leader's process
+                dies and so closes its connections.
+
+        Raises:
+            UsageError: A sid or the quorum size is invalid, or the lease is longer than the election timeout.
         """
         size = len(members)
         self.sid = sid
@@ -44,12 +52,12 @@ class PaxosSettings:
         if len(set(members)) != size or not all(0 < member <= SID_MAX for member in (sid, *members)):
             raise UsageError(f"member {sid} of {members}: expected different numbers from 1 to {SID_MAX}")
         if accept_quorum and not 0 < accept_quorum <= size:
-            raise UsageError(f"a phase-2 quorum of {accept_quorum} among {size} members")
+            raise UsageError(f"a phase-2 quorum of {accept_quorum} among {size} members: expected 1 to {size}")
         if lease > election_timeout:
             raise UsageError(f"a lease of {lease} ns is longer than the election timeout of {election_timeout} ns")
 
     def quorums(self, size: int) -> tuple[int, int]:
-        """How many of ``size`` members make a phase-1 and a phase-2 quorum."""
+        """Return the sizes of a phase-1 and a phase-2 quorum among ``size`` members."""
         accept = self.accept_quorum
         if accept and accept <= size:
             return size - accept + 1, accept
@@ -57,7 +65,7 @@ class PaxosSettings:
         return majority, majority
 
     def may_change(self, before: int, after: int) -> bool:
-        """Whether the quorums of so many members meet those of one more or less, so that the change is safe in one step."""
+        """Return whether quorums of ``before`` and ``after`` members intersect, so that a one-step change is safe."""
         union = max(before, after)
         prepare_before, accept_before = self.quorums(before)
         prepare_after, accept_after = self.quorums(after)

@@ -1,12 +1,12 @@
-"""A snapshot on its way from another member, chunk by chunk. After a lost connection the transfer goes on where it was.
+"""Transfers a snapshot between members in chunks. After a lost connection, the transfer resumes at its offset.
 
-Request: ``u64 index, u64 offset``; index 0 asks for the newest snapshot. Chunk: ``u64 index, u64 size of the file, u64
-offset, bytes``. If the requested snapshot is gone, the chunk has the index of another one and offset 0. Index 0 says
-that there is none.
+A request is ``u64 index, u64 offset``; index 0 requests the newest snapshot. A chunk is
+``u64 index, u64 file size, u64 offset, bytes``. If the requested snapshot no longer exists, the chunk has another
+snapshot's index and offset 0. Index 0 in a chunk means that there is no snapshot.
 
-While a member fetches a snapshot, the sender keeps that snapshot and the log after it (``SnapshotHolds``). Under load, newer
-snapshots come faster than a large one is fetched: a member that had to begin anew with each of them would never catch
-up. The member goes on asking until it has adopted the snapshot.
+While a member downloads a snapshot, the sender keeps that snapshot and the log after it (``SnapshotHolds``). Under
+load, new snapshots are taken faster than a large one downloads, so a member that restarted with each of them would
+never catch up. The member keeps sending requests until it has adopted the snapshot.
 """
 
 import logging
@@ -23,9 +23,9 @@ log = logging.getLogger(__name__)
 
 REQUEST = Struct(">QQ")
 CHUNK = Struct(">QQQ")
-"""Index, size of the file, offset."""
+"""The index, the file size and the offset."""
 HELD_MAX = FRAME_MAX // 2
-"""Bytes of log: it goes to the member that has caught up by the snapshot as one message."""
+"""The maximum bytes of log that are kept after a held snapshot. They are later sent in one message."""
 _HOLD_TIMEOUTS = 5
 """A member that is silent for five timeouts loses its hold on the snapshot."""
 SIZE_MAX = 1 << 40
@@ -35,10 +35,10 @@ Chunk = Callable[[list[bytes] | StorageError], None]
 
 
 def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done: Chunk) -> tuple[int, int]:
-    """Read the chunk that answers a request, and pass it to ``done`` in pieces.
+    """Read the chunk for a request, and pass it to ``done`` in pieces.
 
-    Returns the index of the snapshot (0 if there is none) and its size. A snapshot counts as gone if the log, which
-    begins after ``base``, does not go on from it. Raises RemoteProtocolError, StorageError.
+    Return the snapshot's index (0 if there is none) and size. A snapshot counts as removed if the log, which starts
+    after ``base``, does not continue from it. Raises RemoteProtocolError or StorageError.
     """
     if len(body) != REQUEST.size:
         raise RemoteProtocolError(f"a request for a snapshot in {len(body)} bytes, expected {REQUEST.size}")
@@ -57,7 +57,7 @@ def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done
         except StorageError:
             if index in snapshots.indices(disk, group):
                 raise
-            continue  # a newer one has just taken its place
+            continue  # a newer snapshot has just replaced it
         if offset > size:
             raise RemoteProtocolError(f"a request for offset {offset} of a snapshot of {size} bytes")
         break
@@ -67,32 +67,32 @@ def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done
 
 
 class SnapshotHolds:
-    """The snapshots that other members are fetching.
+    """The snapshots that other members are downloading.
 
-    The log may grow meanwhile by the size of the snapshot and ``spare`` bytes. A member that is too slow for that
-    begins anew.
+    During a download, the log may grow by the size of the snapshot plus ``spare`` bytes. A member that is slower than
+    that must start again.
     """
 
     def __init__(self, spare: int) -> None:
         self._spare = spare
         self._holds: dict[int, tuple[int, int, int]] = {}
-        """By member: the snapshot's index, when it was asked for last, how much may have been logged."""
+        """The (snapshot index, time of the last request, limit of the total log bytes) of each member."""
 
     def hold(self, sid: int, index: int, size: int, now: int, logged: int) -> None:
-        """``size``: of the snapshot; ``logged``: bytes of log, ever."""
+        """Create or refresh a member's hold. ``size`` is the snapshot's size, and ``logged`` the total bytes of log."""
         held = self._holds.get(sid)
         if held is not None and held[0] == index:
-            # its bound stands, however often it is asked for
+            # Repeated requests do not extend the limit.
             self._holds[sid] = index, now, held[2]
             return
         if held is not None and logged > held[2]:
-            log.warning("member %d fetches a snapshot more slowly than the log grows; it has begun anew", sid)
+            log.warning("member %d fetches a snapshot more slowly than the log grows; it has started again", sid)
         self._holds[sid] = index, now, logged + min(size + self._spare, HELD_MAX)
 
     def expire(self, now: int, timeout: int) -> bool:
-        """Drop the holds of silent members; whether there were any.
+        """Drop the holds of silent members, and return whether there were any.
 
-        ``timeout``: the time after which a member repeats a request.
+        ``timeout`` is the time after which a member repeats a request.
         """
         gone = [
             sid for sid, (_, requested_at, _) in self._holds.items() if now - requested_at > _HOLD_TIMEOUTS * timeout
@@ -102,11 +102,16 @@ class SnapshotHolds:
         return bool(gone)
 
     def indices(self, logged: int) -> set[int]:
+        """Return the indices of the snapshots that are still held when the log has ``logged`` bytes in total."""
         return {index for index, _, until in self._holds.values() if logged <= until}
 
 
 class SnapshotDownload:
-    """``ask(source, body)`` sends a request; ``complete(path)`` is called when the file is whole, ``failed(error)`` if the disk is not."""
+    """The download of one snapshot.
+
+    ``send(source, body)`` sends a request. ``complete(path)`` is called when the file is complete, and
+    ``failed(error)`` if the disk fails.
+    """
 
     def __init__(
         self,
@@ -119,9 +124,9 @@ class SnapshotDownload:
     ) -> None:
         self.source = source
         self.downloaded = False
-        """The file is here, and the owner's to read."""
+        """True once the file is complete and the owner may read it."""
         self.requested_at = 0
-        """When the last request was sent; the owner's to keep."""
+        """The time of the last request. The owner updates it."""
         self._disk = disk
         self._path = snapshots.download_path(group)
         self._send = send
@@ -134,16 +139,19 @@ class SnapshotDownload:
         self._ended = False
 
     def request(self) -> None:
-        """Ask for what is missing: at first, over a new connection, or because nothing came; and, so that it is held, for nothing more while the file is read."""
+        """Request the next chunk: at the start, after a reconnect, or after a timeout.
+
+        While the owner reads the completed file, the request only refreshes the sender's hold.
+        """
         if self.downloaded or not (self._writing or self._ended):
             self._send(self.source, REQUEST.pack(self._index, self._offset))
 
     def end(self) -> None:
-        """Nothing more is wanted."""
+        """Cancel the download."""
         self._ended = True
 
     def chunk(self, sender: int, body: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Write a received chunk. Raises RemoteProtocolError."""
         if len(body) < CHUNK.size:
             raise RemoteProtocolError(f"a chunk of a snapshot in {len(body)} bytes, expected at least {CHUNK.size}")
         index, size, offset = CHUNK.unpack_from(body)
@@ -153,18 +161,18 @@ class SnapshotDownload:
         before: list[Operation] = []
         if index != self._index:
             if offset:
-                return  # of a request before
+                return  # a response to an earlier request
             room = self._disk.free_bytes()
             if size > room:
-                # a disk that is full would stop this member
-                raise RemoteProtocolError(f"a snapshot of {size} bytes, and the disk has room for {room}")
+                # A full disk would stop this member.
+                raise RemoteProtocolError(f"a snapshot of {size} bytes, but the disk has room for {room}")
             self._index, self._size, self._offset = index, size, 0
             before = [Remove(self._path)]
         if offset != self._offset:
             return
         if size != self._size or size > SIZE_MAX or len(data) > size - offset or not data:
             raise RemoteProtocolError(
-                f"{len(data)} bytes at {offset} of a snapshot of {size} bytes, known to have {self._size}"
+                f"{len(data)} bytes at {offset} of a snapshot of {size} bytes, whose size was announced as {self._size}"
             )
         self._writing = True
         self._disk.submit([*before, disks.Write(self._path, offset, [data])], self._written(len(data)))

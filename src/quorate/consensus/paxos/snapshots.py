@@ -1,11 +1,11 @@
-"""Snapshots on disk: files ``groups/<group>/snapshot-<index in hex>``, written beside the log and sent to other members as they are.
+"""Snapshot files, ``groups/<group>/snapshot-<index in hex>``. They are sent to other members unchanged.
 
-    "QUORSNAP", u32 version, u32 group, u64 index, u32 length of the members, members, u32 CRC-32 of all before
+    "QUORSNAP", u32 version, u32 group, u64 index, u32 length of the members, members, u32 CRC-32 of these fields
     pieces: u32 length, u32 CRC-32, the service's bytes
-    end: u32 0, u32 CRC-32 of the pieces' checksums, in their order
+    end: u32 0, u32 CRC-32 of the pieces' checksums, in order
 
-A file under its final name is whole: it is written under another name, synced and renamed. What is under another name when a
-process starts is left from a crash, and removed.
+A file with its final name is complete, because it is written under a temporary name, synced and then renamed. Temporary
+files that a crash left are removed at startup.
 """
 
 import struct
@@ -29,10 +29,10 @@ _PIECE = Struct(">II")
 PIECE_MAX = 16 << 20
 _STEP_BYTES = 256 << 10
 _PAUSE_FACTOR = 1
-"""Writing rests this many times as long as it works, so that it takes at most half of the process."""
+"""The writer pauses this many times as long as it works, so that it takes at most half of the process's time."""
 
 Held = Callable[[], Collection[int]]
-"""The indices of those that others are fetching."""
+"""A function that returns the indices of the snapshots that other members are downloading."""
 
 _PREFIX = "snapshot-"
 _WRITING = "writing"
@@ -48,30 +48,34 @@ def path_of(group: int, index: int) -> str:
 
 
 def download_path(group: int) -> str:
-    """Of the snapshot that is being received."""
+    """Return the path of the snapshot that is being downloaded."""
     return f"{folder_of(group)}/{_DOWNLOAD}"
 
 
 def indices(disk: Disk, group: int) -> list[int]:
-    """Of the snapshots that are there, oldest first."""
+    """Return the indices of a group's snapshots, oldest first."""
     names = disk.list(folder_of(group))
     return sorted(int(name[len(_PREFIX) :], 16) for name in names if name.startswith(_PREFIX))
 
 
 def clean(disk: Disk, group: int, done: Done) -> None:
-    """Make the group's folder, and remove what a crash left half done and all but the newest snapshot."""
+    """Create the group's folder, and remove temporary files and all snapshots except the newest."""
     folder = folder_of(group)
     disk.make_folder(folder)
     available = indices(disk, group)
     rest = [f"{folder}/{name}" for name in disk.list(folder) if not name.startswith(_PREFIX)]
     rest += [path_of(group, index) for index in available[:-1]]
-    # the newest one's name, and what is in it, may be in the cache alone: the others go when that is durable
+    # The newest snapshot may exist only in the page cache, so sync it before removing the others.
     newest = [Sync(path_of(group, available[-1]))] if available else []
     disk.submit([*newest, Sync(folder), *[Remove(path) for path in rest], Sync(folder)], done)
 
 
 class Writer:
-    """Writes a snapshot while the service goes on; ``done(error)`` when it is there under its name, and older ones are gone, but those ``held``."""
+    """Writes a snapshot while the service keeps running.
+
+    ``done(error)`` is called when the file has its final name and the older snapshots that are not ``held`` are
+    removed.
+    """
 
     def __init__(
         self,
@@ -134,7 +138,7 @@ class Writer:
 
 
 def install(disk: Disk, group: int, index: int, path: str, held: Collection[int], done: Done) -> None:
-    """Give the file at ``path`` its name, durably, and remove older snapshots but those ``held``."""
+    """Durably rename the file at ``path`` to its final name, and remove older snapshots that are not ``held``."""
     folder = folder_of(group)
     older = [Remove(path_of(group, other)) for other in indices(disk, group) if other < index and other not in held]
     target = path_of(group, index)
@@ -142,9 +146,9 @@ def install(disk: Disk, group: int, index: int, path: str, held: Collection[int]
 
 
 class Reader:
-    """Reads a snapshot and feeds it to ``restorer``, in steps. Raises CorruptionError, UsageError, StorageError.
+    """Reads a snapshot and feeds it to a restorer in steps. Raises CorruptionError, UsageError or StorageError.
 
-    ``index`` and ``members`` are what its head says, once constructed.
+    The constructor reads ``index`` and ``members`` from the header.
     """
 
     def __init__(self, disk: Disk, path: str, group: int, folder: str = "") -> None:
@@ -156,12 +160,12 @@ class Reader:
         head = self._read(_HEAD.size)
         magic, version, of_group, self.index, length = _HEAD.unpack(head)
         if magic != MAGIC:
-            raise UsageError(f"{self._shown} is no snapshot: it begins with {magic!r}")
+            raise UsageError(f"{self._shown} is not a snapshot: it begins with {magic!r}")
         if version != VERSION:
-            raise UsageError(f"{self._shown} is a snapshot of format {version}; format {VERSION} is known")
+            raise UsageError(f"{self._shown} is a snapshot of format {version}, expected format {VERSION}")
         packed = self._read(length)
         if _U32.unpack(self._read(_U32.size))[0] != crc32(head + packed):
-            raise CorruptionError(self._shown, 0, "a head that does not check out")
+            raise CorruptionError(self._shown, 0, "the header has a wrong checksum")
         if of_group != group:
             raise CorruptionError(self._shown, 0, f"a snapshot of group {of_group}, expected one of {group}")
         try:
@@ -171,27 +175,27 @@ class Reader:
 
     def _read(self, length: int) -> bytes:
         if length > self._size - self._offset:
-            raise CorruptionError(self._shown, self._offset, f"it ends, expected {length} bytes more")
+            raise CorruptionError(self._shown, self._offset, f"the file is truncated, expected {length} more bytes")
         data = self._disk.read(self._path, self._offset, length)
         self._offset += length
         return data
 
     def feed(self, restorer: Restorer) -> Iterator[None]:
-        """Each step feeds one piece."""
+        """Feed the snapshot to ``restorer``, one piece per iteration."""
         checksums = 0
         while True:
             at = self._offset
             length, checksum = _PIECE.unpack(self._read(_PIECE.size))
             if length == 0:
                 if checksum != checksums or self._offset != self._size:
-                    raise CorruptionError(self._shown, at, "an end that does not check out")
+                    raise CorruptionError(self._shown, at, "the end marker has a wrong checksum or is followed by data")
                 restorer.finish()
                 return
             if length > PIECE_MAX:
                 raise CorruptionError(self._shown, at, f"a piece of {length} bytes, expected at most {PIECE_MAX}")
             piece = self._read(length)
             if crc32(piece) != checksum:
-                raise CorruptionError(self._shown, at, "a piece that does not check out")
+                raise CorruptionError(self._shown, at, "a piece has a wrong checksum")
             checksums = crc32(_U32.pack(checksum), checksums)
             restorer.feed(piece)
             yield

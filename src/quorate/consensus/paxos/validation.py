@@ -1,15 +1,16 @@
-"""What another member may say. A member is known (``handshake``), but it may be broken, or not be ours any more.
+"""Validates messages from other members. A peer is authenticated (``handshake``), but may be faulty or compromised.
 
-Paxos is safe if members fail by silence. A member that lies can harm what only it and a leader hold, and nothing here changes that. But nothing that it says may
-stop another member, stay on another one's disk as a number that ends the cluster's life, or pass for another member's word:
+Paxos tolerates only crash failures. A Byzantine member can damage entries that only it and the leader hold, and these
+checks do not prevent that. They do prevent it from stopping another member, from impersonating one, and from making one
+store a number so large that the cluster cannot continue. The rules are:
 
-- a ballot is spoken of by its proposer, and answered to its proposer;
-- a log's numbers fit together, as they always do in what we send;
-- no ballot or index is greater than a cluster can have by now: one election a millisecond since 2020, and a thousand entries. The bound grows faster
-  than honest numbers do, so a cluster that was lied to up to the bound goes on from there. A bound on jumps could not do that: a member that was
-  away while the others were lied to would refuse them for good.
+- A request in a ballot comes from that ballot's proposer, and a reply goes to it.
+- The indices in a message are consistent with each other.
+- No ballot or index exceeds what a cluster could have reached by now, at one election and 1,000 entries per millisecond
+  since 2020. This bound grows faster than real values, so a cluster that was pushed to the bound can continue. A bound
+  on increments would not work: a member that was down while the others were pushed would reject them forever.
 
-The host drops a member's connection for whatever breaks these rules, before the core hears of it.
+The host closes the connection of a member that breaks a rule, before the core sees the message.
 """
 
 from quorate.consensus.paxos.messages import (
@@ -36,30 +37,33 @@ from quorate.errors import RemoteProtocolError
 _ORIGIN_MS = 1_577_836_800_000
 """2020-01-01, in milliseconds since 1970."""
 _ELAPSED_MIN = 1 << 32
-"""Milliseconds that have passed at least, for clocks that were never set."""
+"""The minimum elapsed time in milliseconds, for clocks that were never set."""
 _ENTRIES_PER_MS = 1000
-"""A millisecond."""
+"""The assumed maximum number of entries per millisecond."""
 
 
 class Bounds:
-    """What numbers can be at ``wall_ms``, milliseconds since 1970."""
+    """The upper bounds of ballots and indices at ``wall_ms``, in milliseconds since 1970."""
 
     __slots__ = ("ballot", "index")
 
     def __init__(self, wall_ms: int) -> None:
         passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
         self.ballot = ballot_of(passed + 1, 0)
-        """All ballots are less."""
+        """The exclusive upper bound of ballots."""
         self.index = passed * _ENTRIES_PER_MS
 
     def check_index(self, index: int) -> None:
-        """Raises RemoteProtocolError."""
+        """Raise RemoteProtocolError if ``index`` exceeds the bound."""
         if index > self.index:
-            raise RemoteProtocolError(f"an entry {index}, which no cluster can have by now")
+            raise RemoteProtocolError(f"index {index} is greater than any cluster can have by now")
 
 
 def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
-    """The entries of the message, for the service to check. ``own``: the sid of this member. Raises RemoteProtocolError."""
+    """Validate a message to member ``own``, and return its entries for the service to check.
+
+    Raises RemoteProtocolError.
+    """
     kind = type(message)
     if isinstance(message, ReadRequest):
         return ()
@@ -70,7 +74,7 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
     speaks = isinstance(message, (Accept, Heartbeat, Probe, Prepare, AcceptSync, Behind, Lead))
     if proposer_of(ballot) != (sender if speaks else own):
         raise RemoteProtocolError(
-            f"{kind.__name__}: member {sender} speaks of ballot {ballot:#x}, which is member {proposer_of(ballot)}'s"
+            f"{kind.__name__}: member {sender} used ballot {ballot:#x}, which belongs to member {proposer_of(ballot)}"
         )
     greatest, last = ballot, 0
     entries: Entries = ()
@@ -96,11 +100,9 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
             last = message.decided
         fits = True
     if not fits:
-        raise RemoteProtocolError(
-            f"{kind.__name__}: numbers that do not fit together, from member {sender}: {_numbers(message)}"
-        )
+        raise RemoteProtocolError(f"{kind.__name__}: inconsistent fields from member {sender}: {_numbers(message)}")
     if greatest >= bounds.ballot:
-        raise RemoteProtocolError(f"{kind.__name__}: ballot {greatest:#x}, which no cluster can have by now")
+        raise RemoteProtocolError(f"{kind.__name__}: ballot {greatest:#x} is greater than any cluster can have by now")
     bounds.check_index(last)
     return entries
 

@@ -1,10 +1,12 @@
-"""Messages between members, as bytes: many groups over one connection.
+"""The wire format of the messages between members. Many groups share one connection.
 
-A connection begins with a greeting (``handshake``). Then come frames: ``u32 length`` and items, each ``u32 group, u8 kind, u32 length, body``. All that
-is sent to a member in one batch is one frame. Heartbeats and their answers, which all groups send at the same instants, are joined: the
-item's group is 0, and its body is one fixed row for each group.
+A connection starts with a handshake (``handshake``). Frames follow: ``u32 length``, then items of
+``u32 group, u8 kind, u32 length, body``. Everything sent to a member in one batch forms one frame. All groups send
+heartbeats at the same instants, so heartbeats and their replies are combined: the item's group is 0, and its body has
+one fixed-size row per group.
 
-Integers are big-endian. Whatever comes is bounded before memory is taken: RemoteProtocolError otherwise.
+Integers are big-endian. Every received length is checked before memory is allocated; a violation raises
+RemoteProtocolError.
 """
 
 import struct
@@ -57,11 +59,11 @@ SNAPSHOT_REQUEST, SNAPSHOT_CHUNK = 15, 16
 CHANGE, CHANGED = 17, 18
 
 
-# ---- entries, here and in the journal
+# ---- entries (the journal uses the same format)
 
 
 def pack_entries(entries: Iterable[PaxosEntry]) -> list[bytes]:
-    """Pieces to be joined."""
+    """Encode entries as a list of pieces to be joined."""
     pieces: list[bytes] = []
     for entry in entries:
         pieces += (_ENTRY.pack(entry.kind, len(entry.payload)), entry.payload)
@@ -69,12 +71,12 @@ def pack_entries(entries: Iterable[PaxosEntry]) -> list[bytes]:
 
 
 def unpack_entries(data: bytes, at: int) -> Entries:
-    """All that follow, to the end of ``data``. Raises RemoteProtocolError."""
+    """Decode the entries from offset ``at`` to the end of ``data``. Raises RemoteProtocolError."""
     found: list[PaxosEntry] = []
     end = len(data)
     while at < end:
         if end - at < _ENTRY.size:
-            raise RemoteProtocolError(f"an entry of {end - at} bytes is shorter than its head")
+            raise RemoteProtocolError(f"an entry of {end - at} bytes is shorter than its header")
         kind, length = _ENTRY.unpack_from(data, at)
         at += _ENTRY.size
         if length > end - at or kind > Kind.MEMBERS:
@@ -88,7 +90,7 @@ def unpack_entries(data: bytes, at: int) -> Entries:
 
 
 def pack(group: int, message: Message) -> list[bytes]:
-    """One message, but no heartbeat, as pieces of a frame."""
+    """Encode one message, other than a heartbeat or its reply, as pieces of a frame."""
     kind = type(message)
     tail: list[bytes] = []
     if kind is Accept:
@@ -127,7 +129,7 @@ def pack(group: int, message: Message) -> list[bytes]:
 
 
 def pack_heartbeats(beats: list[tuple[int, Heartbeat]]) -> list[bytes]:
-    """(group, heartbeat) of each group."""
+    """Encode (group, heartbeat) pairs as one item."""
     rows = [_BEAT.pack(group, beat.ballot, beat.number, beat.decided) for group, beat in beats]
     return [_ITEM.pack(0, HEARTBEATS, _BEAT.size * len(rows)), *rows]
 
@@ -138,7 +140,7 @@ def pack_heartbeat_replies(replies: list[tuple[int, HeartbeatReply]]) -> list[by
 
 
 def pack_item(group: int, kind: int, body: list[bytes]) -> list[bytes]:
-    """An item that is no message of the core: of a snapshot's transfer."""
+    """Encode an item that is not a message of the core, such as a snapshot chunk."""
     return [_ITEM.pack(group, kind, sum(map(len, body))), *body]
 
 
@@ -147,7 +149,7 @@ def frame(pieces: list[bytes]) -> bytes:
 
 
 def unpack(kind: int, body: bytes) -> Message:
-    """Raises RemoteProtocolError."""
+    """Decode the body of an item as a message. Raises RemoteProtocolError."""
     try:
         if kind == ACCEPT:
             ballot, first, decided = _BQQ.unpack_from(body)
@@ -190,12 +192,12 @@ def unpack_heartbeats(body: bytes) -> list[tuple[int, Heartbeat]]:
 
 def unpack_heartbeat_replies(body: bytes) -> list[tuple[int, HeartbeatReply]]:
     if len(body) % _BEAT_REPLY.size:
-        raise RemoteProtocolError(f"answers to heartbeats in {len(body)} bytes, expected rows of {_BEAT_REPLY.size}")
+        raise RemoteProtocolError(f"heartbeat replies in {len(body)} bytes, expected rows of {_BEAT_REPLY.size}")
     return [(group, HeartbeatReply(ballot, number)) for group, ballot, number in _BEAT_REPLY.iter_unpack(body)]
 
 
 class Frames:
-    """Cuts a byte stream into frames."""
+    """Splits a byte stream into frames."""
 
     __slots__ = ("_buffer", "_limit")
 
@@ -204,7 +206,7 @@ class Frames:
         self._limit = limit
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The frames that are whole now. Raises RemoteProtocolError for one that is longer than the limit."""
+        """Return the frames that ``data`` completes. Raises RemoteProtocolError for a frame above the limit."""
         buffer = self._buffer
         buffer += data
         found: list[bytes] = []
@@ -224,12 +226,12 @@ class Frames:
 
 
 def items(data: bytes) -> list[tuple[int, int, bytes]]:
-    """(group, kind, body) of each item of a frame. Raises RemoteProtocolError."""
+    """Return the (group, kind, body) of each item in a frame. Raises RemoteProtocolError."""
     found: list[tuple[int, int, bytes]] = []
     at, end = 0, len(data)
     while at < end:
         if end - at < _ITEM.size:
-            raise RemoteProtocolError(f"an item of {end - at} bytes is shorter than its head")
+            raise RemoteProtocolError(f"an item of {end - at} bytes is shorter than its header")
         group, kind, length = _ITEM.unpack_from(data, at)
         at += _ITEM.size
         if length > end - at:

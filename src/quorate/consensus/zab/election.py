@@ -1,22 +1,22 @@
 """Fast leader election (FastLeaderElection.java): members exchange votes until a quorum agrees.
 
-A member that looks for a leader starts a round (its logical clock plus one), votes for itself and sends its vote to all
-others. It then reacts to the votes that it receives:
+A LOOKING member starts a round (its logical clock plus one), votes for itself, and broadcasts its vote. It then handles
+the votes that it receives:
 
-- A better vote of its own round: the member adopts that vote and sends it to all others.
-- A vote of a newer round: the member moves to that round.
-- A vote of an older round: the member answers, so that the sender catches up.
+- A better vote in its own round: it adopts that vote and broadcasts it.
+- A vote in a newer round: it moves to that round.
+- A vote in an older round: it replies, so that the sender catches up.
 
-Votes are ordered by (current epoch, last zxid, sid). When a quorum of the round's votes equals the member's own, the
-member waits ``finalize_wait`` for a better vote, and then settles. Settled members answer with the leader they have. A
-member that looks joins that leader when a quorum names it and the leader itself says that it leads.
+Votes are ordered by (current epoch, last zxid, sid). When a quorum of the round's votes equals its own, the member
+waits FINALIZE_WAIT for a better vote, and then settles. A settled member replies with its leader. A LOOKING member
+joins that leader when a quorum names it and the leader itself reports LEADING.
 
-The wait is a heuristic, not a safety rule: discovery refuses a leader that is behind. So the wait ends at once when
-every reachable voter has voted in this round. Apache always waits.
+The wait is a heuristic, not a safety rule, because discovery rejects a leader that is behind. So the wait ends as soon
+as every reachable voter has voted in this round. Apache ZooKeeper always waits.
 
-A member whose disk lost a part of its history (``incomplete``) could form a quorum with a member that lags, and the two
-would discard acknowledged transactions. So it abstains: it sends the zxid -1, which Apache's servers ignore too. It
-joins a leader that has a quorum without it. Or it waits for the votes of all other voters, and supports the best one.
+A member whose disk has lost part of its history (``incomplete``) could form a quorum with a lagging member, and the two
+would discard acknowledged transactions. So it abstains by sending zxid -1, which Apache's servers ignore too. It either
+joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one.
 """
 
 from collections.abc import Hashable
@@ -28,16 +28,16 @@ from quorate.consensus.zab.messages import Message, Notification, State, Vote
 FINALIZE_WAIT = 200 * MILLISECOND
 RESEND_MIN = 200 * MILLISECOND
 RESEND_MAX = 2_000 * MILLISECOND
-"""Apache goes up to a minute; that is how long a vote that was lost with its connection would be missed."""
+"""The maximum resend interval. Apache's is a minute, which delays an election that long when a vote is lost."""
 
 NO_VOTE = -(1 << 63)
-"""Leader, zxid and epoch of an observer's vote: it proposes no member."""
+"""The leader, zxid and epoch in an observer's vote, which proposes no member."""
 _ABSTENTION = -1
 """The zxid in the vote of a member that abstains."""
 
 
 class _Ballot:
-    """A vote as it was received."""
+    """A received vote, with the sender's round and state."""
 
     __slots__ = ("round", "state", "version", "vote")
 
@@ -48,7 +48,7 @@ class _Ballot:
         self.version = notification.version
 
     def agrees(self, other: "_Ballot") -> bool:
-        """Vote.equals: settled members compare only leader and epoch, for their zxids and rounds may differ by timing."""
+        """Compare as Vote.equals does. For settled members it ignores zxids and rounds, which depend on timing."""
         mine, theirs = self.vote, other.vote
         if self.state == State.LOOKING or other.state == State.LOOKING:
             return mine == theirs and self.round == other.round
@@ -58,21 +58,21 @@ class _Ballot:
 
 
 class Election:
-    """The election core of one member; ``peer`` drives it. Messages go to the outbox under the receivers' sids."""
+    """The election state of one member, driven by ``peer``. Messages go to the outbox under the receivers' sids."""
 
     def __init__(self, sid: int, voters: tuple[int, ...], outbox: "Outbox[Message]", config: bytes) -> None:
-        """``voters``: sids of the voting members, this one included if it votes."""
+        """Create the state. ``voters`` are the sids of the voting members, including this one if it votes."""
         self.sid = sid
         self.voters = voters
         self.round = 0
         """The logical clock."""
         self.state = State.LOOKING
         self.vote = Vote(NO_VOTE, NO_VOTE, NO_VOTE)
-        """While looking, the vote proposed; afterwards the one settled on."""
+        """The proposed vote while LOOKING, and afterwards the final vote."""
         self.decided: Vote | None = None
-        """Set when the election ended; ``peer`` takes it and acts."""
+        """The result, set when the election ends. ``peer`` consumes it."""
         self.incomplete = False
-        """The member may have lost transactions that it acknowledged; ``peer`` sets it before each round."""
+        """True if the member may have lost transactions that it acknowledged. ``peer`` sets it before each round."""
         self._awaited: set[int] = set()
         """The voters that an incomplete member has yet to hear from. It abstains while there are any."""
         self._outbox = outbox
@@ -87,11 +87,12 @@ class Election:
 
     @property
     def votes(self) -> bool:
+        """Whether this member is a voter."""
         return self.sid in self.voters
 
     @property
     def waiting(self) -> bool:
-        """A quorum agrees with us; it may still be told of a better vote."""
+        """Whether a quorum agrees with our vote, and we are waiting in case a better vote arrives."""
         return self._finalize_at != NEVER
 
     def _quorum(self, sids: int) -> bool:
@@ -116,7 +117,7 @@ class Election:
         self._consider(now)
 
     def established(self, epoch: int) -> None:
-        """The epoch is established: every member reports the same vote from now on (ZOOKEEPER-1732)."""
+        """Record the established epoch, so that every member reports the same vote from now on (ZOOKEEPER-1732)."""
         self.vote = Vote(self.vote.leader, self.vote.zxid, epoch)
 
     def _settle(self, vote: Vote) -> None:
@@ -131,7 +132,7 @@ class Election:
     # ---- events
 
     def reachable(self, now: int, sids: frozenset[int]) -> None:
-        """Which members have a live election connection to us, whenever that changes."""
+        """Set the members that are connected on the election port. Call it whenever that set changes."""
         appeared = sids - self._reachable
         self._reachable = sids
         if self.state == State.LOOKING:
@@ -184,13 +185,13 @@ class Election:
         elif notification.vote.order() > self.vote.order():
             self._propose(now, notification.vote)
         elif notification.vote.order() < self.vote.order() or sender not in self._received:
-            # what we told it may have reached it before it looked, and a settled member forgets what it is told
+            # It may have received our vote before it was LOOKING, and a settled member discards votes.
             self._notify(sender)
         self._received[sender] = _Ballot(notification)
         self._consider(now)
 
     def _receive_abstaining(self, now: int, sender: int, notification: Notification) -> None:
-        """The best vote of all other voters covers whatever this member has lost, so it never votes for less."""
+        """Collect votes while abstaining. The best vote of all other voters covers anything this member has lost."""
         self._awaited.discard(sender)
         self.round = max(self.round, notification.round)
         if notification.vote.zxid != _ABSTENTION:
@@ -213,9 +214,10 @@ class Election:
             self._settle(vote)
 
     def _joins(self, ballots: dict[int, _Ballot], ballot: _Ballot) -> bool:
-        """With us a quorum stands behind this ballot, and its leader itself says that it leads.
+        """Return whether a quorum, counting us, supports this ballot, and its leader reports LEADING.
 
-        Apache counts itself only where it voted so already; a leader that lacks just us would then wait for initLimit.
+        An Apache server counts itself only if it has already cast the same vote. A leader that lacks only our vote
+        would then wait for initLimit.
         """
         supporters = sum(ballot.agrees(other) for sid, other in ballots.items() if sid != self.sid)
         if not self._quorum(supporters + (1 if self.votes and not self._awaited else 0)):
@@ -236,7 +238,7 @@ class Election:
         self._broadcast()
 
     def _consider(self, now: int) -> None:
-        """End the election if a quorum of the round agrees with us, at once or after the wait."""
+        """End the election, at once or after the finalize wait, if a quorum of the round agrees with us."""
         if self.vote.leader == NO_VOTE or self._awaited:
             self._finalize_at = NEVER
             return
@@ -265,7 +267,7 @@ class Election:
     def state_summary(self, now: int) -> Hashable:
         settled = self.round, self.state, self.vote, self.decided, tuple(sorted(self._reachable))
         if self.state != State.LOOKING:
-            return settled  # the next round starts with nothing heard
+            return settled  # the next round starts without any received votes
         ballots = [
             tuple([(sid, b.vote, b.round, b.state, b.version) for sid, b in sorted(known.items())])
             for known in (self._received, self._settled)

@@ -1,10 +1,11 @@
 """The connections of the election port (QuorumCnxManager.java): one per pair of members, dialled by the larger sid.
 
-Either side may dial; the greeting names the caller. A member that is called by a smaller sid hangs up and calls back. A
-member that has dialled a larger sid greets and hangs up. So exactly the larger sid's connection stays. Links are kept
-up all the time: the election treats a member as reachable while it is connected.
+Either side may dial, and the initial message identifies the dialler. A member that is dialled by a smaller sid closes
+the connection and dials back. A member that has dialled a larger sid sends its initial message and closes. So only the
+larger sid's connection remains. Links stay open permanently, because the election treats a connected member as
+reachable.
 
-With quorum SASL the caller logs in after its greeting, before any of this.
+With quorum SASL, the dialler authenticates right after its initial message, before these rules apply.
 """
 
 from collections.abc import Callable
@@ -29,20 +30,22 @@ log = getLogger(__name__)
 
 DIAL_TIMEOUT_MS = 5000
 HANDSHAKE_TIMEOUT = 5000 * MILLISECOND
-"""For the greeting and the login, and for the rest of a notification that has begun."""
+"""The timeout for the initial message and the login, and for the rest of a partly received notification."""
 LOGIN_GRACE = 1000 * MILLISECOND
-"""A caller that may log in and has not begun to after so long does not."""
+"""If SASL is optional, a peer that has not started to log in after this time is assumed not to use SASL."""
 RETRY_MIN = 20 * MILLISECOND
 RETRY_MAX = 1000 * MILLISECOND
 SIMULTANEOUS_DIAL_WINDOW = 2000 * MILLISECOND
-"""Two members that dial one another at once cross; a link younger than this is not given up for the other's call."""
+"""Two members may dial each other at once, so a link younger than this is not replaced when the smaller sid dials."""
 QUEUE_MAX = 8 << 20
-"""Bytes queued for a peer that does not read, before its link is dropped."""
+"""The maximum bytes queued for a peer that does not read, before its link is closed."""
 FIRST_OBSERVER_ID = 1 << 62
-"""Numbers given to observers that are not in the configuration."""
+"""The start of the ids for observers that are not in the configuration."""
 
 
 class ElectionLinks:
+    """The election connections of this member to all other members."""
+
     def __init__(
         self,
         env: Environment,
@@ -52,22 +55,28 @@ class ElectionLinks:
         reachable: Callable[[frozenset[int]], None],
         sasl: QuorumSasl | None = None,
     ) -> None:
-        """``addresses``: host and election port of every member, by sid. ``received(sid, notification)`` and
-        ``reachable(sids)`` are called as things happen. ``sasl``: how members log in; None if they do not."""
+        """Create the links.
+
+        Args:
+            addresses: The host and election port of every member, by sid.
+            received: Called with the sender's sid and each notification.
+            reachable: Called with the connected sids whenever they change.
+            sasl: The quorum SASL settings, or None without SASL.
+        """
         self.env = env
         self.sid = sid
         self.addresses = addresses
         self.received = received
         self.sasl = sasl
         self.unnamed = Lobby(UNNAMED_MAX)
-        """Callers that have not greeted and logged in."""
+        """The incoming connections that have not identified and authenticated yet."""
         self.strangers = Lobby(NAMED_MAX)
-        """Callers that the configuration does not list."""
+        """The incoming connections from peers that are not in the configuration."""
         self._report = reachable
         self._links: dict[int, _ElectionLink] = {}
         self._dialling: set[int] = set()
         self._pauses: dict[int, int] = {}
-        """Pause before the next dial, by sid."""
+        """The backoff before the next dial, by sid."""
         self._timers: dict[int, Timer] = {}
         self._observer_id = FIRST_OBSERVER_ID
         self._listener: Listener | None = None
@@ -75,7 +84,7 @@ class ElectionLinks:
         self._closed = False
 
     def start(self, host: str) -> None:
-        """Listen and call everyone. Raises UsageError if the port is unavailable."""
+        """Listen, and dial all members. Raises UsageError if the port is unavailable."""
         self._listener = self.env.listen(
             host, self.addresses[self.sid][1], lambda: _ElectionLink(self, None), members=True
         )
@@ -106,10 +115,10 @@ class ElectionLinks:
         host, port = self.addresses[sid]
         self.env.connect(host, port, _ElectionLink(self, sid), DIAL_TIMEOUT_MS)
 
-    # ---- told by the links
+    # ---- calls from the links
 
     def next_observer_id(self) -> int:
-        """A number for an observer outside the configuration."""
+        """Return a new id for an observer that is not in the configuration."""
         self._observer_id += 1
         return self._observer_id
 
@@ -117,11 +126,11 @@ class ElectionLinks:
         self._open[link] = None
 
     def established(self, sid: int, link: "_ElectionLink") -> None:
-        """The link of that peer from now on; an older one is what an earlier life of that peer left behind."""
+        """Make ``link`` the connection to member ``sid``. An older one belongs to a previous process of that member."""
         old = self._links.pop(sid, None)
         if old is not None:
             old.abort()
-            self._report(frozenset(self._links))  # so that the peer appears anew, and is told our vote again
+            self._report(frozenset(self._links))  # the peer then reappears and is sent our vote again
         self._links[sid] = link
         self._pauses.pop(sid, None)
         timer = self._timers.pop(sid, None)
@@ -159,7 +168,7 @@ class ElectionLinks:
 
 
 class _ElectionLink(BaseHandler):
-    """One connection: greeting, login, then notifications both ways. A runtime.environment.Handler."""
+    """One connection: the initial message, the login, then notifications. It is a ``common.environment.Handler``."""
 
     __slots__ = (
         "_admitted",
@@ -181,14 +190,14 @@ class _ElectionLink(BaseHandler):
         self._buffer = b""
         self._timer: Timer | None = None
         self._login: IncomingLogin | OutgoingLogin | None = None
-        """That of either side, while it lasts."""
+        """The incoming or outgoing login, while it is in progress."""
         self._lobby: Lobby | None = None
         self._admitted = False
-        """Greeting and login are over."""
+        """True once the initial message and the login are complete."""
         self.dialled = dialled
-        """The sid we called; None if the peer called."""
+        """The sid that we dialled, or None for an incoming connection."""
         self._sid = self.peer = -1 if dialled is None else dialled
-        """The peer's sid; -1 until its greeting came, and ``peer`` until this is its link."""
+        """The peer's sid. ``_sid`` is -1 until the initial message arrives, and ``peer`` until the link is admitted."""
         self.since = 0
 
     def connected(self, connection: Connection) -> None:
@@ -239,7 +248,7 @@ class _ElectionLink(BaseHandler):
             self._timer = self._links.env.call_at(self._links.env.now() + HANDSHAKE_TIMEOUT, self.abort)
 
     def _identified(self) -> bool:
-        """Whether the peer has said who it is."""
+        """Read the initial message, and return whether the peer's sid is known."""
         if self._sid >= 0:
             return True
         initial = decode_initial_message(self._buffer)
@@ -251,9 +260,9 @@ class _ElectionLink(BaseHandler):
         if sid == UNKNOWN_OBSERVER:
             sid = links.next_observer_id()
         elif sid == links.sid:
-            raise RemoteProtocolError(f"a peer greets with our own sid {sid}; is myid unique?")
+            raise RemoteProtocolError(f"a peer identifies itself with our own sid {sid}; is myid unique?")
         elif sid < 0:
-            raise RemoteProtocolError(f"election greeting with sid {sid}")
+            raise RemoteProtocolError(f"initial election message with sid {sid}")
         self._sid = sid
         if links.sasl is not None:
             self._login = IncomingLogin(links.sasl, links.env.random)
@@ -264,7 +273,7 @@ class _ElectionLink(BaseHandler):
         return True
 
     def _logged_in(self) -> bool:
-        """Whether the login is over, where there is one, and the link goes on."""
+        """Advance the login, if there is one. Return whether it is complete and the link stays open."""
         if self._login is not None:
             assert self._connection is not None
             data, self._buffer = self._buffer, b""
@@ -275,7 +284,7 @@ class _ElectionLink(BaseHandler):
         return self._admit()
 
     def _login_grace_expired(self) -> None:
-        """The peer may log in, and has not begun to."""
+        """Continue without SASL, if that is allowed, because the peer has not started to log in."""
         assert self._connection is not None
         assert isinstance(self._login, IncomingLogin)
         if self._login.needed:
@@ -285,7 +294,7 @@ class _ElectionLink(BaseHandler):
         self._admit()
 
     def _admit(self) -> bool:
-        """The peer is a member, as far as we can tell. Whether the link goes on: of each pair's, the larger sid's does."""
+        """Admit an authenticated peer. Return whether the link stays open, which only the larger sid's link does."""
         links, connection, sid = self._links, self._connection, self._sid
         assert connection is not None
         if self._timer is not None:
@@ -326,6 +335,6 @@ class _ElectionLink(BaseHandler):
         self._leave()
         login = self._login
         if isinstance(login, IncomingLogin) and not login.needed and self._sid < self._links.sid:
-            # a smaller sid that does not log in greets and hangs up
+            # A smaller sid that does not use SASL sends its initial message and closes the connection.
             self._links.called_by_smaller(self._sid)
         self._links.ended(self)

@@ -1,11 +1,11 @@
-"""A member's copy of the replicated history: a window of committed entries and the uncommitted tail.
+"""A member's copy of the replicated history: a window of committed entries, and the uncommitted tail.
 
-The service's state alone holds everything up to ``base``. Then come the committed entries that the member still keeps,
-for learners that lack only those. The tail follows: entries that are logged or about to be, and not known to be
+Everything up to ``base`` exists only in the service's state. The window holds the committed entries after it, for
+learners that lack only those. The tail holds the entries that are logged, or about to be, and not known to be
 committed.
 
-Invariant: base <= committed <= last; zxids strictly grow; within an epoch they are consecutive, and an epoch's first
-entry has counter 1.
+Invariants: base <= committed <= last. Zxids strictly increase. Within an epoch they are consecutive, and an epoch's
+first entry has counter 1.
 """
 
 from collections import deque
@@ -16,17 +16,22 @@ from quorate.errors import LocalProtocolError
 
 
 def follows(previous: int, zxid: int) -> bool:
-    """Whether ``zxid`` is the one after ``previous`` in an unbroken history."""
+    """Return whether ``zxid`` can directly follow ``previous`` in a history without gaps."""
     if zxid >> 32 == previous >> 32:
         return zxid == previous + 1
     return zxid > previous and zxid & 0xFFFFFFFF == 1
 
 
 class History:
+    """The entries that a member holds in memory."""
+
     __slots__ = ("_limit", "_tail", "_window", "base", "committed", "last")
 
     def __init__(self, base: int, tail: list[ZabEntry], limit: int) -> None:
-        """``base``: zxid of the service's state; ``tail``: entries after it; ``limit``: committed entries to keep."""
+        """Create a history from the zxid of the service's state and the entries after it.
+
+        ``limit`` is the number of committed entries to keep.
+        """
         self.base = base
         self.committed = base
         self.last = tail[-1].zxid if tail else base
@@ -36,14 +41,14 @@ class History:
 
     def append(self, entry: ZabEntry) -> None:
         zxid = entry.zxid
-        # the usual one goes on by one within its epoch
+        # Fast path: the next zxid in the same epoch.
         if (zxid != self.last + 1 or not zxid & 0xFFFFFFFF) and not follows(self.last, zxid):
             raise LocalProtocolError(f"entry {zxid:#x} does not follow {self.last:#x}")
         self.last = zxid
         self._tail.append(entry)
 
     def commit(self, zxid: int) -> list[ZabEntry]:
-        """Commit the tail up to ``zxid``; the entries newly committed, in order."""
+        """Commit the tail up to ``zxid``. Return the newly committed entries, in order."""
         if zxid <= self.committed:
             return []
         assert zxid <= self.last, f"commit of {zxid:#x} beyond the last entry {self.last:#x}"
@@ -57,7 +62,7 @@ class History:
             committed = tail[:count]
             del tail[:count]
         self.committed = zxid
-        # the last entry that falls out of the window
+        # Find the last entry that drops out of the window.
         index = len(committed) - self._limit - 1
         if index >= 0:
             self.base = committed[index].zxid
@@ -67,10 +72,10 @@ class History:
         return committed
 
     def truncate(self, zxid: int) -> int:
-        """Drop the tail after ``zxid``; the last zxid left (``zxid`` itself if the history holds it)."""
+        """Drop the tail after ``zxid``. Return the last remaining zxid, which is ``zxid`` if the history has it."""
         if zxid < self.committed:
             raise LocalProtocolError(
-                f"cannot forget committed entries: TRUNC to {zxid:#x}, committed {self.committed:#x}"
+                f"cannot truncate committed entries: TRUNC to {zxid:#x}, committed {self.committed:#x}"
             )
         tail = self._tail
         while tail and tail[-1].zxid > zxid:
@@ -79,7 +84,7 @@ class History:
         return self.last
 
     def replacement(self, base: int) -> "History":
-        """An empty history, of the same settings, that goes on from the service's state as of ``base``."""
+        """Return an empty history with the same limit that starts after ``base``."""
         return History(base, [], self._limit)
 
     def tail(self) -> list[ZabEntry]:
@@ -89,12 +94,12 @@ class History:
         return zxid == self.base or any(entry.zxid == zxid for entry in self._all())
 
     def after(self, zxid: int) -> list[ZabEntry]:
-        """All entries after ``zxid``, which must not be before ``base``."""
+        """Return all entries after ``zxid``, which must not be before ``base``."""
         assert zxid >= self.base
         return [entry for entry in self._all() if entry.zxid > zxid]
 
     def before(self, zxid: int) -> int:
-        """The last zxid held (or base) that is less than ``zxid``."""
+        """Return the greatest zxid in the history that is less than ``zxid``, or ``base``."""
         previous = self.base
         for entry in self._all():
             if entry.zxid >= zxid:

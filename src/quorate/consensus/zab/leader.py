@@ -1,13 +1,13 @@
-"""A member that leads: discovery, synchronisation of learners, broadcast.
+"""The leader role: discovery, synchronisation of learners, and broadcast.
 
-Promises:
+Guarantees:
 
-- An entry is reported as committed only when a quorum of voters has it on disk. The leader counts itself only by its
-  own durable log.
-- Entries are committed in order, and once, as part of this epoch. The quorum that acknowledges NEWLEADER commits the
-  history of older epochs.
+- An entry is reported as committed only when a quorum of voters has it on disk. The leader counts itself only for
+  entries that are durable in its own log.
+- Entries are committed once, in order, within this epoch. The quorum that acknowledges NEWLEADER commits the history of
+  older epochs.
 
-The leader relies on links that deliver in order or break.
+The leader requires that a link either delivers in order or closes.
 
 Sources: Zab 1.0; Leader.java and LearnerHandler.java for the choice of DIFF, TRUNC or SNAP.
 """
@@ -44,22 +44,22 @@ from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 
 class SyncPhase(IntEnum):
-    """How far a learner has caught up, as its leader sees it."""
+    """The progress of a learner, as its leader sees it."""
 
     NEW = 0
-    """Connected; no word yet."""
+    """The learner is connected, but has sent nothing yet."""
     INFORMED = 1
-    """FOLLOWERINFO came."""
+    """FOLLOWERINFO has arrived."""
     EPOCH_ACKED = 2
-    """ACKEPOCH came; waits for a quorum of them."""
+    """ACKEPOCH has arrived, and the leader waits for a quorum of them."""
     SYNCING = 3
-    """Was sent the history and NEWLEADER; gets proposals."""
+    """The learner was sent the history and NEWLEADER, and receives proposals."""
     SYNCED = 4
-    """Acknowledged NEWLEADER."""
+    """The learner has acknowledged NEWLEADER."""
 
 
 class LearnerState:
-    """One learner, by the link it called on."""
+    """The leader's state for one connected learner (LearnerHandler)."""
 
     __slots__ = ("acked", "early", "heard", "last_zxid", "link", "observer", "phase", "sid")
 
@@ -70,13 +70,13 @@ class LearnerState:
         self.phase = SyncPhase.NEW
         self.last_zxid = 0
         self.acked = 0
-        """It has every proposal of this epoch up to here on disk; 0 before it acknowledged NEWLEADER."""
+        """The zxid up to which it has this epoch's proposals on disk, or 0 before it acknowledges NEWLEADER."""
         self.early = 0
-        """What it acknowledged of this epoch before NEWLEADER; counts from then on."""
+        """The last zxid of this epoch that it acknowledged before NEWLEADER. It counts only after that."""
         self.heard = now
 
     def state(self, now: int, committed: int, silence_max: int) -> Hashable:
-        """``committed``: an acknowledgement of less tells nothing; ``silence_max``: nor does a silence beyond it (ns)."""
+        """Return the canonical state. Acknowledgements below ``committed`` and silences above the maximum are equal."""
         phase = self.phase
         return (
             (self.link, self.sid, self.observer, int(phase)),
@@ -88,13 +88,15 @@ class LearnerState:
 
 
 class Leader:
+    """The state of a member from its election as leader until it steps down (Leader.java)."""
+
     def __init__(self, replica: ZabReplica, now: int) -> None:
         self.learners: dict[int, LearnerState] = {}
         self.epoch = -1
-        """The epoch proposed; -1 until a quorum told its accepted epochs."""
+        """The proposed epoch, or -1 until a quorum has sent its accepted epochs."""
         self.established = False
         self.failed = ""
-        """Why this member must stop leading; empty while it may lead."""
+        """The reason why this member must step down, or empty."""
         self.last_proposed = 0
         self._replica = replica
         self._settings = replica.settings
@@ -104,13 +106,16 @@ class Leader:
         self._epoch_token = 0
         self._epoch_acks = {self._settings.sid}
         self.spent: set[int] = set()
-        """Voters that accepted this epoch without our counting it: they cannot help to get a quorum of acknowledgements."""
+        """The voters that accepted this epoch before we could count them.
+
+        They cannot contribute to the ACKEPOCH quorum.
+        """
         self._epoch_acked = False
         self._entered_token = -1
-        """Token of the write of the current epoch; -1 until it is issued. Once durable, this voter acknowledged itself."""
+        """The token of the write of the current epoch, or -1. Once durable, it is our own NEWLEADER acknowledgement."""
         self._proposed: list[ZabEntry] = []
         self._logged: deque[tuple[int, int]] = deque()
-        """(token, last zxid) of appends not yet durable."""
+        """The (token, last zxid) of the appends that are not durable yet."""
         self._durable_zxid = 0
         self._syncs: deque[tuple[int, Synced]] = deque()
         self._init_deadline = now + self._settings.init_limit
@@ -132,10 +137,10 @@ class Leader:
         if learner.phase != SyncPhase.NEW:
             self._replica.events.append(LearnerLost(link))
         if not self.established:
-            # it may come back with another accepted epoch; what it acknowledged it has acknowledged for good
+            # It may reconnect with another accepted epoch. Its acknowledgements stay valid.
             self._accepted.pop(learner.sid, None)
         elif not self.failed and self._connected() < self._settings.quorum:
-            # those who left cannot come back: they, too, find no quorum behind us
+            # The members that left cannot rejoin, because they also see that we have no quorum.
             self.failed = "too few voters are connected"
 
     def _connected(self) -> int:
@@ -172,7 +177,7 @@ class Leader:
         if learner.phase != SyncPhase.NEW:
             raise RemoteProtocolError(f"second FOLLOWERINFO of learner {info.sid}")
         if info.sid == self._settings.sid:
-            raise RemoteProtocolError(f"a learner calls itself by our own sid {info.sid}; is myid unique?")
+            raise RemoteProtocolError(f"a learner identifies itself with our own sid {info.sid}; is myid unique?")
         learner.sid = info.sid
         learner.observer = info.observer or info.sid not in self._settings.voters
         learner.phase = SyncPhase.INFORMED
@@ -184,7 +189,7 @@ class Leader:
                 self._accepted[info.sid] = info.accepted_epoch
             self._consider_epoch()
         elif info.accepted_epoch > self.epoch and not learner.observer:
-            # it can follow nobody of this epoch; a new election gives an epoch that all can accept
+            # It cannot follow a leader of this epoch. A new election yields an epoch that all can accept.
             self.failed = (
                 f"member {info.sid} accepted epoch {info.accepted_epoch}, newer than this leader's {self.epoch}"
             )
@@ -205,7 +210,7 @@ class Leader:
 
     def _receive_epoch_ack(self, learner: LearnerState, ack: AckEpoch) -> None:
         if learner.phase != SyncPhase.INFORMED or self.epoch < 0:
-            raise RemoteProtocolError(f"ACKEPOCH of learner {learner.sid} out of turn")
+            raise RemoteProtocolError(f"ACKEPOCH of learner {learner.sid} out of order")
         learner.phase = SyncPhase.EPOCH_ACKED
         learner.last_zxid = ack.last_zxid
         if self._epoch_acked:
@@ -213,7 +218,10 @@ class Leader:
             return
         if ack.current_epoch >= 0 and not learner.observer:
             if (ack.current_epoch, ack.last_zxid) > (self._initial_epoch, self._initial_last):
-                self.failed = f"member {learner.sid} has a more recent history: epoch {ack.current_epoch}, zxid {ack.last_zxid:#x}"
+                self.failed = (
+                    f"member {learner.sid} has a more recent history: epoch {ack.current_epoch}, zxid "
+                    f"{ack.last_zxid:#x}"
+                )
                 return
             self._epoch_acks.add(learner.sid)
         self._consider_epoch_acks()
@@ -229,7 +237,7 @@ class Leader:
                 self._synchronise(learner)
 
     def _enter_epoch(self) -> None:
-        """Store the current epoch as soon as all that was written before is durable."""
+        """Store the current epoch as soon as all earlier writes are durable."""
         outbox = self._replica.outbox
         if self._epoch_acked and self._entered_token < 0 and outbox.durable == outbox.issued:
             self._entered_token = self._replica.enter_epoch(self.epoch)
@@ -238,10 +246,10 @@ class Leader:
     # ---- synchronisation
 
     def _synchronise(self, learner: LearnerState) -> None:
-        """Bring the learner to our history and let it follow the broadcast."""
+        """Send the learner our history, and add it to the broadcast."""
         self._flush()
         history = self._replica.history
-        # before the epoch is established the whole initial history is about to be committed by it
+        # Establishing the epoch will commit the whole initial history.
         committed = history.committed if self.established else self._initial_last
         start = self._opening(learner, committed)
         entries = history.after(start)
@@ -256,12 +264,13 @@ class Leader:
         learner.phase = SyncPhase.SYNCING
 
     def _opening(self, learner: LearnerState, committed: int) -> int:
-        """Send DIFF, TRUNC or SNAP; where the proposals that the learner lacks start.
+        """Send DIFF, TRUNC or SNAP. Return the zxid after which the learner needs proposals.
 
-        DIFF if the learner's last zxid is one of ours (or an epoch's zero, which stands for all before that epoch, if that epoch
-        began with a history that is ours as well: Apache's learners name the state they begin an epoch with so). TRUNC if
-        it has entries that we lack after one we share: in one epoch only, for in another the shared entry is a guess; but
-        always if all our entries are older. Else, and if we no longer keep what it lacks, SNAP.
+        - DIFF: the learner's last zxid is in our history, or is counter 0 of an epoch whose initial history is a prefix
+          of ours. Apache's learners use such a zxid for the state with which they started an epoch.
+        - TRUNC: the learner has extra entries after one that we share. This requires that both are in the same epoch,
+          because otherwise the shared entry is a guess, or that all our entries are older.
+        - SNAP: in all other cases, including when we no longer keep the entries that it lacks.
         """
         history = self._replica.history
         send = self._replica.outbox.send
@@ -278,7 +287,7 @@ class Leader:
         return history.committed
 
     def _begins(self, zxid: int) -> bool:
-        """Whether ``zxid`` is the zero of an epoch whose initial history ours starts with."""
+        """Return whether ``zxid`` is counter 0 of an epoch whose initial history is a prefix of ours."""
         epoch = epoch_of(zxid)
         if zxid & LAST_COUNTER:
             return False
@@ -288,9 +297,9 @@ class Leader:
 
     def _receive_acks(self, learner: LearnerState, acks: Acks) -> None:
         if learner.phase < SyncPhase.SYNCING:
-            raise RemoteProtocolError(f"ACK of learner {learner.sid} out of turn")
+            raise RemoteProtocolError(f"ACK of learner {learner.sid} out of order")
         if epoch_of(acks.last) < self.epoch:
-            return  # Apache's followers acknowledge each proposal of the synchronisation, old epochs' too
+            return  # Apache's followers also acknowledge the older epochs' proposals of the synchronisation
         if epoch_of(acks.last) > self.epoch or (acks.last > self.last_proposed and acks.last & LAST_COUNTER):
             raise RemoteProtocolError(f"learner {learner.sid} acknowledged {acks.last:#x}, never proposed")
         if learner.phase == SyncPhase.SYNCING:
@@ -332,7 +341,7 @@ class Leader:
             raise LocalProtocolError("proposal by a member that does not lead an established epoch")
         zxid = self.last_proposed + 1
         if zxid & LAST_COUNTER == LAST_COUNTER:
-            self.failed = "the epoch's zxids are used up"
+            self.failed = "the epoch's zxids are exhausted"
         entry = ZabEntry(zxid, payload, decoded)
         self._replica.history.append(entry)
         self._proposed.append(entry)
@@ -340,7 +349,10 @@ class Leader:
         return zxid
 
     def sync(self, link: int, key: Hashable) -> None:
-        """When everything proposed so far is committed, and before more is: SYNC to the learner that has this link, Synced if it is no link (0)."""
+        """Signal when everything proposed so far is committed, before any later commit.
+
+        The signal is a SYNC packet to the learner on ``link``, or a Synced event if ``link`` is 0.
+        """
         event = Synced(link, key)
         if self.last_proposed <= max(self._replica.history.committed, first_zxid(self.epoch)):
             self._synced(event)
@@ -358,7 +370,7 @@ class Leader:
         return len(self._syncs)
 
     def _flush(self) -> None:
-        """Log and send what was proposed since the last flush: one write, one message for all followers."""
+        """Log and send the proposals since the last flush, as one write and one message for all followers."""
         proposed = self._proposed
         if not proposed:
             return
@@ -378,7 +390,7 @@ class Leader:
         self._flush()
 
     def resign(self) -> None:
-        """Stop leading: what was proposed stays in the history, so it must reach the log; the links are given up."""
+        """Step down and close the links. Proposed entries stay in the history, so they must reach the log."""
         self._flush()
         for link in list(self.learners):
             self._replica.disconnects.append(link)
@@ -405,7 +417,7 @@ class Leader:
         zxid = acked[quorum - 1]
         if zxid <= self._replica.history.committed or zxid <= first_zxid(self.epoch):
             return
-        # each sync in its place: its session may have written since, and is answered in order
+        # Keep each sync in its position: its session may have written since, and gets its replies in order.
         syncs = self._syncs
         while syncs and syncs[0][0] <= zxid:
             self._commit(syncs[0][0])
@@ -432,8 +444,9 @@ class Leader:
             self.failed = "no quorum of learners in initLimit"
             return
         if self.epoch < 0 and now >= self._gather_deadline:
-            # to call takes no disk and no state: who has not by now follows somebody else
-            self.failed = "no quorum of learners called in syncLimit"
+            # Connecting needs no disk or state transfer, so a member that has not connected by now follows another
+            # leader.
+            self.failed = "no quorum of learners connected in syncLimit"
             return
         if now >= self._ping_at:
             self._ping_at = now + settings.tick // 2
@@ -485,7 +498,7 @@ class Leader:
 
 
 def _runs(zxids: list[int]) -> list[tuple[int, int]]:
-    """Consecutive zxids as (first, last), split where an epoch ends."""
+    """Group consecutive zxids into (first, last) ranges, which end at epoch boundaries."""
     runs: list[tuple[int, int]] = []
     for zxid in zxids:
         if runs and runs[-1][1] + 1 == zxid:

@@ -1,10 +1,9 @@
-"""A member that follows or observes: it accepts the leader's epoch, takes its history, and logs what it proposes.
+"""The follower and observer roles: accept the leader's epoch, adopt its history, and log its proposals.
 
-The order of writes that Apache broke for years is kept by construction: the history is durable before the current epoch is
-written, the current epoch is durable before NEWLEADER is acknowledged, and nothing is handed to the service before UPTODATE
-(ZOOKEEPER-3911, 4394, 4643, 4646, 4785).
+The order of writes avoids ZOOKEEPER-3911, 4394, 4643, 4646 and 4785. The history is durable before the current epoch is
+written. The current epoch is durable before NEWLEADER is acknowledged. No entry reaches the service before UPTODATE.
 
-Sources: Zab 1.0; Learner.java for what a leader may send when.
+Sources: Zab 1.0; Learner.java for the packets that a leader may send in each phase.
 """
 
 from collections.abc import Hashable
@@ -38,44 +37,46 @@ from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 
 class LearnerPhase(IntEnum):
-    """How far this member has come with its leader."""
+    """The progress of this member with its leader."""
 
     CONNECTING = 0
     DISCOVERY = 1
-    """FOLLOWERINFO sent; waits for LEADERINFO."""
+    """FOLLOWERINFO was sent; waiting for LEADERINFO."""
     SYNC_START = 2
-    """ACKEPOCH sent or about to be; waits for DIFF, TRUNC or SNAP."""
+    """ACKEPOCH was sent or is queued; waiting for DIFF, TRUNC or SNAP."""
     SYNCING = 3
-    """Takes proposals until NEWLEADER."""
+    """Receiving proposals until NEWLEADER."""
     ENTERING = 4
-    """NEWLEADER came; history and epoch are being made durable."""
+    """NEWLEADER has arrived; the history and the epoch are being made durable."""
     SYNCED = 5
-    """NEWLEADER acknowledged (the acknowledgement leaves when the epoch is durable); waits for UPTODATE."""
+    """The acknowledgement of NEWLEADER is sent once the epoch is durable; waiting for UPTODATE."""
     SERVING = 6
 
 
 class Learner:
+    """The state of a follower or observer for one leader (Learner.java)."""
+
     def __init__(self, replica: ZabReplica, now: int, leader: int, observer: bool) -> None:
         self.leader = leader
         self.observer = observer
         self.link = 0
-        """The link to the leader; 0 while there is none."""
+        """The link to the leader, or 0."""
         self.phase = LearnerPhase.CONNECTING
         self.failed = ""
-        """Why this member must look for a leader again; empty while it may follow."""
+        """The reason why this member must start a new election, or empty."""
         self.epoch = -1
         self._replica = replica
         self._settings = replica.settings
         self._received: list[ZabEntry] = []
-        """In the history but not yet handed to the disk."""
+        """The entries that are in the history but not yet submitted to the disk."""
         self._snap: Snap | None = None
-        """The state that our history is to be replaced by, at NEWLEADER, together with what came after it."""
+        """The snapshot that replaces our history at NEWLEADER, together with the entries after it."""
         self._incoming: History | None = None
-        """That history."""
+        """The new history that starts at that snapshot."""
         self._committed = 0
-        """What the leader committed; delivered only once serving."""
+        """The zxid up to which the leader has committed. Entries are delivered only after UPTODATE."""
         self._install_token = 0
-        """Token of a snapshot on its way to the disk; the log goes on after it."""
+        """The token of a snapshot that is being written. Appends wait for it."""
         self._synced_last = 0
         self._deadline = now + self._settings.connect_limit
 
@@ -90,7 +91,7 @@ class Learner:
         if link == self.link:
             self._replica.outbox.forget(link)
             self.link = 0
-            self.failed = "the link to the leader is gone"
+            self.failed = "the connection to the leader was lost"
 
     def receive(self, now: int, link: int, packet: Packet) -> None:
         if link != self.link or self.failed:
@@ -119,10 +120,10 @@ class Learner:
 
     def _expect(self, packet: Packet, *phases: LearnerPhase) -> None:
         if self.phase not in phases:
-            raise RemoteProtocolError(f"the leader sent {packet!r} out of turn ({self.phase.name})")
+            raise RemoteProtocolError(f"the leader sent {packet!r} out of order ({self.phase.name})")
 
     def _check_epoch(self, what: str, zxid: int) -> None:
-        """Recovery refuses a history that is ahead of the accepted epoch. Older epochs end at NEWLEADER."""
+        """Reject a zxid of a later epoch, which recovery would reject too, or of an older epoch after NEWLEADER."""
         epoch = epoch_of(zxid)
         if epoch > self.epoch or (epoch < self.epoch and self.phase > LearnerPhase.SYNCING):
             raise RemoteProtocolError(f"{what} {zxid:#x} is of epoch {epoch}, but the leader's epoch is {self.epoch}")
@@ -138,7 +139,7 @@ class Learner:
         self.epoch = info.epoch
         self.phase = LearnerPhase.SYNC_START
         if info.epoch == replica.accepted_epoch:
-            # accepted once before: this answer must not count for a second leader's quorum
+            # We have accepted this epoch before, so this ACKEPOCH must not count for a second leader's quorum.
             ack = AckEpoch(replica.history.last, -1)
             token = replica.outbox.issued
         else:
@@ -155,17 +156,17 @@ class Learner:
         replica = self._replica
         history = replica.history
         if isinstance(packet, Diff):
-            # what we share with the leader needs no COMMIT of its own, as far as the leader says it is committed
+            # Entries that we share with the leader need no COMMIT, up to the committed zxid in the DIFF.
             self._committed = min(history.last, packet.zxid)
         elif isinstance(packet, Trunc):
             last = self._committed = history.truncate(packet.zxid)
             replica.writes.append(Truncate(last, replica.outbox.token()))
             if last != packet.zxid:
-                # the leader guessed a common point that we lack; it finds the true one from where we end now
-                self.failed = f"TRUNC to {packet.zxid:#x}, but the history goes from {last:#x} on"
+                # The leader guessed a common zxid that we lack. It finds the right one from our new last zxid.
+                self.failed = f"TRUNC to {packet.zxid:#x}, but the closest earlier zxid in the history is {last:#x}"
         else:
-            # ours may be one of the few copies of what is committed, and a leader that is not yet established sends its
-            # latest entries after the snapshot: nothing is given up before all of it is here
+            # Our history may be one of few copies of committed entries, and a leader that is not established yet sends
+            # its latest entries after the snapshot. So keep our history until everything has arrived.
             self._committed = packet.zxid
             self._snap = packet
             self._incoming = history.replacement(packet.zxid)
@@ -176,10 +177,10 @@ class Learner:
         history = self._incoming or self._replica.history
         for entry in packet.entries:
             zxid = entry.zxid
-            # the usual one goes on by one within its epoch
+            # Fast path: the next zxid in the same epoch.
             if (zxid != history.last + 1 or not zxid & LAST_COUNTER) and not follows(history.last, zxid):
                 if entry.zxid <= history.last and self.phase < LearnerPhase.SERVING:
-                    continue  # a leader may repeat what its snapshot or our log already held
+                    continue  # a leader may repeat entries that its snapshot or our log already has
                 raise RemoteProtocolError(f"proposal {entry.zxid:#x} does not follow {history.last:#x}")
             if zxid >> 32 != self.epoch:
                 self._check_epoch("proposal", zxid)
@@ -220,7 +221,7 @@ class Learner:
         replica.events.append(Adopt(snap.zxid, snap.snapshot))
 
     def _enter(self) -> None:
-        """Once the history is durable, write the epoch; once that is durable, the acknowledgement leaves."""
+        """Write the epoch once the history is durable. The acknowledgement is sent once the epoch is durable."""
         replica = self._replica
         outbox = replica.outbox
         if (
@@ -233,17 +234,17 @@ class Learner:
         self.phase = LearnerPhase.SYNCED
         newleader = first_zxid(self.epoch)
         outbox.send_after(token, self.link, Acks(newleader, newleader))
-        # proposals of this epoch that came before NEWLEADER are durable now, and their leader waits for each
+        # This epoch's proposals from before NEWLEADER are durable now, and the leader expects an ACK for each.
         first = max(newleader, self._committed) + 1
         if not self.observer and first <= self._synced_last:
             outbox.send_after(token, self.link, Acks(first, self._synced_last))
 
     def _receive_up_to_date(self) -> None:
         if self.phase != LearnerPhase.SYNCED:
-            raise RemoteProtocolError(f"UPTODATE out of turn ({self.phase.name})")
+            raise RemoteProtocolError(f"UPTODATE out of order ({self.phase.name})")
         replica = self._replica
         self.phase = LearnerPhase.SERVING
-        # before NEWLEADER a leader sends its committed history, and commits what follows
+        # A leader sends its committed history before NEWLEADER, and a COMMIT for each later entry.
         replica.events.extend(replica.history.commit(self._committed))
         state = State.OBSERVING if self.observer else State.FOLLOWING
         replica.events.append(RoleChange(state, self.leader, self.epoch, True))
@@ -253,9 +254,10 @@ class Learner:
     # ---- the log
 
     def _write(self) -> None:
-        """Hand what was received to the disk, and acknowledge it when it is there.
+        """Submit the received entries to the disk, and acknowledge them when they are durable.
 
-        While NEWLEADER's writes are under way, later proposals wait: the current epoch vouches for what is durable by then.
+        Later proposals wait while NEWLEADER's writes are in progress, because the current epoch certifies the history
+        that is durable at that point.
         """
         received = self._received
         if not received or self._incoming is not None or self._install_token > self._replica.outbox.durable:
@@ -274,13 +276,13 @@ class Learner:
             self._enter()
 
     def resign(self) -> None:
-        """Stop following: what is in the history must reach the log, or leave the history."""
+        """Stop following. Every entry in the history must either reach the log or be removed."""
         received = self._received
         if self._incoming is not None:
-            received.clear()  # of a history that does not become ours
+            received.clear()  # they belong to a history that we do not adopt
             self._snap = self._incoming = None
         elif self._install_token <= self._replica.outbox.durable:
-            self.phase = LearnerPhase.ENTERING  # nothing is acknowledged any more
+            self.phase = LearnerPhase.ENTERING  # suppresses further acknowledgements
             self._write()
         elif received:
             self._replica.history.truncate(received[0].zxid - 1)
@@ -292,7 +294,7 @@ class Learner:
 
     def send(self, message: Service) -> None:
         if self.phase != LearnerPhase.SERVING:
-            raise LocalProtocolError("a request for a leader that is not there")
+            raise LocalProtocolError("cannot forward a request: there is no leader")
         self._replica.outbox.send(self.link, message)
 
     # ---- time
@@ -300,7 +302,7 @@ class Learner:
     def tick(self, now: int) -> None:
         if now >= self._deadline and not self.failed:
             limit = "syncLimit" if self.phase == LearnerPhase.SERVING else "initLimit"
-            self.failed = f"no word from the leader in {limit} ({self.phase.name.lower()})"
+            self.failed = f"no message from the leader in {limit} ({self.phase.name.lower()})"
 
     def deadline(self) -> int:
         return self._deadline
@@ -311,7 +313,7 @@ class Learner:
             (self.leader, self.observer, self.link, int(phase), bool(self.failed), self.epoch),
             tuple(self._received),
             None if self._incoming is None or self._snap is None else (self._incoming.state(), self._snap.snapshot),
-            # once serving, the history itself knows what is committed
+            # After UPTODATE, the history tracks the committed zxid itself.
             0 if phase == LearnerPhase.SERVING else self._committed,
             self._synced_last if phase == LearnerPhase.ENTERING else 0,
             self._replica.outbox.ahead(self._install_token),

@@ -1,19 +1,24 @@
-"""Bounds how many connections one address may have at a member's port, so that a flood from there keeps no other member out."""
+"""Limits the connections per address on the member ports, so that a flood from one address cannot lock out members."""
 
 from typing import Final, Protocol
 
 UNNAMED_MAX: Final = 8
-"""Connections of one address that have not said who they are. A member says so at once."""
+"""The limit for connections that have not identified themselves. A member does so immediately."""
 NAMED_MAX: Final = 64
-"""Connections of one address that have: observers may share one."""
+"""The limit for identified connections. Several observers may share an address."""
 
 
 class Caller(Protocol):
+    """An incoming connection that can be evicted."""
+
     def abort(self) -> None: ...
 
 
 class Lobby:
-    """Connections by address. Where one is too many, the oldest of its address goes: a member that calls is heard before it is."""
+    """Connections by address. Above the limit, the oldest connection of that address is closed.
+
+    A real member identifies itself before it becomes the oldest.
+    """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit

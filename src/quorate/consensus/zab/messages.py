@@ -1,8 +1,8 @@
-"""The messages between members of a Zab ensemble, and the entries they replicate.
+"""The messages between the members of a Zab ensemble, and the entries that they replicate.
 
-Two channels, as in Apache ZooKeeper: the election port carries :class:`Notification`, the quorum port the packets of
-discovery, synchronisation and broadcast. Field names are those of the Zab papers where they have one; ``wire`` turns
-them into Apache's bytes.
+As in Apache ZooKeeper, the election port carries :class:`Notification`, and the quorum port carries the packets of
+discovery, synchronisation and broadcast. Fields have the names of the Zab papers where possible. ``wire`` encodes the
+messages in Apache's format.
 
 A zxid is ``epoch << 32 | counter``.
 """
@@ -13,7 +13,7 @@ from typing import Final
 from quorate.common.mypyc import mypyc_attr
 
 LAST_COUNTER: Final = 0xFFFFFFFF
-"""The last counter of an epoch, and the bits of a zxid that count."""
+"""The last counter of an epoch, and the mask of the counter bits in a zxid."""
 
 
 def epoch_of(zxid: int) -> int:
@@ -21,13 +21,13 @@ def epoch_of(zxid: int) -> int:
 
 
 def first_zxid(epoch: int) -> int:
-    """The zxid of an epoch before its first proposal; what NEWLEADER carries."""
+    """Return the zxid of an epoch before its first proposal, which NEWLEADER carries."""
     return epoch << 32
 
 
 @mypyc_attr(acyclic=True)
 class ZabEntry:
-    """One replicated entry. ``payload`` is opaque to Zab; ``decoded`` is whatever the service keeps with it."""
+    """One replicated entry. ``payload`` is opaque to Zab, and the service may cache any value in ``decoded``."""
 
     __slots__ = ("decoded", "payload", "zxid")
 
@@ -50,7 +50,7 @@ _fields: dict[type, tuple[str, ...]] = {}
 
 
 def _fields_of(kind: type) -> tuple[str, ...]:
-    """Their names, for a class of messages. A compiled one has no ``__slots__``."""
+    """Return the field names of a message class. A compiled class has no ``__slots__``."""
     known = _fields.get(kind)
     if known is None:
         known = _fields[kind] = tuple(
@@ -60,7 +60,7 @@ def _fields_of(kind: type) -> tuple[str, ...]:
 
 
 class Message:
-    """Base of all messages: equality, hash and text by fields (used by explorers and tests, not on hot paths)."""
+    """The base class of all messages. Equality, hash and repr use the fields, and are too slow for hot paths."""
 
     __slots__: tuple[str, ...] = ()
 
@@ -82,7 +82,7 @@ class Message:
 
 
 class Vote(Message):
-    """The member that the sender wants to lead, and how recent that member's history is."""
+    """The proposed leader, and how recent its history is."""
 
     __slots__ = ("epoch", "leader", "zxid")
 
@@ -92,12 +92,12 @@ class Vote(Message):
         self.epoch = epoch
 
     def order(self) -> tuple[int, int, int]:
-        """Votes are compared by current epoch, then last zxid, then sid."""
+        """Return the sort key: current epoch, then last zxid, then sid."""
         return self.epoch, self.zxid, self.leader
 
 
 class State:
-    """States of a member on the election port (ServerState)."""
+    """The states of a member in an election (QuorumPeer.ServerState)."""
 
     LOOKING: Final = 0
     FOLLOWING: Final = 1
@@ -106,7 +106,7 @@ class State:
 
 
 class Notification(Message):
-    """Election port: the sender's state and vote. ``round`` is its logical clock (electionEpoch)."""
+    """The sender's state and vote, on the election port. ``round`` is its logical clock (electionEpoch)."""
 
     __slots__ = ("config", "round", "state", "version", "vote")
 
@@ -140,7 +140,9 @@ class LeaderInfo(Message):
 
 
 class AckEpoch(Message):
-    """ACKEPOCH. ``current_epoch`` is -1 if the learner had accepted this epoch before: then it counts for no quorum."""
+    """ACKEPOCH. ``current_epoch`` is -1 if the learner had already accepted this epoch; it then counts for no
+    quorum.
+    """
 
     __slots__ = ("current_epoch", "last_zxid")
 
@@ -150,7 +152,7 @@ class AckEpoch(Message):
 
 
 class Diff(Message):
-    """DIFF: proposals the learner lacks follow."""
+    """DIFF: the proposals that the learner lacks follow."""
 
     __slots__ = ("zxid",)
 
@@ -159,7 +161,7 @@ class Diff(Message):
 
 
 class Trunc(Message):
-    """TRUNC: forget everything after ``zxid``; proposals may follow."""
+    """TRUNC: discard everything after ``zxid``. Proposals may follow."""
 
     __slots__ = ("zxid",)
 
@@ -168,8 +170,11 @@ class Trunc(Message):
 
 
 class Snap(Message):
-    """SNAP: the service's whole state as of ``zxid`` or a little later. ``snapshot`` is what the learner's link made of the
-    stream; the leader leaves it None, its link asks the service for the stream when it gets to send it."""
+    """SNAP: the service's whole state as of ``zxid`` or slightly later.
+
+    On the learner, ``snapshot`` is the parser that consumed the stream. The leader leaves it None, and its link gets
+    the stream from the service when it sends the packet.
+    """
 
     __slots__ = ("snapshot", "zxid")
 
@@ -189,13 +194,13 @@ class NewLeader(Message):
 
 
 class UpToDate(Message):
-    """UPTODATE: the epoch is established, the learner may serve."""
+    """UPTODATE: the epoch is established, and the learner may serve clients."""
 
     __slots__ = ()
 
 
 class Proposals(Message):
-    """A run of PROPOSAL packets (INFORM for observers), in order. ``encoded`` caches the bytes for all receivers."""
+    """Consecutive PROPOSAL packets, or INFORM packets for observers. ``encoded`` caches the bytes for all receivers."""
 
     __slots__ = ("encoded", "entries", "inform")
 
@@ -209,7 +214,7 @@ class Proposals(Message):
 
 
 class Acks(Message):
-    """ACK packets for every zxid from ``first`` to ``last``, which are of one epoch."""
+    """ACK packets for every zxid from ``first`` to ``last``, within one epoch."""
 
     __slots__ = ("first", "last")
 
@@ -219,7 +224,7 @@ class Acks(Message):
 
 
 class Commits(Message):
-    """COMMIT packets for every zxid from ``first`` to ``last``, which are of one epoch."""
+    """COMMIT packets for every zxid from ``first`` to ``last``, within one epoch."""
 
     __slots__ = ("first", "last")
 
@@ -229,7 +234,7 @@ class Commits(Message):
 
 
 class Ping(Message):
-    """PING. ``data`` of a learner's answer is the service's (sessions touched since the last one)."""
+    """PING. In a learner's reply, ``data`` belongs to the service: the sessions touched since the last ping."""
 
     __slots__ = ("data", "zxid")
 
@@ -239,7 +244,7 @@ class Ping(Message):
 
 
 class Service(Message):
-    """REQUEST, REVALIDATE or SYNC by ``type``: the service's own business, carried on Zab's links in their order."""
+    """A REQUEST, REVALIDATE or SYNC packet. It is opaque to Zab, which delivers it in order with other packets."""
 
     __slots__ = ("authinfo", "data", "type", "zxid")
 

@@ -1,12 +1,13 @@
-"""A whole member of an ensemble as one core, by ``consensus.contract``.
+"""One member of an ensemble as a single core (QuorumPeer.java). It implements ``consensus.contract``.
 
-It is LOOKING (``election``), LEADING (``leader``), or FOLLOWING or OBSERVING (``learner``), and moves between them:
+A member is LOOKING (``election``), LEADING (``leader``), or FOLLOWING or OBSERVING (``learner``):
 
-    LOOKING --elected itself--> LEADING --no quorum, a newer history or epoch met--> LOOKING
+    LOOKING --elected itself--> LEADING --no quorum, or a newer history or epoch--> LOOKING
     LOOKING --elected another--> FOLLOWING or OBSERVING --leader lost or silent--> LOOKING
 
-A channel is a peer's sid for the election port, and a negative number, chosen by the driver, for a link on the quorum port.
-The driver dials the leader when a drain says so and reports ``connected``; on a leader it reports ``accepted``.
+On the election port, a channel is the peer's sid. On the quorum port, it is a negative link number that the driver
+picks. The driver dials the leader when a drain requests it, and reports ``connected``. On a leader, it reports
+``accepted``.
 """
 
 from collections.abc import Hashable
@@ -22,17 +23,19 @@ from quorate.consensus.zab.replica import RoleChange, ServiceEvent, WriteRequest
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 CONNECT_RETRY = 20 * MILLISECOND
-"""First pause before the leader is dialled again; doubles up to CONNECT_RETRY_MAX."""
+"""The initial backoff before the leader is dialled again. It doubles up to CONNECT_RETRY_MAX."""
 CONNECT_RETRY_MAX = 500 * MILLISECOND
 CONNECT_ATTEMPTS = 5
-"""Dials before giving up on a member that does not lead (yet)."""
+"""The number of dials before giving up on an elected member that does not act as the leader."""
 CONNECT_ATTEMPTS_UNREACHABLE = 2
-"""Dials before giving up on a leader that cannot be heard on the election port either."""
+"""The number of dials before giving up on a leader that is also unreachable on the election port."""
 
 
 class ZabOutput:
-    """Everything to be done: see ``replica`` for writes and events. Carry out in this order: hand the writes to the disk,
-    handle the events, send the messages, close and dial links."""
+    """The output of the core since the last drain. ``replica`` defines the writes and events.
+
+    The driver must submit the writes, handle the events, send the messages, and close and dial links, in that order.
+    """
 
     __slots__ = ("dial", "disconnects", "events", "messages", "writes")
 
@@ -49,10 +52,12 @@ class ZabOutput:
         self.messages = messages
         self.disconnects = disconnects
         self.dial = dial
-        """Sid of the leader whose quorum port is to be dialled, if any."""
+        """The sid of the leader whose quorum port must be dialled, or None."""
 
 
 class Peer:
+    """The Zab core of one member of an ensemble."""
+
     def __init__(
         self,
         settings: ZabSettings,
@@ -62,17 +67,22 @@ class Peer:
         current_epoch: int,
         window: int,
     ) -> None:
-        """``base``: zxid of the service's recovered state; ``tail``: logged entries after it; ``window``: committed entries
-        to keep for learners."""
+        """Create the core from the recovered state.
+
+        Args:
+            base: The zxid of the service's recovered state.
+            tail: The logged entries after ``base``.
+            window: The number of committed entries to keep for learners.
+        """
         self.outbox: Outbox[Message] = Outbox()
         self.replica = ZabReplica(settings, History(base, tail, window), accepted_epoch, current_epoch, self.outbox)
-        # the election's messages and the links' share the outbox, each on channels of its own
+        # Election and quorum messages share the outbox, on separate channels.
         self.election = Election(settings.sid, settings.voters, self.outbox, settings.config)
         self.settings = settings
         self.leader: Leader | None = None
         self.learner: Learner | None = None
         self.reason = ""
-        """Why the member last went looking, for the log."""
+        """The reason for the member's last election, for the log."""
         self._now = 0
         self._dial: int | None = None
         self._dial_at = 0
@@ -85,10 +95,10 @@ class Peer:
     # ---- the contract
 
     def recovering(self) -> int:
-        """The token of a first write, before ``start``: the one that makes what was recovered durable.
+        """Return the token of the write that makes the recovered state durable. Call it before ``start``.
 
-        A process that was killed may have left in the system's cache alone what recovery found; nothing is promised on it
-        before it is on disk.
+        After a process is killed, the recovered state may exist only in the page cache. No promise may depend on it
+        until it is on disk.
         """
         return self.outbox.token()
 
@@ -119,7 +129,7 @@ class Peer:
         return self.election.deadline()
 
     def receive(self, sender: int, message: Notification | Packet) -> None:
-        """A message on a channel. Raises RemoteProtocolError if the sender broke the protocol; its link must be closed."""
+        """Handle a message. Raises RemoteProtocolError for a protocol violation; the link must then be closed."""
         if isinstance(message, Notification):
             self._receive_notification(sender, message)
         elif self.leader is not None:
@@ -142,29 +152,29 @@ class Peer:
         self._settle()
 
     def propose(self, payload: bytes, decoded: object = None) -> int:
-        """Replicate a payload under ``next_zxid``, which is returned. Raises LocalProtocolError unless this member leads."""
+        """Propose a payload, and return its zxid. Raises LocalProtocolError if this member is not the leader."""
         if self.leader is None:
             raise LocalProtocolError("proposal by a member that does not lead")
         return self.leader.propose(payload, decoded)
 
     def open_writes(self) -> tuple[int, int]:
-        """How many proposals wait for a drain, and how many others are not committed yet."""
+        """Return the number of proposals that wait for a drain, and the number of other uncommitted ones."""
         return self.leader.open_writes() if self.leader is not None and self.leader.established else (0, 0)
 
     def drain(self, hold: bool = False) -> ZabOutput:
-        """``hold``: new proposals wait for a later drain."""
+        """Return the output since the last drain. With ``hold``, new proposals wait for a later drain."""
         if self.leader is not None and not hold:
             self.leader.before_drain()
         elif self.learner is not None:
             self.learner.before_drain()
         replica = self.replica
         drained = ZabOutput(replica.writes, replica.events, self.outbox.take(), replica.disconnects, self._dial)
-        # empty lists are given away as well: what comes of carrying them out belongs to the next drain
+        # Replace empty lists too: output that arises while the driver executes this one belongs to the next drain.
         replica.writes, replica.events, replica.disconnects = [], [], []
         self._dial = None
         return drained
 
-    # ---- what the service asks
+    # ---- calls from the service
 
     @property
     def next_zxid(self) -> int:
@@ -173,23 +183,23 @@ class Peer:
 
     @property
     def leading(self) -> bool:
-        """May propose."""
+        """Whether this member may propose."""
         return self.leader is not None and self.leader.established and not self.leader.failed
 
     @property
     def following(self) -> bool:
-        """Requests can be sent to the leader."""
+        """Whether requests can be sent to the leader."""
         return self.learner is not None and self.learner.phase == LearnerPhase.SERVING and not self.learner.failed
 
     def sync(self, link: int, key: Hashable) -> None:
-        """On a leader: when all proposed so far is committed, SYNC to the learner that has this link; Synced(0, key) is reported if ``link`` is 0."""
+        """Signal when everything proposed so far is committed. See ``Leader.sync``. Only a leader may call it."""
         if self.leader is None:
             raise LocalProtocolError("sync at a member that does not lead")
         self.leader.sync(link, key)
 
     def send_to_leader(self, message: Service) -> None:
         if self.learner is None:
-            raise LocalProtocolError("a request for a leader that is not there")
+            raise LocalProtocolError("cannot forward a request: there is no leader")
         self.learner.send(message)
 
     def send_to_learner(self, link: int, message: Service) -> None:
@@ -202,13 +212,13 @@ class Peer:
 
     @property
     def dialling(self) -> bool:
-        """The leader is being dialled, or is to be as soon as the driver drains."""
+        """Whether the leader is being dialled, or will be after the next drain."""
         return self._dialling
 
     # ---- channels
 
     def reachable(self, now: int, sids: frozenset[int]) -> None:
-        """Which members are connected on the election port now."""
+        """Set the members that are connected on the election port."""
         self._now = now
         self._reachable = sids
         self.election.reachable(now, sids)
@@ -216,7 +226,7 @@ class Peer:
         self._settle()
 
     def accepted(self, now: int, link: int) -> None:
-        """A connection came in on the quorum port."""
+        """Report an incoming connection on the quorum port."""
         self._now = now
         if self.leader is not None:
             self.leader.accept(now, link)
@@ -224,7 +234,7 @@ class Peer:
             self.replica.disconnects.append(link)
 
     def connected(self, now: int, link: int) -> None:
-        """The leader's quorum port answered the dial."""
+        """Report that the dial of the leader's quorum port succeeded."""
         self._now = now
         self._dialling = False
         if self.learner is not None and self.learner.phase == LearnerPhase.CONNECTING:
@@ -255,11 +265,11 @@ class Peer:
         elif self.learner is not None:
             learner = self.learner
             if learner.link == link and learner.phase == LearnerPhase.DISCOVERY:
-                # it does not lead yet: it closes links until its own election has ended
+                # It is not the leader yet, and closes links until its own election has ended.
                 learner.link = 0
                 learner.phase = LearnerPhase.CONNECTING
                 if self._dials >= CONNECT_ATTEMPTS:
-                    learner.failed = "the member elected does not lead"
+                    learner.failed = "the elected member does not lead"
                 self.dial_failed(now)
             else:
                 learner.lost(link)
@@ -278,7 +288,7 @@ class Peer:
             and notification.state == State.LOOKING
             and notification.round > election.round
         ):
-            learner.failed = "the member elected is looking for a leader again"
+            learner.failed = "the elected member is looking for a leader again"
         if self.leader is None:
             return
         if notification.state != State.LOOKING or (notification.round, notification.vote) == (
@@ -287,12 +297,12 @@ class Peer:
         ):
             self._defected.discard(sender)
         else:
-            # it is in another round (or in ours once more, restarted), or votes for somebody else
+            # It is in another round, has restarted in ours, or votes for another member.
             self._defected.add(sender)
             self._consider_support()
 
     def _consider_support(self) -> None:
-        """If no quorum can reach us any more, give up now: to wait for initLimit would not help."""
+        """Step down at once if a quorum is no longer possible, instead of waiting for initLimit."""
         leader = self.leader
         if leader is None or leader.established:
             return
@@ -307,7 +317,7 @@ class Peer:
             leader.failed = "too few of its supporters are left"
 
     def _settle(self) -> None:
-        """Act on what the last event decided."""
+        """Make the change of role that the last event requires, if any."""
         leader, learner = self.leader, self.learner
         if leader is not None and leader.failed:
             leader.resign()

@@ -1,8 +1,8 @@
-"""How members prove to each other who they are: quorum SASL with DIGEST-MD5, on the election port and the quorum port.
+"""Quorum SASL: members authenticate with DIGEST-MD5 on the election port and the quorum port.
 
-The member that calls logs in at the member that it has called, before anything else is said (after the greeting, on the election
-port). Each message is a magic number, a status and a token of the mechanism. A member may take calls with and without a login, so
-that a running ensemble can be switched over.
+The member that dials logs in before it sends anything else, except for the initial message on the election port. Each
+SASL message has a magic number, a status and a token. A member can accept connections both with and without a login,
+which allows a rolling switch to SASL.
 
 Sources: QuorumAuth.java, SaslQuorumAuthServer.java, SaslQuorumAuthLearner.java.
 """
@@ -21,16 +21,17 @@ log = getLogger(__name__)
 
 _SERVICE: Final = Service("zookeeper-quorum", "zk-quorum-sasl-md5")
 _HEAD: Final = Struct(">qii")
-"""magic, status, bytes of the token"""
+"""The magic, the status, and the length of the token."""
 _MAGIC: Final = 0x5F2435013501EDCC
 _START: Final = _MAGIC.to_bytes(8, "big")
 _IN_PROGRESS, _SUCCESS, _ERROR = 0, 1, -1
 
 
 class QuorumSasl(NamedTuple):
-    """``users``: the passwords of those that may call. ``required``: whether a member that calls must log in.
+    """The quorum SASL settings.
 
-    ``login``: the user and the password with which this member calls; None if it calls without a login.
+    ``users`` maps the users that may connect to their passwords. ``required`` says whether incoming connections must
+    log in. ``login`` is this member's user and password, or None if it dials without a login.
     """
 
     users: Mapping[str, str]
@@ -39,7 +40,7 @@ class QuorumSasl(NamedTuple):
 
 
 class IncomingLogin:
-    """The login of a member that has called."""
+    """The server side of a login (SaslQuorumAuthServer)."""
 
     __slots__ = ("_acceptor", "_begun", "_buffer", "_sasl")
 
@@ -50,7 +51,10 @@ class IncomingLogin:
         self._begun = False
 
     def feed(self, data: bytes, connection: Connection) -> bytes | None:
-        """Answer the caller. What it sent after its login, or None if that is not over. Raises RemoteProtocolError."""
+        """Process received bytes. Return the bytes after the login, or None while it is incomplete.
+
+        Raises RemoteProtocolError.
+        """
         self._buffer += data
         if not self._begun:
             if not _START.startswith(self._buffer[: len(_START)]):
@@ -61,7 +65,7 @@ class IncomingLogin:
             try:
                 response = self._acceptor.evaluate(token)
             except PermissionError as error:
-                log.warning("refused a member that called from %s:%d: %s", *connection.peer, error)
+                log.warning("rejected the login of a member from %s:%d: %s", *connection.peer, error)
                 connection.write(_HEAD.pack(_MAGIC, _ERROR, 0))
                 connection.close()
                 return None
@@ -73,18 +77,20 @@ class IncomingLogin:
 
     @property
     def needed(self) -> bool:
-        """Whether the connection may not go on without it: the caller must log in, or has begun to."""
+        """Whether the login must complete, because it is required or the peer has started it."""
         return self._sasl.required or self._begun
 
     def without(self) -> bytes:
-        """What the caller sent, which does not log in. Raises RemoteProtocolError if it must."""
+        """Skip the login, and return the bytes received so far. Raises RemoteProtocolError if the login is needed."""
         if self.needed:
-            raise RemoteProtocolError("a member called without a login, which quorum.auth.serverRequireSasl asks for")
+            raise RemoteProtocolError(
+                "a member connected without a login, which quorum.auth.serverRequireSasl requires"
+            )
         return self._buffer
 
 
 class OutgoingLogin:
-    """Our login at a member that we have called."""
+    """The client side of a login (SaslQuorumAuthLearner)."""
 
     __slots__ = ("_buffer", "_caller")
 
@@ -94,7 +100,10 @@ class OutgoingLogin:
         connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, 0))
 
     def feed(self, data: bytes, connection: Connection) -> bytes | None:
-        """Answer the other member. What it sent after our login, or None if that is not over. Raises RemoteProtocolError."""
+        """Process received bytes. Return the bytes after the login, or None while it is incomplete.
+
+        Raises RemoteProtocolError.
+        """
         self._buffer += data
         while (packet := _packet(self._buffer)) is not None:
             status, token, self._buffer = packet
@@ -105,7 +114,7 @@ class OutgoingLogin:
             except PermissionError as error:
                 raise RemoteProtocolError(f"login at another member: {error}") from None
             if self._caller.done != (status == _SUCCESS):
-                raise RemoteProtocolError(f"login at another member: status {status} out of turn")
+                raise RemoteProtocolError(f"login at another member: unexpected status {status}")
             if self._caller.done:
                 return self._buffer
             connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, len(response)) + response)
@@ -113,12 +122,12 @@ class OutgoingLogin:
 
 
 def _packet(data: bytes) -> tuple[int, bytes, bytes] | None:
-    """Status, token, and what follows; None if it is not all there."""
+    """Split off one SASL message. Return its status, its token and the remaining bytes, or None if it is incomplete."""
     if len(data) < _HEAD.size:
         return None
     magic, status, size = _HEAD.unpack_from(data)
     if magic != _MAGIC:
-        raise RemoteProtocolError("expected a login's next message; does quorum.auth.enableSasl differ among members?")
+        raise RemoteProtocolError("expected the next SASL message; does quorum.auth.enableSasl differ among members?")
     if not -1 <= size <= MAX_TOKEN:
         raise RemoteProtocolError(f"login with a token of {size} bytes, expected at most {MAX_TOKEN}")
     end = _HEAD.size + max(size, 0)

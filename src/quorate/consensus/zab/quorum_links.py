@@ -1,9 +1,9 @@
-"""The connections of the quorum port: learners call the leader.
+"""The connections of the quorum port, on which learners dial the leader.
 
-Each has a number, negative, that serves as Zab's channel. A link turns bytes into packets and back, and carries a SNAP: while
-the service's stream is being sent, chunk by chunk as the learner takes it, later packets wait behind it.
+Each link has a negative number, which is its channel in the core. A link encodes and decodes packets. After a SNAP
+packet it streams the snapshot as fast as the learner reads it, and queues later packets behind the stream.
 
-With quorum SASL the learner logs in first. The member hears of the link when that is over.
+With quorum SASL, the learner logs in first. The link is reported to the member only after the login.
 """
 
 from collections import deque
@@ -23,25 +23,28 @@ log = getLogger(__name__)
 DIAL_TIMEOUT_MS = 2000
 LOGIN_TIMEOUT = 5000 * MILLISECOND
 STREAM_AHEAD = 1 << 20
-"""Bytes of a snapshot kept in the connection's queue."""
+"""The bytes of a snapshot that are kept in the connection's send queue."""
 STREAM_TURN = 2 * MILLISECOND
-"""Time spent on a snapshot before others have their turn."""
+"""The time slice for sending a snapshot, after which other events run."""
 STREAM_PAUSE = 1 * MILLISECOND
 FIRST_PACKET_MAX = 4096
-"""Bytes of a learner's first packet; FOLLOWERINFO takes 40."""
+"""The maximum size of a learner's first packet. FOLLOWERINFO has 40 bytes."""
 PARTIAL_BYTES_MAX = 128 << 20
-"""Bytes kept of packets of all callers that are not whole. Beyond that the caller that keeps most is hung up on: no member's are so many for long."""
+"""The maximum total bytes of incomplete packets on incoming links.
+
+Above it, the link with the most buffered bytes is closed. A real member never buffers that much for long.
+"""
 QUEUE_MAX = 256 << 20
-"""Bytes queued for a learner that does not keep up, before its link is dropped; it then comes back and syncs."""
+"""The maximum bytes queued for a slow learner, before its link is closed. It then reconnects and synchronises."""
 
 
 class QuorumEvents(Protocol):
-    """What the member is told."""
+    """The callbacks through which the links report to the member."""
 
     def link_accepted(self, link: int, address: tuple[str, int]) -> None: ...
 
     def link_connected(self, link: int) -> None:
-        """The dial succeeded."""
+        """Report that the dial succeeded."""
 
     def dial_failed(self, reason: str) -> None: ...
 
@@ -50,10 +53,15 @@ class QuorumEvents(Protocol):
     def link_closed(self, link: int, reason: str) -> None: ...
 
     def snapshot_stream(self) -> tuple[int, Iterator[bytes]]:
-        """The service's state: its zxid and stream (see zookeeper/persistence/snapshot.py), to be taken while the service goes on."""
+        """Return the zxid and the stream of the service's state, which is consumed while the service keeps running.
+
+        See zookeeper/persistence/snapshot.py for the format.
+        """
 
 
 class QuorumLinks:
+    """The quorum-port connections of this member, as leader or learner."""
+
     def __init__(
         self,
         env: Environment,
@@ -62,23 +70,23 @@ class QuorumLinks:
         max_data: int,
         sasl: QuorumSasl | None = None,
     ) -> None:
-        """``max_data``: bytes of data in one packet. ``sasl``: how members log in; None if they do not."""
+        """Create the links. ``max_data`` limits the data bytes of one packet, and ``sasl`` is None without SASL."""
         self.env = env
         self.sasl = sasl
         self.unnamed = Lobby(UNNAMED_MAX)
-        """Callers that have sent no packet."""
+        """The incoming connections that have not sent a packet yet."""
         self.learners = Lobby(NAMED_MAX)
         self.events = events
         self.snapshot_parser = snapshot_parser
         self.max_data = max_data
         self.links: dict[int, QuorumLink] = {}
         self.dials = 0
-        """How many dials there were; the last one counts."""
+        """The number of dials so far. Only the latest dial is valid."""
         self._numbers = 0
         self._listener: Listener | None = None
 
     def start(self, host: str, port: int) -> None:
-        """Raises UsageError if the port is unavailable."""
+        """Listen on the quorum port. Raises UsageError if the port is unavailable."""
         self._listener = self.env.listen(host, port, lambda: QuorumLink(self, 0), members=True)
 
     def close(self) -> None:
@@ -88,7 +96,7 @@ class QuorumLinks:
             link.abort()
 
     def dial(self, host: str, port: int) -> None:
-        """Call a leader; an earlier call that is not through yet is given up."""
+        """Dial a leader, and abandon any earlier dial that has not completed."""
         self.dials += 1
         self.env.connect(host, port, QuorumLink(self, self.dials), DIAL_TIMEOUT_MS)
 
@@ -103,7 +111,7 @@ class QuorumLinks:
             link.send(messages)
 
     def make_room(self) -> None:
-        """Packets of callers came in part."""
+        """Close the incoming link with the largest incomplete packet, if the total exceeds PARTIAL_BYTES_MAX."""
         kept = {link: link.buffered for link in self.links.values() if not link.dialled}
         if sum(kept.values()) > PARTIAL_BYTES_MAX:
             greatest = max(kept, key=lambda link: kept[link])
@@ -117,7 +125,7 @@ class QuorumLinks:
 
 
 class QuorumLink:
-    """One connection. A runtime.environment.Handler."""
+    """One connection. It implements ``common.environment.Handler``."""
 
     __slots__ = (
         "_connection",
@@ -138,29 +146,28 @@ class QuorumLink:
     )
 
     def __init__(self, links: QuorumLinks, dial: int) -> None:
-        """``dial``: which of our dials it is; 0 if the peer called."""
+        """Create the handler. ``dial`` is the number of our dial, or 0 for an incoming connection."""
         self._links = links
         self._dial = dial
         self._decoder = PacketDecoder(links.snapshot_parser if dial else None, links.max_data)
         self._known = dial > 0
-        """Whether we dialled, or the other end has sent a packet.
-
-        Until then, at most FIRST_PACKET_MAX bytes are kept.
+        """True if we dialled, or the peer has sent a packet. Until then, at most FIRST_PACKET_MAX bytes are
+        buffered.
         """
         self._connection: Connection | None = None
         self._lobby: Lobby | None = None
         self._login: IncomingLogin | OutgoingLogin | None = None
-        """That of either side, while it lasts."""
+        """The incoming or outgoing login, while it is in progress."""
         self._timer: Timer | None = None
-        """When the login takes too long."""
+        """The timeout of the login."""
         self._stream: Iterator[bytes] | None = None
         self._waiting: deque[bytes] = deque()
-        """Packets behind the snapshot being sent."""
+        """The packets that are queued behind the snapshot stream."""
         self._waiting_bytes = 0
         self.number = 0
         self.address = ("", 0)
         self.established_ms = 0
-        """Wall time."""
+        """The wall-clock time at which the connection was established."""
         self.reset_counts()
 
     def reset_counts(self) -> None:
@@ -174,7 +181,7 @@ class QuorumLink:
 
     @property
     def buffered(self) -> int:
-        """Bytes of a packet that is not all there."""
+        """The number of buffered bytes of an incomplete packet."""
         return self._decoder.buffered
 
     @property
@@ -214,13 +221,13 @@ class QuorumLink:
             self._timer = links.env.call_at(links.env.now() + LOGIN_TIMEOUT, connection.abort)
 
     def _admit(self) -> None:
-        """The member may hear of the link."""
+        """Report the link to the member."""
         assert self._connection is not None
         if self._timer is not None:
             self._timer.cancel()
         self._login = None
         if self._dial and self._dial != self._links.dials:
-            self._connection.abort()  # another leader was called meanwhile
+            self._connection.abort()  # we have dialled another leader in the meantime
             return
         self.number = self._links.number(self)
         if self._dial:
@@ -294,7 +301,7 @@ class QuorumLink:
             connection.abort()
 
     def _pump(self) -> None:
-        """Send as much of the snapshot as the learner takes and our turn allows."""
+        """Send as much of the snapshot as the send queue and the time slice allow."""
         stream, connection, env = self._stream, self._connection, self._links.env
         if stream is None or connection is None:
             return
@@ -316,10 +323,10 @@ class QuorumLink:
             self._connection.abort()
 
     def writing_paused(self) -> None:
-        """Queues are bounded in ``_write`` and ``_pump``."""
+        """Do nothing: ``_write`` and ``_pump`` bound the queue."""
 
     def writing_resumed(self) -> None:
-        """Queues are bounded in ``_write`` and ``_pump``."""
+        """Do nothing: ``_write`` and ``_pump`` bound the queue."""
 
     def closed(self, reason: str) -> None:
         self._connection = None

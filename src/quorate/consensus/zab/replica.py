@@ -1,7 +1,7 @@
-"""The state that the roles of a member share: its durable epochs, its history, and the work that it asks of the driver.
+"""The state that a member's roles share: its durable epochs, its history, and its output for the driver.
 
-A role never touches the disk or the network. It appends to ``writes`` and ``events`` and to the outbox, and the driver
-takes all of that with :meth:`quorate.consensus.zab.peer.Peer.drain`.
+A role never uses the disk or the network. It appends to ``writes``, ``events`` and the outbox, and the driver collects
+them with :meth:`quorate.consensus.zab.peer.Peer.drain`.
 """
 
 from collections.abc import Hashable
@@ -12,7 +12,7 @@ from quorate.consensus.zab.messages import Message, Service, ZabEntry, epoch_of
 
 
 class ZabSettings:
-    """The ensemble, as one member's configuration describes it. Times in nanoseconds."""
+    """The ensemble, as one member's configuration describes it. The time attributes are in nanoseconds."""
 
     __slots__ = ("config", "connect_limit", "init_limit", "observers", "sid", "sync_limit", "tick", "voters")
 
@@ -27,7 +27,15 @@ class ZabSettings:
         config: bytes = b"",
         connect_limit: int = 0,
     ) -> None:
-        """``init_limit``, ``sync_limit`` and ``connect_limit`` (to reach an elected leader; 0: ``init_limit``) in ticks; ``config`` is the membership as text, sent with votes and NEWLEADER."""
+        """Create the settings.
+
+        Args:
+            tick: The length of a tick, in nanoseconds.
+            init_limit: initLimit, in ticks.
+            sync_limit: syncLimit, in ticks.
+            config: The membership as text, which is sent with votes and NEWLEADER.
+            connect_limit: The ticks allowed for reaching an elected leader; 0 means ``init_limit``.
+        """
         self.sid = sid
         self.voters = tuple(sorted(voters))
         self.observers = tuple(sorted(observers))
@@ -42,7 +50,7 @@ class ZabSettings:
         return len(self.voters) // 2 + 1
 
 
-# ---- writes: to be carried out in this order, each reported with persisted(token)
+# ---- writes: the driver executes them in order, and reports each with persisted(token)
 
 
 class Append(Message):
@@ -59,7 +67,7 @@ class Append(Message):
 
 
 class Truncate(Message):
-    """Cut the log after ``zxid``, durably."""
+    """Durably truncate the log after ``zxid``."""
 
     __slots__ = ("token", "zxid")
 
@@ -89,9 +97,10 @@ class StoreCurrentEpoch(Message):
 
 
 class InstallSnapshot(Message):
-    """Make ``snapshot`` (the service's state as of ``zxid``) and ``entries`` after it the whole history, durably.
+    """Durably replace the whole history with ``snapshot`` (the state as of ``zxid``) and the ``entries`` after it.
 
-    All of it or nothing: what it replaces may be committed, and must not be lost before what the leader sent is there.
+    The write must be atomic: the old history may contain committed entries, which must not be lost before the new one
+    is durable.
     """
 
     __slots__ = ("entries", "snapshot", "token", "zxid")
@@ -107,7 +116,7 @@ WriteRequest = Append | Truncate | StoreAcceptedEpoch | StoreCurrentEpoch | Inst
 
 
 def write_state(write: WriteRequest, outbox: "Outbox[Message]") -> Hashable:
-    """A write not yet durable, for explorers; snapshots must be hashable."""
+    """Return the canonical state of a pending write, for the model checker. Snapshots must be hashable."""
     token = outbox.ahead(write.token)
     if isinstance(write, Append):
         return "append", tuple(write.entries), token
@@ -118,13 +127,13 @@ def write_state(write: WriteRequest, outbox: "Outbox[Message]") -> Hashable:
     return "accepted" if isinstance(write, StoreAcceptedEpoch) else "current", write.epoch, token
 
 
-# ---- events: for the service, in this order; a plain Entry among them is a committed entry to be applied
+# ---- events for the service, in order; a ZabEntry among them is a committed entry to apply
 
 
 class RoleChange(Message):
-    """The member's role. ``serving`` is True from the moment its epoch is established and its history committed.
+    """The member's new role. ``serving`` is true once its epoch is established and its history committed.
 
-    ``leader`` is the leader's sid, -1 while looking; ``state`` one of messages.State.
+    ``leader`` is the leader's sid, or -1 while LOOKING. ``state`` is a value of ``messages.State``.
     """
 
     __slots__ = ("epoch", "leader", "serving", "state")
@@ -137,7 +146,7 @@ class RoleChange(Message):
 
 
 class Adopt(Message):
-    """The leader sent its whole state: the service's state becomes ``snapshot``, as of ``zxid``."""
+    """The leader sent its whole state. The service must replace its own with ``snapshot``, as of ``zxid``."""
 
     __slots__ = ("snapshot", "zxid")
 
@@ -147,7 +156,7 @@ class Adopt(Message):
 
 
 class Received(Message):
-    """A service message came: on a leader from a learner's ``link``, on a learner from its leader."""
+    """A service message arrived on ``link``, from a learner or from the leader."""
 
     __slots__ = ("link", "message")
 
@@ -157,7 +166,7 @@ class Received(Message):
 
 
 class Touched(Message):
-    """A learner's answer to a ping: the sessions its clients touched, as the service packed them."""
+    """A learner replied to a ping. ``data`` has the sessions that its clients touched, in the service's format."""
 
     __slots__ = ("data", "link")
 
@@ -167,7 +176,7 @@ class Touched(Message):
 
 
 class LearnerLost(Message):
-    """The leader's link to a learner is gone."""
+    """The leader's link to a learner was closed."""
 
     __slots__ = ("link",)
 
@@ -176,7 +185,10 @@ class LearnerLost(Message):
 
 
 class Synced(Message):
-    """On the leader: everything proposed before the call of ``sync`` with this key is committed and applied, and nothing after it. ``link``: 0."""
+    """The leader has committed and applied exactly the entries proposed before ``sync`` was called with this key.
+
+    In events for the service, ``link`` is 0.
+    """
 
     __slots__ = ("key", "link")
 
@@ -214,27 +226,30 @@ class ZabReplica:
         self.settings = settings
         self.history = history
         self.accepted_epoch = accepted_epoch
-        """f.p: no leader of an older epoch is followed. Durable when the token of its write is."""
+        """The accepted epoch (f.p in the paper).
+
+        No leader of an older epoch is followed. Its write may still be pending.
+        """
         self.current_epoch = current_epoch
-        """f.a: the epoch whose leader's history this member's log starts with."""
+        """The current epoch (f.a in the paper): this member's log starts with the history of that epoch's leader."""
         self.incomplete = False
-        """The disk lost a part of the history, and no leader has replaced it yet."""
+        """True if the disk has lost part of the history, and no leader has replaced it yet."""
         self.outbox = outbox
         self.writes: list[WriteRequest] = []
         self.events: list[ServiceEvent] = []
         self.disconnects: list[int] = []
 
     def mark_incomplete(self) -> None:
-        """Record, before the first election, that the disk lost a part of the history.
+        """Record, before the first election, that the disk has lost part of the history.
 
-        The current epoch may vouch for a history that is gone. It falls back to the epoch of the last transaction that
-        is left, which was this member's current epoch when it logged that transaction.
+        The current epoch may then certify a history that no longer exists. It falls back to the epoch of the last
+        remaining transaction, which was this member's current epoch when it logged that transaction.
         """
         self.incomplete = True
         self.current_epoch = min(self.current_epoch, epoch_of(self.history.last))
 
     def accept_epoch(self, epoch: int) -> int:
-        """Accept an epoch; the token of its write."""
+        """Accept an epoch. Return the token of its write."""
         assert epoch > self.accepted_epoch
         self.accepted_epoch = epoch
         token = self.outbox.token()
@@ -242,9 +257,9 @@ class ZabReplica:
         return token
 
     def enter_epoch(self, epoch: int) -> int:
-        """Record that the log starts with this epoch's initial history, which must be durable; the token of the write."""
+        """Set the current epoch, whose initial history must already be durable. Return the token of the write."""
         assert self.outbox.durable == self.outbox.issued, (
-            "the history must be durable before the epoch that vouches for it"
+            "the history must be durable before the current epoch is written"
         )
         assert epoch <= self.accepted_epoch
         if epoch == self.current_epoch and not self.incomplete:

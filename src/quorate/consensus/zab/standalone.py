@@ -1,7 +1,7 @@
-"""The core of an ensemble of one: an entry is committed when it is on disk.
+"""The core of a standalone server, where an entry is committed as soon as it is durable.
 
-Answers the same calls as ``peer`` as far as a server without peers needs them. Like a standalone Apache server it stays
-in the epoch of its last transaction and keeps no epoch files.
+It has the methods of ``peer.Peer`` that a server without peers needs. Like a standalone Apache server, it stays in the
+epoch of its last transaction and keeps no epoch files.
 """
 
 from collections.abc import Hashable
@@ -15,8 +15,10 @@ from quorate.errors import LocalProtocolError
 
 
 class Standalone:
+    """The core of a standalone server."""
+
     def __init__(self, base: int, tail: list[ZabEntry], window: int) -> None:
-        """``base``, ``tail`` and ``window`` as for ``peer.Peer``; the tail counts as committed from the start."""
+        """Create the core. The arguments are those of ``peer.Peer``, but the tail counts as committed."""
         self.outbox: Outbox[Message] = Outbox()
         self.history = History(base, tail, window)
         self.reason = ""
@@ -31,11 +33,11 @@ class Standalone:
         self._syncs: list[tuple[int, Synced]] = []
 
     def recovering(self) -> int:
-        """The token of a first write, before ``start``: the one that makes what was recovered durable; see ``peer.Peer``."""
+        """Return the token of the write that makes the recovered state durable. See ``peer.Peer.recovering``."""
         return self.outbox.token()
 
     def start(self, now: int) -> None:
-        """Serve, as soon as what was recovered is durable: clients must not see what a loss of power could take back."""
+        """Start serving once the recovered state is durable. Clients must not see data that a power loss could undo."""
         self._started = True
         self._consider_serving()
 
@@ -46,7 +48,7 @@ class Standalone:
             self.leading = True
 
     def tick(self, now: int) -> None:
-        """Nothing here depends on time."""
+        """Do nothing: a standalone core has no timeouts."""
 
     def deadline(self) -> int:
         return NEVER
@@ -87,7 +89,7 @@ class Standalone:
         while logged and logged[0][0] <= token:
             committed = logged.pop(0)[1]
         if committed:
-            # each sync in its place: its session may have written since, and is answered in order
+            # Keep each sync in its position: its session may have written since, and gets its replies in order.
             while self._syncs and self._syncs[0][0] <= committed:
                 zxid, event = self._syncs.pop(0)
                 self._events.extend(self.history.commit(zxid))

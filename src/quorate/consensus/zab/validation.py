@@ -1,8 +1,9 @@
-"""What another member may say of epochs and zxids, ours or Apache's.
+"""Validates the epochs and zxids in messages from other members, whether they run Quorate or Apache ZooKeeper.
 
-An epoch is half of a zxid, with 31 bits. A member that said the greatest one would end the ensemble's life: no epoch could follow it, and every member would have it
-on disk. So no epoch is believed that an ensemble cannot have by now: one a second since ZooKeeper's first release. The bound grows faster than honest epochs do, so an
-ensemble that was lied to up to the bound goes on from there. The same holds for rounds of elections, one a millisecond.
+An epoch has 31 bits. A member that sent the greatest epoch would disable the ensemble permanently, because every member
+would store it and no epoch could follow. So an epoch is rejected if no ensemble could have reached it by now, at one
+epoch per second since ZooKeeper's first release. This bound grows faster than real epochs, so an ensemble that was
+pushed to the bound can continue. Election rounds are bounded in the same way, at one per millisecond.
 """
 
 from typing import Final
@@ -24,24 +25,24 @@ from quorate.errors import RemoteProtocolError
 _ORIGIN_MS: Final = 1_193_875_200_000
 """2007-11-01, in milliseconds since 1970."""
 _ELAPSED_MIN: Final = 1 << 38
-"""Milliseconds that have passed at least, for clocks that were never set."""
+"""The minimum elapsed time in milliseconds, for clocks that were never set."""
 
 _NUMBERED: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
 
 
 def check(message: Notification | Packet, wall_ms: int) -> None:
-    """Raises RemoteProtocolError, before the core hears of the message."""
+    """Raise RemoteProtocolError for an impossible epoch or round. Call it before the core sees the message."""
     if type(message) not in _NUMBERED:
-        return  # it speaks of what the member knows already, and compares
+        return  # the core compares the other messages with values that it already has
     passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
     if isinstance(message, Proposals):
-        # within a message they grow
+        # Zxids increase within a message, so the last one suffices.
         epoch = epoch_of(message.entries[-1].zxid) if message.entries else 0
     elif isinstance(message, Notification):
         vote = message.vote
         epoch = max(epoch_of(vote.zxid), vote.epoch)
         if message.round > passed:
-            raise RemoteProtocolError(f"an election of round {message.round}, which no ensemble can have by now")
+            raise RemoteProtocolError(f"election round {message.round} is greater than any ensemble can have by now")
     elif isinstance(message, FollowerInfo):
         epoch = message.accepted_epoch
     elif isinstance(message, LeaderInfo):
@@ -52,4 +53,6 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
         assert isinstance(message, Diff | Trunc | Snap)
         epoch = epoch_of(message.zxid)
     if epoch > passed // 1000:
-        raise RemoteProtocolError(f"{type(message).__name__}: epoch {epoch:#x}, which no ensemble can have by now")
+        raise RemoteProtocolError(
+            f"{type(message).__name__}: epoch {epoch:#x} is greater than any ensemble can have by now"
+        )

@@ -1,7 +1,9 @@
-"""Apache ZooKeeper's bytes for Zab's messages: notifications of the election port, packets of the quorum port.
+"""Apache ZooKeeper's wire format for Zab: notifications on the election port, and packets on the quorum port.
 
-Sources: FastLeaderElection.buildMsg, QuorumCnxManager (greeting), zookeeper.jute (QuorumPacket), LearnerHandler and Learner
-(what each packet carries). Packets have no frame of their own: int type, long zxid, buffer data, vector<Id> authinfo.
+A packet has no length prefix. Its fields are int type, long zxid, buffer data, vector<Id> authinfo.
+
+Sources: FastLeaderElection.buildMsg, QuorumCnxManager.InitialMessage, zookeeper.jute (QuorumPacket), and LearnerHandler
+and Learner for the contents of each packet.
 """
 
 from collections.abc import Callable
@@ -44,57 +46,62 @@ from quorate.errors import RemoteProtocolError
 INITIAL_MESSAGE_V1 = -65536
 INITIAL_MESSAGE_V2 = -65535
 INITIAL_MESSAGE_HEADER: Final = Struct(">qqi")
-"""protocol, sid, length of the address."""
+"""The protocol version, the sid, and the length of the address."""
 ADDRESS_MAX = 2048
 NOTIFICATION_MAX = 512 * 1024
 UNKNOWN_OBSERVER = (1 << 63) - 1
-"""The sid that an observer outside the configuration sends."""
+"""The sid that an observer sends if it is not in the configuration."""
 
 _NOTIFICATION: Final = Struct(">iqqqqi")
-"""state, leader, zxid, electionEpoch, peerEpoch, version."""
+"""The fields state, leader, zxid, electionEpoch, peerEpoch and version."""
 _NOTIFICATION_28: Final = Struct(">iqqq")
 _NOTIFICATION_40: Final = Struct(">iqqqq")
 
 
 _IDENTITIES_MAX = 65536
 _IDENTITY_MAX: Final = 1 << 20
-"""Bytes. Apache's followers forward as many names as a client gives itself, each as long as a request may be."""
+"""The maximum bytes of identities. Apache's followers forward all that a client adds, each as long as a request."""
 
 
 def encode_initial_message(sid: int, address: str) -> bytes:
-    """What the dialling side of an election connection sends first; ``address`` is its own host:electionPort."""
+    """Return the first bytes that the dialler sends on the election port. ``address`` is its own host:electionPort."""
     raw = address.encode()
     return INITIAL_MESSAGE_HEADER.pack(INITIAL_MESSAGE_V1, sid, len(raw)) + raw
 
 
 def decode_initial_message(data: bytes) -> tuple[int, int] | None:
-    """(sid, bytes used), or None if more bytes are needed. Raises RemoteProtocolError."""
+    """Return the sid and the number of bytes consumed, or None if more bytes are needed. Raises RemoteProtocolError."""
     if len(data) < 8:
         return None
     protocol: int = LONG.unpack_from(data)[0]
     if protocol >= 0:
-        return protocol, 8  # a server older than 3.5 sends its sid alone
+        return protocol, 8  # a server older than 3.5 sends only its sid
     if protocol not in (INITIAL_MESSAGE_V1, INITIAL_MESSAGE_V2):
-        raise RemoteProtocolError(f"election greeting with unknown protocol {protocol}")
+        raise RemoteProtocolError(f"initial election message with unknown protocol {protocol}")
     if len(data) < INITIAL_MESSAGE_HEADER.size:
         return None
     _, sid, length = INITIAL_MESSAGE_HEADER.unpack_from(data)
     if not 0 < length <= ADDRESS_MAX:
-        raise RemoteProtocolError(f"election greeting with an address of {length} bytes, expected 1 to {ADDRESS_MAX}")
+        raise RemoteProtocolError(
+            f"initial election message with an address of {length} bytes, expected 1 to {ADDRESS_MAX}"
+        )
     if len(data) < INITIAL_MESSAGE_HEADER.size + length:
         return None
     return sid, INITIAL_MESSAGE_HEADER.size + length
 
 
 def encode_notification(n: Notification) -> bytes:
-    """With its length in front."""
+    """Encode a notification, with its length prefix."""
     vote = n.vote
     body = _NOTIFICATION.pack(n.state, vote.leader, vote.zxid, n.round, vote.epoch, n.version) + pack_buffer(n.config)
     return INT.pack(len(body)) + body
 
 
 def decode_notification(body: bytes) -> Notification:
-    """Raises RemoteProtocolError. Accepts the forms of older servers (28 bytes: no epoch; 40: no version)."""
+    """Decode a notification. Raises RemoteProtocolError.
+
+    It accepts the formats of older servers: 28 bytes (without an epoch) and 40 bytes (without a version).
+    """
     size = len(body)
     if size < _NOTIFICATION_28.size:
         raise RemoteProtocolError(f"notification of {size} bytes, expected at least {_NOTIFICATION_28.size}")
@@ -136,15 +143,15 @@ PROTOCOL_VERSION = 0x10000
 SNAPSHOT_SIGNATURE = pack_string("BenWasHere")
 
 _HEAD: Final = Struct(">iqi")
-"""type, zxid, length of data (-1: none)."""
+"""The type, the zxid, and the length of the data (-1 for null)."""
 _BARE: Final = Struct(">iqii")
 """A packet with neither data nor authinfo."""
 _BARE_SIZE: Final = 20
 _LOW_BYTE_AT: Final = 11
-"""Of the zxid in a packet."""
+"""The offset of the zxid's lowest byte in a packet."""
 _NULL: Final = INT.pack(-1)
 _LEARNER_INFO: Final = Struct(">qiq")
-"""sid, protocol version, configuration version."""
+"""The sid, the protocol version and the configuration version."""
 
 
 def _pack(type_: int, zxid: int, data: bytes) -> bytes:
@@ -152,7 +159,7 @@ def _pack(type_: int, zxid: int, data: bytes) -> bytes:
 
 
 def encode(message: Message) -> bytes:
-    """The packet or packets of a message. A Snap is only its packet; the stream and SNAPSHOT_SIGNATURE follow it."""
+    """Encode a message as one or more packets. After a Snap, the caller sends the stream and SNAPSHOT_SIGNATURE."""
     if isinstance(message, Proposals):
         encoded = message.encoded
         if encoded is None:
@@ -189,7 +196,7 @@ def encode(message: Message) -> bytes:
 
 
 def packet_count(message: Message) -> int:
-    """How many packets a message stands for."""
+    """Return the number of packets that a message represents."""
     if isinstance(message, Proposals):
         return len(message.entries)
     if isinstance(message, (Acks, Commits)):
@@ -198,7 +205,7 @@ def packet_count(message: Message) -> int:
 
 
 def _encode_run(type_: int, first: int, last: int) -> bytes:
-    """Packets without data for the zxids from ``first`` to ``last``."""
+    """Encode packets without data for the zxids from ``first`` to ``last``."""
     parts: list[bytes] = []
     while first <= last:
         low = first & 0xFF
@@ -210,7 +217,7 @@ def _encode_run(type_: int, first: int, last: int) -> bytes:
 
 @lru_cache(8)
 def _block(type_: int, first: int) -> bytes:
-    """The same for the 256 zxids that differ from ``first`` in the lowest byte alone."""
+    """Encode packets without data for the 256 zxids that differ from ``first`` only in the lowest byte."""
     block = bytearray(_BARE.pack(type_, first, -1, -1) * 0x100)
     block[_LOW_BYTE_AT::_BARE_SIZE] = bytes(range(0x100))
     return bytes(block)
@@ -253,13 +260,13 @@ def _pack_ids(ids: tuple[tuple[str, str], ...]) -> bytes:
 
 _PACKED_IDS_MAX: Final = 1024
 _packed_ids: Final[dict[tuple[tuple[str, str], ...], bytes]] = {}
-"""Most requests come from few clients: their identities are packed once."""
+"""A cache of packed identities, because most requests come from few clients."""
 
 
 class SnapshotParser(Protocol):
-    """Takes the stream that follows a SNAP packet, in pieces; raises RemoteProtocolError.
+    """Consumes the stream after a SNAP packet, in pieces. ``feed`` raises RemoteProtocolError.
 
-    ``leftover``: what came after the stream's end, empty until ``done``.
+    ``leftover`` holds the bytes after the end of the stream, and is empty until ``done``.
     """
 
     done: bool
@@ -269,32 +276,36 @@ class SnapshotParser(Protocol):
 
 
 class PacketDecoder:
-    """Bytes of one quorum-port connection to messages; runs of like packets come as one message.
+    """Decodes the bytes of one quorum-port connection. Consecutive packets of the same type become one message.
 
-    A SNAP packet is followed by the service's stream: ``snapshot_parser`` makes the parser for it, and the Snap message
-    (its ``snapshot`` is that parser) comes out when stream and signature are complete.
+    The service's stream follows a SNAP packet, and ``snapshot_parser`` creates the parser for it. The Snap message,
+    with that parser as its ``snapshot``, is returned when the stream and the signature are complete.
     """
 
     def __init__(self, snapshot_parser: Callable[[], SnapshotParser] | None, max_data: int) -> None:
-        """``max_data``: bytes that one packet's data may have at most. No parser: the peer may send no SNAP."""
+        """Create a decoder. ``max_data`` limits the data bytes of one packet. Without a parser, SNAP is rejected."""
         self._new_parser = snapshot_parser
         self._max_data = max_data
         self._buffer = b""
         self._more: list[bytes] = []
-        """What came after ``_buffer`` of the same packet, while its end is known and still to come."""
+        """The further pieces of the incomplete packet in ``_buffer``, once its length is known."""
         self._missing = 0
-        """Bytes up to that end."""
+        """The number of bytes that this packet still lacks."""
         self._parser: SnapshotParser | None = None
         self._snap_zxid = 0
         self._ids_raw = b"\xfe"
-        """The authinfo last decoded, as bytes (at first what none begins with); requests of one client repeat it."""
+        """The raw bytes of the last authinfo, which a client's requests repeat. The initial value matches no
+        authinfo.
+        """
         self._ids: tuple[tuple[str, str], ...] = ()
         self.packets = 0
-        """Decoded so far; a message can stand for many."""
+        """The number of packets decoded so far. One message can represent many."""
         self.requests = 0
 
     def feed(self, data: bytes) -> list[Packet]:
-        """Messages completed by ``data``. Raises RemoteProtocolError; the connection must be closed then."""
+        """Return the messages that ``data`` completes. Raises RemoteProtocolError; the connection must then be
+        closed.
+        """
         out: list[Packet] = []
         if self._missing:
             self._more.append(data)
@@ -317,7 +328,7 @@ class PacketDecoder:
 
     @property
     def buffered(self) -> int:
-        """Bytes of a packet that is not all there."""
+        """The number of buffered bytes of an incomplete packet."""
         return len(self._buffer) + sum(map(len, self._more))
 
     def _signature(self, data: bytes, out: list[Packet]) -> bytes:
@@ -332,7 +343,7 @@ class PacketDecoder:
         return data[size:]
 
     def _packets(self, data: bytes, out: list[Packet]) -> bytes:
-        """Decode whole packets; keeps the rest, or returns it if a snapshot stream starts there."""
+        """Decode the complete packets. Buffer the remaining bytes, or return them if they start a snapshot stream."""
         offset, end = 0, len(data)
         self._buffer = b""
         while end - offset >= 20:
@@ -386,7 +397,7 @@ class PacketDecoder:
         return b""
 
     def _identities(self, data: bytes, offset: int) -> tuple[tuple[tuple[str, str], ...], int] | None:
-        """The authinfo vector and where it ends; None if it is not all there."""
+        """Return the authinfo vector and its end offset, or None if it is incomplete."""
         count: int = INT.unpack_from(data, offset)[0]
         if not 0 <= count <= _IDENTITIES_MAX:
             raise RemoteProtocolError(f"packet with {count} identities")
@@ -409,9 +420,12 @@ class PacketDecoder:
         return tuple(zip(fields[::2], fields[1::2], strict=True)), offset
 
     def _add_run(self, out: list[Packet], type_: int, zxid: int, data: bytes, offset: int) -> int:
-        """An ACK or COMMIT that ends at ``offset``, and those right behind it for the zxids that follow; where they end."""
+        """Add the ACK or COMMIT that ends at ``offset``, and those that follow with consecutive zxids.
+
+        Return their end.
+        """
         first = zxid
-        # mostly the run is all that has come; else its end is found by halving
+        # Usually the run covers all received bytes. Otherwise, find its end by halving the step.
         step = 0x100
         while more := min(step, min((len(data) - offset) // _BARE_SIZE, LAST_COUNTER - (zxid & LAST_COUNTER))):
             end = offset + more * _BARE_SIZE
@@ -447,7 +461,7 @@ def _entry(zxid: int, payload: bytes | None) -> ZabEntry:
 
 
 def _decode_rare(type_: int, zxid: int, data: bytes | None) -> Packet:
-    # COMMIT and INFORM of a reconfig begin with the sid of a suggested leader. The service judges the transaction.
+    # The COMMIT and INFORM of a reconfig start with the sid of a suggested leader. The service checks the transaction.
     if type_ == COMMITANDACTIVATE:
         return Commits(zxid, zxid)
     if type_ == INFORMANDACTIVATE:
@@ -460,7 +474,7 @@ def _decode_rare(type_: int, zxid: int, data: bytes | None) -> Packet:
         version = reader.int32() if reader.remaining() >= 4 else 0
         if version < PROTOCOL_VERSION:
             raise RemoteProtocolError(
-                f"learner {sid} speaks quorum protocol {version:#x}, expected {PROTOCOL_VERSION:#x}"
+                f"learner {sid} uses quorum protocol {version:#x}, expected {PROTOCOL_VERSION:#x}"
             )
         config_version = reader.int64() if reader.remaining() >= 8 else 0
         return FollowerInfo(sid, epoch_of(zxid), type_ == OBSERVERINFO, config_version)

@@ -1,7 +1,7 @@
-"""The admin server's commands: what the four-letter words tell, as JSON over HTTP (server/admin/Commands.java).
+"""The AdminServer's commands: the data of the four-letter words, as JSON over HTTP (server/admin/Commands.java).
 
-Field names are Apache ZooKeeper 3.8's; so is the habit of answering 200 with an ``error`` field. ``/metrics`` is served
-at the same port. Commands that change something take GET, as in 3.8.
+As in Apache ZooKeeper 3.8, errors have status 200 and an ``error`` field, and commands that change state use GET. The
+field names are also those of 3.8. ``/metrics`` is served on the same port.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from quorate.zookeeper.server.status import VERSION, ConnectionInfo, EnsembleMem
 COMMAND_URL = "/commands"
 
 Arguments = Callable[[str], str | None]
-"""The value of a query argument, None if it is not given."""
+"""A function that returns the value of a query parameter, or None if it is absent."""
 
 Fields = dict[str, object]
 
@@ -26,7 +26,7 @@ def _nothing(name: str) -> None:
 
 
 def run(view: MemberView, name: str, arguments: Arguments = _nothing) -> Fields:
-    """The answer of the command ``name`` (or one of its short names), with ``command`` and ``error`` in it."""
+    """Run the command with this name or alias. Return its fields, including ``command`` and ``error``."""
     primary = _ALIASES.get(name, name)
     command = COMMANDS.get(primary)
     if command is None:
@@ -61,7 +61,7 @@ class AdminCommands:
         return json_response(run(self._view, name, request.argument))
 
     def changes(self, request: Request) -> bool:
-        """Whether the request is for a command that changes something."""
+        """Return whether the request is for a command that changes state."""
         name = request.path[len(self._url) + 1 :]
         return _ALIASES.get(name, name) in _CHANGES
 
@@ -362,7 +362,7 @@ def _own(view: MemberView) -> EnsembleMember | None:
 
 
 def _addresses(address: tuple[str, int]) -> Fields:
-    """Apache's MultipleAddresses without the fields for which it would probe the address."""
+    """Return Apache's MultipleAddresses, without the fields that require probing the address."""
     text = _address(address)
     return {
         "empty": False,
@@ -440,4 +440,4 @@ _ALIASES = {
 }
 
 _ALWAYS = frozenset({"environment", "get_trace_mask", "set_trace_mask", "system_properties", "zabstate"})
-"""Commands that a member answers while it is not serving."""
+"""The commands that work while the member is not serving."""

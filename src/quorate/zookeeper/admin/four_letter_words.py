@@ -1,7 +1,7 @@
-"""The four-letter words: a client sends four bytes instead of a frame's length, gets text, and is hung up on.
+"""The four-letter words: a client sends four bytes in place of a frame length, gets text, and is disconnected.
 
-Layouts are those of Apache ZooKeeper 3.8 (server/command), because programs read them. What Apache prints in the order
-of its hash tables comes sorted here.
+Programs parse the output, so the layouts are those of Apache ZooKeeper 3.8 (server/command). Lists that Apache prints
+in hash order are sorted here.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -13,7 +13,7 @@ from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
 
 _MASK_BYTES = 8
-"""stmk's argument; the other words stand alone, and what follows them is ignored."""
+"""The size of stmk's argument. The other words have no argument, and any bytes after them are ignored."""
 
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests"
 
@@ -26,7 +26,7 @@ JAVA_PROPERTIES = (
     "java.io.tmpdir",
     "java.compiler",
 )
-"""Names envi always has; Apache, too, says <NA> of one without a value."""
+"""The properties that envi always lists. Like Apache, it prints <NA> for a property without a value."""
 
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -36,9 +36,14 @@ _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct",
 def execute(
     word: bytes, view: MemberView, whitelist: Set[str], argument: bytes = b"", secure: bool = False
 ) -> bytes | None:
-    """The answer to ``word``, a key of FOUR_LETTER_WORDS; None if ``argument``, what followed it so far, is not all it needs.
+    """Run a four-letter word. Return its output, or None if its argument is still incomplete.
 
-    ``secure``: it came by the port with TLS. Words that list connections list those of the port that they came by.
+    Args:
+        word: One of FOUR_LETTER_WORDS.
+        view: The member to report on.
+        whitelist: The words that are enabled.
+        argument: The bytes received after the word so far.
+        secure: Whether the word arrived on the TLS port. Lists of connections show only those of the same port.
     """
     name = word.decode("ascii")
     if name not in whitelist:
@@ -81,7 +86,7 @@ def _conf(view: MemberView) -> str:
         if member.sid == config.server_id:
             lines += [f"electionPort={member.election[1]}", f"quorumPort={member.quorum[1]}"]
     lines += [f"peerType={int(config.observer)}", "membership: "]
-    # the membership ends without a newline
+    # The membership has no final newline.
     return _text(lines) + view.membership()
 
 
@@ -90,7 +95,7 @@ def _dirs(view: MemberView) -> str:
 
 
 def environment(view: MemberView) -> list[tuple[str, str]]:
-    """What envi shows: the version first, where clients look for it."""
+    """Return the entries of envi. The version comes first, where clients expect it."""
     own = list(view.environment())
     java = [(name, "<NA>") for name in JAVA_PROPERTIES]
     return [("zookeeper.version", VERSION), *own[:1], *java, *own[1:]]
@@ -274,7 +279,7 @@ def _signed(value: int) -> int:
 
 
 def _hex(value: int) -> str:
-    """As Java prints a long: the two's complement, without leading zeros."""
+    """Format a long as Java does: in two's complement, without leading zeros."""
     return f"0x{_unsigned(value):x}"
 
 
@@ -288,7 +293,7 @@ def _address(address: tuple[str, int]) -> str:
 
 
 def java_date(wall_ms: int) -> str:
-    """As java.util.Date prints itself in UTC: ``Mon Nov 23 10:42:04 UTC 2026``."""
+    """Format a time as java.util.Date does in UTC: ``Mon Nov 23 10:42:04 UTC 2026``."""
     days, seconds = divmod(wall_ms // 1000, 86400)
     day = date.fromordinal(_EPOCH_DAY + days)
     hours, rest = divmod(seconds, 3600)
@@ -316,10 +321,10 @@ _HANDLERS: dict[bytes, Callable[[MemberView], str]] = {
     b"wchp": _wchp,
     b"wchs": _wchs,
 }
-"""Every word, and what it shows of a serving member. A connection's first four bytes are looked up here."""
+"""The function that produces the output of each word on a serving member."""
 
 _LISTS: dict[bytes, Callable[[MemberView, bool], str]] = {b"cons": _cons, b"stat": _stat}
-"""Words that list connections."""
+"""The words that list connections."""
 
 _WHEN_NOT_SERVING: dict[bytes, Callable[[MemberView], str]] = {
     b"envi": _envi,

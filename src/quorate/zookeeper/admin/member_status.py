@@ -1,4 +1,4 @@
-"""A member as reports see it: the :class:`quorate.zookeeper.server.status.MemberView` of a running :class:`ZooKeeperMember`."""
+"""The :class:`quorate.zookeeper.server.status.MemberView` of a running :class:`ZooKeeperMember`."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -24,7 +24,7 @@ from quorate.zookeeper.tree.digest import DIGEST_VERSION
 
 
 class MemberStatus:
-    """Implements MemberView."""
+    """The implementation of MemberView, which documents the methods."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class MemberStatus:
         usage: Callable[[], ProcessUsage],
         host_environment: Callable[[], list[tuple[str, str]]],
     ) -> None:
-        """``initial``: the text of the configuration file; ``properties``: its keys as Java properties."""
+        """Create the view. ``initial`` is the text of zoo.cfg, and ``properties`` has its keys as Java properties."""
         self.trace_mask = 306
         self._member: ZooKeeperMember | None = None
         self._file = config
@@ -44,7 +44,7 @@ class MemberStatus:
         self._host_environment = host_environment
 
     def attach(self, member: ZooKeeperMember) -> None:
-        """The member exists now; nothing may be asked before."""
+        """Set the member to report on. Call it before any other method."""
         self._member = member
 
     @property
@@ -52,7 +52,7 @@ class MemberStatus:
         assert self._member is not None
         return self._member
 
-    # ---- always answered
+    # ---- available while not serving
 
     @property
     def serving(self) -> bool:
@@ -127,7 +127,7 @@ class MemberStatus:
     # ---- the tree
 
     def last_zxid(self) -> int:
-        """In an epoch without transactions its zero, as an Apache leader shows it."""
+        """Return the last applied zxid, or counter 0 of an epoch without transactions, as an Apache leader does."""
         member = self.member
         applied = member.server.tree.last_zxid
         return (
@@ -238,7 +238,7 @@ class MemberStatus:
         host = next((server.quorum.host for server in self._file.servers if server.id == sid), "")
         return sid, host
 
-    # ---- asked of a leader only
+    # ---- leader only
 
     def learners(self) -> Sequence[LearnerInfo]:
         member = self.member

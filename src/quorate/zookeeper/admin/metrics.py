@@ -1,9 +1,9 @@
-"""The member's metrics: the values mntr and the admin server show, and Prometheus' text exposition of them.
+"""The member's metrics, for mntr, the AdminServer and Prometheus.
 
-Names are Apache's wherever it has one: gauges as ZooKeeperServer.registerMetrics and LeaderZooKeeperServer's name them,
-counters and summaries as ServerMetrics.java does. Apache's Prometheus provider names a counter without ``_total``; so do
-we, and call it untyped, because the text format wants that ending of a counter. What Apache does not have starts with
-``quorate_``; process metrics have the names every Prometheus client gives them.
+The names are Apache ZooKeeper's where it has them: gauges from registerMetrics in ZooKeeperServer and
+LeaderZooKeeperServer, and counters and summaries from ServerMetrics.java. Apache's Prometheus provider omits the
+``_total`` suffix that the text format requires of counters, so these are exported as untyped. Our own metrics start
+with ``quorate_``, and process metrics have the standard Prometheus names.
 """
 
 from collections.abc import Iterator
@@ -24,11 +24,11 @@ PEER_STATES = {
 Number = int | float
 
 _SCRAPED_QUANTILES = sorted({0.9, *QUANTILES})
-"""Apache's Prometheus provider has 0.5, 0.9 and 0.99; mntr has QUANTILES."""
+"""The exported quantiles: those of Apache's Prometheus provider (0.5, 0.9, 0.99) and those of mntr."""
 
 
 def gauges(view: MemberView) -> list[tuple[str, Number]]:
-    """Values of the moment, by Apache's names; the view must be serving."""
+    """Return the current gauges under Apache's names. The member must be serving."""
     stats = view.stats
     process = view.process()
     response = stats.client_response_size
@@ -88,7 +88,10 @@ def _leader_gauges(view: MemberView, voters: set[int]) -> list[tuple[str, Number
 
 
 def monitor(view: MemberView) -> list[tuple[str, Number | str]]:
-    """What mntr shows, without its prefix, in its order; the view must be serving. Never NaN: parsers break on it."""
+    """Return the lines of mntr in order, without the prefix. The member must be serving.
+
+    No value is NaN, which would break parsers.
+    """
     values: list[tuple[str, Number | str]] = [("version", VERSION), ("server_state", view.role.value)]
     if view.phase is not None:
         values.append(("peer_state", f"{PEER_STATES.get(view.role, view.role.value)} - {view.phase.value}"))
@@ -110,13 +113,13 @@ def _monitor_summary(summary: Summary) -> list[tuple[str, Number]]:
         (f"sum_{name}", int(histogram.total * scale)),
     ]
     if scale == MILLISECONDS:
-        # 0.999 is p999
+        # 0.999 becomes p999.
         values += [(f"p{str(q)[2:].ljust(2, '0')}_{name}", int(histogram.quantile(q) * scale)) for q in QUANTILES]
     return values
 
 
 class _MemberCollector:
-    """Makes the metric families of one scrape."""
+    """Creates the metric families of one scrape."""
 
     def __init__(self, view: MemberView) -> None:
         self._view = view
@@ -162,7 +165,7 @@ def _summary_family(summary: Summary) -> Family:
     name, histogram, scale = summary
     samples: list[tuple[str, Number]] = []
     for quantile in _SCRAPED_QUANTILES:
-        # Prometheus says NaN of a quantile of nothing
+        # In Prometheus, a quantile without samples is NaN.
         value = histogram.quantile(quantile) * scale if histogram.count else float("nan")
         samples.append((labels(quantile=quantile), value))
     samples += [("_count", histogram.count), ("_sum", histogram.total * scale)]
@@ -170,12 +173,12 @@ def _summary_family(summary: Summary) -> Family:
 
 
 def exposition(view: MemberView) -> bytes:
-    """The scrape in Prometheus' text format, of CONTENT_TYPE. A member that is not serving shows what it counts."""
+    """Return the metrics in Prometheus' text format. A member that is not serving omits the state gauges."""
     return encode(_MemberCollector(view).collect())
 
 
 class MetricsEndpoint:
-    """The router of a port that serves nothing but /metrics (metricsProvider.httpPort)."""
+    """The router of a port that serves only /metrics (metricsProvider.httpPort)."""
 
     def __init__(self, view: MemberView) -> None:
         self._view = view

@@ -1,4 +1,7 @@
-"""A client for ZooKeeper's protocol, for Apache's servers and ours: ``requests`` makes the requests, ``session`` is the core, ``connection`` runs it."""
+"""A ZooKeeper client, for Apache's servers and ours.
+
+``requests`` builds requests, ``session`` is the I/O-free core, and ``connection`` connects it to the servers.
+"""
 
 from quorate.zookeeper.client.connection import Client
 from quorate.zookeeper.client.requests import Reply, Request, Stat, WatchedEvent

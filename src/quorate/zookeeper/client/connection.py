@@ -1,4 +1,4 @@
-"""Runs a client's session in an environment: it connects to one server after the other to keep the session alive."""
+"""Runs a client session in an environment, and reconnects to the servers in turn to keep the session alive."""
 
 from collections.abc import Callable, Sequence
 
@@ -12,13 +12,19 @@ _BACK_OFF_MAX = 1000 * MILLISECOND
 
 
 def _ignore(_: object) -> None:
-    """The default for callbacks that the caller does not need."""
+    """Do nothing. This is the default callback."""
 
 
 class Client(BaseHandler):
-    """``servers`` are pairs of host and port. ``watcher`` hears of watches and of the session's state. The rest is as in ``ClientSession``.
+    """A ZooKeeper client with one connection at a time. All calls and callbacks run on the environment's thread.
 
-    All calls and callbacks are on the environment's thread. The client is the handler of its connection, of which it has one at a time.
+    Args:
+        environment: The event loop and the network.
+        servers: The (host, port) of each server.
+        watcher: Called with each watch event and each change of the session's state.
+        timeout_ms: The requested session timeout.
+        credentials: Pairs such as ``("digest", b"user:password")``. The scheme ``sasl`` logs in with DIGEST-MD5.
+        max_buffer: The servers' ``jute.maxbuffer``, in bytes.
     """
 
     def __init__(
@@ -33,18 +39,18 @@ class Client(BaseHandler):
     ) -> None:
         self.session = ClientSession(timeout_ms, self._handle_event, environment.random, credentials, max_buffer)
         self.servers = environment.random.sample(servers, len(servers))
-        """In the order in which they are tried."""
+        """The servers, in the order in which they are tried."""
         self.next_server = 0
         self._environment = environment
         self._watcher = watcher
         self._connection: Connection | None = None
         self._timer: Timer | None = None
-        """Of the next ping, or of the next attempt to connect."""
+        """The timer of the next ping or the next connection attempt."""
         self._rounds = 0
-        """How often all servers were tried in vain."""
+        """The number of rounds in which every server failed."""
         self._stopped = False
         self._flushing = False
-        """Soon it is written what was asked."""
+        """True while a flush of the queued requests is scheduled."""
 
     @property
     def ready(self) -> bool:
@@ -52,7 +58,7 @@ class Client(BaseHandler):
         return self.session.ready
 
     def start(self) -> None:
-        """Connect, and again whenever the connection is lost."""
+        """Connect, and reconnect whenever the connection is lost."""
         self._timer = None
         host, port = self.servers[self.next_server]
         self.next_server = (self.next_server + 1) % len(self.servers)
@@ -60,10 +66,19 @@ class Client(BaseHandler):
         self._environment.connect(host, port, self, timeout_ms)
 
     def send(self, request: Request, done: Done) -> None:
-        """Send the request; ``done`` is called once, with the reply. Raises Unsent."""
+        """Send a request.
+
+        Args:
+            request: A request from a function in ``requests``.
+            done: Called once, with the reply. It must not raise.
+
+        Raises:
+            UnsentError: The client is not connected, the request is too large, or too many requests or watches are
+                outstanding.
+        """
         self.session.send(request, done, self._environment.now())
         if not self._flushing:
-            # one write for all requests of a turn
+            # Use one write for all requests of this loop iteration.
             self._flushing = True
             self._environment.call_soon(self._flush)
 
@@ -71,7 +86,10 @@ class Client(BaseHandler):
     """An alias of :meth:`send`, under the name that was documented first."""
 
     def stop(self) -> None:
-        """Close the session and the connection; ``watcher`` then hears of KeeperState.CLOSED. A session that has no connection is left to expire."""
+        """Close the session and the connection. The watcher then gets KeeperState.CLOSED.
+
+        A session without a connection is left to expire.
+        """
         if self._stopped:
             return
         self._stopped = True
@@ -88,7 +106,7 @@ class Client(BaseHandler):
         self._watcher(WatchedEvent(Event.NONE, KeeperState.CLOSED))
 
     def pause(self) -> int:
-        """Nanoseconds to the next attempt to connect."""
+        """Return the delay before the next connection attempt, in nanoseconds."""
         if self.next_server:
             return MILLISECOND
         self._rounds += 1

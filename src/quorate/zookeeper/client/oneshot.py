@@ -1,4 +1,4 @@
-"""A session for a few requests: for commands and tests, which ask and leave."""
+"""A short-lived session for a few requests, used by commands and tests."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -19,9 +19,17 @@ async def session(
     password: bytes = b"",
     credentials: Sequence[tuple[str, bytes]] = (),
 ) -> AsyncIterator[Client]:
-    """A client that is connected to one of ``hosts`` (``host:port,…``); the session of another client if it is named. The session ends with the block.
+    """Yield a connected client, and close its session on exit. It waits for a server without a timeout.
 
-    Raises QuorateError if the named session has ended, or the ``credentials`` are refused. Waits for a member without limit.
+    Args:
+        env: The event loop and the network.
+        hosts: The servers, as ``host:port,...``.
+        id: The id of an existing session to take over, or 0 for a new session.
+        password: The password of that session.
+        credentials: See :class:`Client`.
+
+    Raises:
+        QuorateError: The existing session has ended, or the credentials are rejected.
     """
     loop = asyncio.get_running_loop()
     connected: asyncio.Future[None] = loop.create_future()
@@ -51,7 +59,7 @@ async def session(
 
 
 async def send_all(client: Client, batch: Sequence[requests.Request]) -> list[Reply]:
-    """The replies to requests that are sent at once."""
+    """Send the requests in a pipeline, and return their replies in order."""
     loop = asyncio.get_running_loop()
     replies: list[asyncio.Future[Reply]] = [loop.create_future() for _ in batch]
     for request, reply in zip(batch, replies, strict=True):

@@ -1,13 +1,13 @@
-"""A client's requests and what their replies say (zookeeper.jute, module proto).
+"""A client's requests and their replies (zookeeper.jute, module proto).
 
-Each function makes one :class:`Request`. The value of its :class:`Reply`, if the code is 0:
+Each function builds one :class:`Request`. If the code of its :class:`Reply` is 0, the reply's value is:
 
-    create                       the path, with its number if it is sequential
+    create                       the path, with its sequence number if it is sequential
     get_data                     (data, Stat)
     set_data                     Stat
-    exists                       Stat, or None if there is no such node
+    exists                       Stat, or None if the node does not exist
     get_children                 (names, Stat)
-    multi                        a value for each of its operations
+    multi                        a list with the value of each operation
     delete, check, sync, CLOSE,
     add_watch                    None
 """
@@ -32,15 +32,15 @@ from quorate.zookeeper.protocol.constants import (
 )
 
 HEADER: Final = Struct(">iqi")
-"""Of a reply: xid, zxid, error."""
+"""The ReplyHeader: xid, zxid, error."""
 _STAT = Struct(">qqqqiiiqiiq")
 _PART = Struct(">i?i")
-"""Before each operation of a multi and each of its results: type, done, error."""
+"""The MultiHeader before each operation and each result of a multi: type, done, error."""
 _END_OF_PARTS = _PART.pack(-1, True, -1)
 
 
 class Stat(NamedTuple):
-    """What the ensemble keeps about a node. Times are milliseconds since the Unix epoch."""
+    """The metadata of a znode. Times are in milliseconds since the Unix epoch."""
 
     czxid: int
     mzxid: int
@@ -56,7 +56,7 @@ class Stat(NamedTuple):
 
 
 class WatchedEvent(NamedTuple):
-    """A watch that fired, or a change of the session's state: then ``type`` is Event.NONE and there is no path."""
+    """A triggered watch, or a change of the session's state, which has type Event.NONE and no path."""
 
     type: int
     state: int
@@ -64,10 +64,14 @@ class WatchedEvent(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """``code`` is 0 if the request was carried out, and ZooKeeper's error (``constants.Code``) if it was refused.
+    """The outcome of a request.
 
-    Code.CONNECTION_LOSS is neither: the connection broke before the answer came, and the request may have been carried out.
-    ``value`` of a multi that was refused: a code for each operation. ``code`` is then that of the operation to blame.
+    Attributes:
+        code: 0 on success, or the error (``constants.Code``) if the request was rejected. Code.CONNECTION_LOSS means
+            that the connection broke before the reply, so the request may or may not have been executed.
+        zxid: The zxid in the reply's header, or -1 if there was no reply.
+        value: The result; see the module docstring. For a failed multi it is the code of each operation, and ``code``
+            is that of the operation that failed.
     """
 
     code: int
@@ -76,12 +80,12 @@ class Reply(NamedTuple):
 
     @property
     def unknown(self) -> bool:
-        """Whether the request was carried out is not known."""
+        """Whether it is unknown if the request was executed."""
         return self.code == Code.CONNECTION_LOSS
 
 
 class Request:
-    """``watch``: the session hears of the next change of what this reads, or of every change if it is add_watch."""
+    """An encoded request. If ``watch`` is true, it sets a one-time watch, or a persistent one for add_watch."""
 
     __slots__ = ("body", "op", "path", "recursive", "watch")
 
@@ -91,7 +95,7 @@ class Request:
         self.body = body
         self.watch = watch
         self.recursive = recursive
-        """It watches everything below its path as well."""
+        """True if the watch also covers all descendants of the path."""
 
     def reply(self, frame: bytes) -> Reply:
         """Decode the reply in ``frame``. Raises RemoteProtocolError or struct.error."""
@@ -115,6 +119,17 @@ def create(
     container: bool = False,
     ttl_ms: int = 0,
 ) -> Request:
+    """Create a znode.
+
+    Args:
+        path: The node's path, or its prefix if the node is sequential.
+        data: The node's data.
+        acl: The node's ACL. By default, every client has all permissions.
+        ephemeral: Delete the node when the session ends. Ignored for container and TTL nodes.
+        sequential: Append a sequence number to the path. Ignored for container nodes.
+        container: Delete the node after its last child is deleted. Ignored for TTL nodes.
+        ttl_ms: If not 0, delete the node when it has no children and was not modified for this long.
+    """
     head = pack_string(path) + pack_buffer(data) + pack_acl(acl)
     if ttl_ms:
         flags = PERSISTENT_SEQUENTIAL_WITH_TTL if sequential else PERSISTENT_WITH_TTL
@@ -126,53 +141,61 @@ def create(
 
 
 def delete(path: str, version: int = -1) -> Request:
+    """Delete a znode that has no children, if it has this version. Version -1 matches any version."""
     return Request(Op.DELETE, path, pack_string(path) + INT.pack(version))
 
 
 def set_data(path: str, data: bytes, version: int = -1) -> Request:
+    """Replace a znode's data, if it has this version. Version -1 matches any version."""
     return Request(Op.SET_DATA, path, pack_string(path) + pack_buffer(data) + INT.pack(version))
 
 
 def check(path: str, version: int = -1) -> Request:
-    """Only in a multi: refuse it unless the node exists and has this version."""
+    """Make the enclosing multi fail unless the node exists and has this version. It is valid only in a multi."""
     return Request(Op.CHECK, path, pack_string(path) + INT.pack(version))
 
 
 def multi(operations: Sequence[Request]) -> Request:
-    """Carry out all of these creates, deletes, set_datas and checks, or none."""
+    """Execute these create, delete, set_data and check requests atomically."""
     parts = [_PART.pack(operation.op, False, -1) + operation.body for operation in operations]
     return Request(Op.MULTI, "", b"".join(parts) + _END_OF_PARTS)
 
 
 def get_data(path: str, watch: bool = False) -> Request:
+    """Read a znode's data and Stat. With ``watch``, also watch for its next change or its deletion."""
     return Request(Op.GET_DATA, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
 def exists(path: str, watch: bool = False) -> Request:
+    """Read a znode's Stat, if it exists. With ``watch``, also watch for its creation, next change or deletion."""
     return Request(Op.EXISTS, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
 def get_children(path: str, watch: bool = False) -> Request:
+    """List a znode's children. With ``watch``, also watch for the next change of the list, or the node's deletion."""
     return Request(Op.GET_CHILDREN2, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
 def add_watch(path: str, recursive: bool = False) -> Request:
-    """Hear of every change of the node and of its list of children, until the session ends. ``recursive``: of every node that is created, changed or deleted
-    at the path or below it, and of no lists of children. Changes while the session has no connection are not told later."""
+    """Set a persistent watch on a node and its list of children, which lasts until the session ends.
+
+    With ``recursive``, the watch reports every node that is created, changed or deleted at or below the path, but no
+    changes of child lists. Changes that happen while the session is disconnected are not reported.
+    """
     return Request(Op.ADD_WATCH, path, pack_string(path) + INT.pack(recursive), True, recursive)
 
 
 def sync(path: str) -> Request:
-    """What is read after it shows every write that was acknowledged before it."""
+    """Make later reads see every write that was acknowledged before this request."""
     return Request(Op.SYNC, path, pack_string(path))
 
 
 CLOSE: Final = Request(Op.CLOSE_SESSION, "", b"")
-"""End the session, and with it its ephemeral nodes. The client begins another one, unless it was stopped."""
+"""The request that ends the session and deletes its ephemeral nodes. A running client then starts a new session."""
 
 
 def read_event(frame: bytes) -> WatchedEvent:
-    """A watch's event. Raises RemoteProtocolError."""
+    """Decode a watch event. Raises RemoteProtocolError."""
     reader = Reader(frame, HEADER.size)
     kind, state, path = reader.int32(), reader.int32(), reader.text()
     if not Event.CREATED <= kind <= Event.CHILDREN_CHANGED:
@@ -181,6 +204,7 @@ def read_event(frame: bytes) -> WatchedEvent:
 
 
 def unpack_stat(data: bytes, offset: int = 0) -> Stat:
+    """Decode the Stat at ``offset``."""
     return Stat(*_STAT.unpack_from(data, offset))
 
 
@@ -205,7 +229,7 @@ def _value(op: int, reader: Reader) -> Any:
 
 
 def _results(reader: Reader) -> tuple[bool, list[Any]]:
-    """Of a multi: whether it was done, and the values, or else the codes."""
+    """Decode the results of a multi. Return whether it succeeded, and its values or else its error codes."""
     refused = False
     results: list[Any] = []
     while True:

@@ -1,10 +1,11 @@
-"""A client's session without I/O: bytes and time come in, bytes and calls go out (ClientCnxn.java).
+"""A client session without I/O (ClientCnxn.java). It takes bytes and the time, and produces bytes and callbacks.
 
-The session outlives its connections. On each one it names the last zxid that it has seen, so that no member shows it an older
-state, authenticates, and sets its watches again before anything else is asked. It pings after a third of the timeout without a request,
-and gives a member up that is silent for two thirds.
+The session outlives its connections. On each connection it first sends the last zxid that it has seen, so that no
+server shows it an older state. It then authenticates and restores its watches before any other request. It pings after
+a third of the timeout without a request, and abandons a server that is silent for two thirds.
 
-Replies come in the order of the requests. Any other bytes of a server raise RemoteProtocolError; the connection is then of no more use.
+Replies arrive in the order of the requests. Any other data from the server raises RemoteProtocolError, and the
+connection must then be closed.
 """
 
 import struct
@@ -33,39 +34,35 @@ from quorate.zookeeper.protocol.constants import (
 from quorate.zookeeper.protocol.handshake import NO_PASSWORD, SASL_SERVICE
 
 MAX_BUFFER: Final = 0xFFFFF
-"""Bytes of a request; jute.maxbuffer of servers that do not set it."""
+"""The maximum size of a request in bytes: the default of jute.maxbuffer."""
 _SASL: Final = "sasl"
 _REPLY_FACTOR = 4
-"""A list of children may be longer than any request."""
+"""Replies may be this many times larger than requests, because a list of children can be long."""
 OPEN_BYTES_MAX: Final = 16 << 20
-"""Of all requests that wait for their replies."""
+"""The maximum total size of the outstanding requests."""
 _REQUEST_BYTES = 256
-"""What an open request takes besides its body."""
+"""The memory that an outstanding request uses in addition to its body."""
 WATCHES_MAX: Final = 100_000
 _LATE: Final = 100 * MILLISECOND
-"""A tick that comes so much later than asked for shows that this process stood still."""
+"""A tick that is this late shows that the process was paused."""
 
 _LAST_XID = (1 << 31) - 1
 _CONNECT = Struct(">iqiq")
-"""protocol, last zxid seen, timeout in ms, session"""
+"""The start of a ConnectRequest: protocol version, last zxid seen, timeout in ms, session id."""
 _CONNECT_RESPONSE = Struct(">iiq")
-"""protocol, timeout in ms, session"""
+"""The start of a ConnectResponse: protocol version, timeout in ms, session id."""
 _REQUEST = Struct(">ii")
-"""xid, type"""
+"""The RequestHeader: xid, type."""
 
 Done = Callable[[Reply], None]
 
 
 class UnsentError(QuorateError):
-    """The request was not sent, so that it is not carried out."""
+    """The request was not sent, so it was certainly not executed."""
 
 
 class ClientSession:
-    """``watcher`` hears of watches and of the session's state. ``credentials`` are pairs like ``("digest", b"user:password")``; with the scheme
-    ``sasl`` the client logs in by SASL (DIGEST-MD5).
-
-    ``max_buffer``: jute.maxbuffer of the servers. What is to be sent is added to ``out``.
-    """
+    """The state of one session. It appends the bytes to send to ``out``. See ``Client`` for the arguments."""
 
     def __init__(
         self,
@@ -77,55 +74,55 @@ class ClientSession:
     ) -> None:
         self.out: list[bytes] = []
         self.over = False
-        """The connection is of no more use, and to be closed."""
+        """True if the connection is unusable and must be closed."""
         self.xid = 0
-        """The number of the latest request."""
+        """The xid of the latest request."""
         self._watcher = watcher
         self._credentials = [(scheme, secret) for scheme, secret in credentials if scheme != _SASL]
         self._users = [secret.decode().partition(":")[::2] for scheme, secret in credentials if scheme == _SASL]
         self._random = random
         self._logins: list[DigestClient] = []
-        """Those by SASL that are not over on this connection. Until they are, nothing else is sent."""
+        """The SASL logins that are incomplete on this connection. Nothing else is sent until they finish."""
         self._max_buffer = max_buffer
         self._wanted_timeout_ms = timeout_ms
         self._established = False
         self._open: deque[tuple[int, Request, Done]] = deque()
         self._open_bytes = 0
         self._unset_watches = 0
-        """Requests to set watches again that were not answered yet."""
+        """The number of setWatches requests without a reply."""
         self._buffer = b""
         self._heard = 0
         self._sent = 0
         self._due = 0
-        """When the next tick was asked for."""
+        """The time for which the next tick was requested."""
         self._grace_tick = False
-        """The server was silent while this process stood still, and has one more tick."""
+        """True if the server timed out while this process was paused, and was given one more tick."""
         self.forget()
 
     def forget(self) -> None:
-        """The session has ended, or is given up; the next connection begins another one."""
+        """Discard the session's state, so that the next connection starts a new session."""
         self.id = 0
         self.last_zxid = 0
         self.timeout_ms = self._wanted_timeout_ms
-        """What the server granted."""
+        """The negotiated session timeout."""
         self.password = NO_PASSWORD
         self._watches = ClientWatchManager()
         self._closing = False
 
     @property
     def ready(self) -> bool:
-        """Requests can be sent."""
+        """Whether requests can be sent."""
         return self._established and self.id != 0 and not self._closing and not self.over
 
     @property
     def outstanding(self) -> int:
-        """Requests that wait for their replies."""
+        """The number of requests that wait for their replies."""
         return len(self._open)
 
     # ---- requests
 
     def send(self, request: Request, done: Done, now: int) -> None:
-        """``done`` is called once, with the reply. Raises Unsent."""
+        """Queue a request. ``done`` is called once, with the reply. Raises UnsentError."""
         size = len(request.body) + _REQUEST.size
         if not self.ready:
             raise UnsentError("not connected to a ZooKeeper server")
@@ -148,7 +145,7 @@ class ClientSession:
     # ---- connections
 
     def opened(self, now: int) -> None:
-        """There is a connection."""
+        """Start the handshake on a new connection."""
         self.over = False
         self._buffer = b""
         self._heard = self._due = now
@@ -160,7 +157,7 @@ class ClientSession:
         self.out = [pack_buffer(hello + pack_buffer(self.password) + BOOL.pack(False))]
 
     def tick(self, now: int) -> int:
-        """Ping if it is time to, or give a silent server up. When to call again."""
+        """Send a ping if one is due, or abandon a silent server. Return the time of the next tick."""
         timeout = self.timeout_ms * MILLISECOND
         read_timeout = timeout * 2 // 3 if self._established else max(timeout // 3, 1)
         due = self._heard + read_timeout
@@ -168,7 +165,7 @@ class ClientSession:
             if self._grace_tick or now - self._due < _LATE:
                 self.over = True
                 return now
-            # what the server has sent meanwhile was not read yet
+            # Data that the server sent during the pause may still be unread.
             self._grace_tick = True
             due = now + _LATE
         if self._established:
@@ -179,7 +176,7 @@ class ClientSession:
         return self._due
 
     def closed(self) -> None:
-        """The connection is gone. What was asked for on it may have been carried out, or not."""
+        """Handle the loss of the connection. Outstanding requests end with CONNECTION_LOSS."""
         established, self._established = self._established, False
         lost, self._open = self._open, deque()
         self._open_bytes = 0
@@ -190,10 +187,10 @@ class ClientSession:
         if established:
             self._watcher(WatchedEvent(Event.NONE, KeeperState.DISCONNECTED))
 
-    # ---- what the server says
+    # ---- data from the server
 
     def received(self, data: bytes, now: int) -> None:
-        """Raises RemoteProtocolError."""
+        """Handle bytes from the server. Raises RemoteProtocolError."""
         self._heard = now
         self._grace_tick = False
         buffer = self._buffer + data if self._buffer else data
@@ -215,7 +212,7 @@ class ClientSession:
                 else:
                     self._handle_connect_response(frame, now)
             except struct.error as error:
-                raise RemoteProtocolError(f"reply of {size} bytes is cut short: {error}") from error
+                raise RemoteProtocolError(f"reply of {size} bytes is truncated: {error}") from error
         self._buffer = buffer[offset:]
 
     def _handle_connect_response(self, frame: bytes, now: int) -> None:
@@ -233,11 +230,11 @@ class ClientSession:
         self._begin(now)
 
     def _handle_sasl_challenge(self, frame: bytes, now: int) -> None:
-        """The server's next word in a login."""
+        """Handle the server's next message in a SASL login."""
         code = HEADER.unpack_from(frame)[2]
         login = self._logins[0]
         try:
-            # without SASL a server answers with no token at all
+            # A server without SASL replies with a null token.
             token = None if code else Reader(frame, HEADER.size).buffer()
             if token is None:
                 raise PermissionError
@@ -253,7 +250,7 @@ class ClientSession:
             self._send(0, Op.SASL, pack_buffer(response), now)
 
     def _begin(self, now: int) -> None:
-        """Log in, and then open the session to its user."""
+        """Start the next login. If none is left, send the credentials and watches, and report SYNC_CONNECTED."""
         if self._logins:
             self._send(0, Op.SASL, pack_buffer(b""), now)
             return

@@ -1,4 +1,4 @@
-"""The watches of a session, which the client sets again on its next connection (ZKWatchManager.java, SetWatches and SetWatches2)."""
+"""The watches of a session, which the client restores on its next connection (ZKWatchManager.java)."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -8,21 +8,21 @@ from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.protocol.constants import Event, Op
 
 _CHUNK_BYTES = 128 * 1024
-"""Of paths in one request; more would exceed what a server takes."""
+"""The maximum bytes of paths in one request, which keeps it below the server's limit."""
 _ONE_TIME_KINDS: Final = 3
-"""Kinds of watches that end with their event; setWatches knows only these."""
+"""The number of kinds of one-time watches. SetWatches supports only these; SetWatches2 also has persistent ones."""
 
 
 class ClientWatchManager:
-    """A watch ends with its event, unless addWatch set it."""
+    """The watched paths of a session. A watch ends with its event, unless addWatch set it."""
 
     __slots__ = ("children", "data", "exists", "persistent", "recursive")
 
     def __init__(self) -> None:
-        # dictionaries as sets, for an order that is always the same
+        # These dicts are sets with a deterministic order.
         self.data: dict[str, None] = {}
         self.exists: dict[str, None] = {}
-        """Nodes that did not exist."""
+        """The watches on nodes that did not exist."""
         self.children: dict[str, None] = {}
         self.persistent: dict[str, None] = {}
         self.recursive: dict[str, None] = {}
@@ -31,11 +31,11 @@ class ClientWatchManager:
         return sum(map(len, self._kinds()))
 
     def _kinds(self) -> tuple[dict[str, None], ...]:
-        """In the order of SetWatches2."""
+        """Return the tables in the order of SetWatches2."""
         return self.data, self.exists, self.children, self.persistent, self.recursive
 
     def add(self, request: Request, found: bool) -> None:
-        """A request that watches was answered; ``found``: the node exists."""
+        """Record the watch of a successful request. ``found`` says whether the node exists."""
         if request.op == Op.ADD_WATCH:
             kind = self.recursive if request.recursive else self.persistent
         elif request.op == Op.GET_CHILDREN2:
@@ -52,7 +52,10 @@ class ClientWatchManager:
             self.children.pop(path, None)
 
     def pack(self, last_zxid: int) -> Iterator[tuple[int, bytes]]:
-        """Types and bodies of requests that set the watches again; servers tell at once of what has changed since ``last_zxid``."""
+        """Yield the (type, body) of the requests that restore the watches.
+
+        The server immediately triggers the watches on nodes that have changed since ``last_zxid``.
+        """
         chunk: tuple[list[bytes], ...] = ([], [], [], [], [])
         size = 0
         for kind, paths in enumerate(self._kinds()):
@@ -68,7 +71,7 @@ class ClientWatchManager:
 
 
 def _request(last_zxid: int, chunk: tuple[list[bytes], ...]) -> tuple[int, bytes]:
-    """setWatches2 only if it is needed: servers before 3.6 do not know it."""
+    """Build one request. It uses setWatches2 only if needed, because servers before 3.6 do not support it."""
     op = Op.SET_WATCHES2 if any(chunk[_ONE_TIME_KINDS:]) else Op.SET_WATCHES
     lists = chunk if op == Op.SET_WATCHES2 else chunk[:_ONE_TIME_KINDS]
     return op, LONG.pack(last_zxid) + b"".join(INT.pack(len(paths)) + b"".join(paths) for paths in lists)

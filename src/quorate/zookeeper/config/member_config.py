@@ -1,7 +1,7 @@
-"""One member's configuration, as the file zoo.cfg of Apache ZooKeeper gives it (``parser`` reads it).
+"""The typed configuration of one member, which ``parser`` reads from Apache ZooKeeper's zoo.cfg.
 
-Names carry what the file leaves unsaid: times are milliseconds unless they say ticks, sizes are bytes. Defaults are those
-of Apache ZooKeeper 3.8 (QuorumPeerConfig.java and the properties that its server reads).
+Times are in milliseconds unless the name says ticks, and sizes are in bytes. The defaults are those of Apache ZooKeeper
+3.8 (QuorumPeerConfig.java and the server's system properties).
 """
 
 from dataclasses import dataclass, field
@@ -13,25 +13,25 @@ from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.persistence.compression import PLAIN
 
 WILDCARD = "0.0.0.0"
-"""The host of an address that means every interface."""
+"""The host that means all interfaces."""
 
 
 class PeerType(StrEnum):
-    """Whether a member votes. The values are the words of the file."""
+    """Whether a member votes. The values are spelled as in zoo.cfg."""
 
     PARTICIPANT = "participant"
     OBSERVER = "observer"
 
 
 class Address(NamedTuple):
-    """A host (name or address, IPv6 without brackets) and a port. ``str()`` is the form of the file."""
+    """A host (a name or an address, IPv6 without brackets) and a port. ``str()`` returns the form used in zoo.cfg."""
 
     host: str
     port: int
 
     @property
     def bind_host(self) -> str:
-        """The host to listen at: '' (every interface, IPv4 and IPv6, as Java takes a wildcard) or ``host``."""
+        """The host to bind. A wildcard becomes '', which means all IPv4 and IPv6 interfaces, as in Java."""
         return "" if self.host in (WILDCARD, "::") else self.host
 
     def __str__(self) -> str:
@@ -39,7 +39,7 @@ class Address(NamedTuple):
 
 
 class ServerSpec(NamedTuple):
-    """One ``zookeeper.server.server.N`` line. ``client`` and ``secure`` (with TLS) are what stands after its semicolons, if anything does."""
+    """One ``server.N`` line. ``client`` and ``secure`` (TLS) are the optional addresses after its semicolons."""
 
     id: int
     quorum: Address
@@ -56,7 +56,7 @@ class ServerSpec(NamedTuple):
 
 
 class ConfigWarning(NamedTuple):
-    """Something in the file that the user should know of; the member starts nevertheless."""
+    """A problem in the configuration file that does not prevent the member from starting."""
 
     message: str
     file: str
@@ -71,67 +71,67 @@ _DEFAULT_ADMIN_ADDRESS = Address(WILDCARD, 8080)
 
 @dataclass(slots=True)
 class MemberConfig:
-    """Everything one member is told. Times are milliseconds unless the name says ticks, sizes are bytes."""
+    """The whole configuration of one member."""
 
     file: str
     data_dir: str = ""
     data_log_dir: str = ""
-    """Folder of the transaction log; ``data_dir`` where the file does not say."""
+    """The folder of the transaction log, by default ``data_dir``."""
     my_id: int = 1
-    """From ``dataDir/myid``; without that file (standalone only) the only server's number, or 1."""
+    """The id in ``dataDir/myid``. A standalone server without that file uses the only listed server's id, or 1."""
 
     tick_time: int = 3000
     init_limit_ticks: int = 0
     sync_limit_ticks: int = 0
     connect_to_leader_limit_ticks: int = 0
-    """connectToLearnerMasterLimit; 0 = ``init_limit_ticks``, as in Apache."""
+    """connectToLearnerMasterLimit. As in Apache, 0 means ``init_limit_ticks``."""
     servers: tuple[ServerSpec, ...] = ()
-    """Every ``zookeeper.server.server.N``, by number; what a standalone member ignores."""
+    """The ``server.N`` lines, sorted by id. A standalone server ignores them."""
     config_version: int = 0
-    """The version of the member list: from the dynamic file's name or the key ``version``."""
+    """The version of the member list, from the dynamic file's name or the key ``version``."""
     peer_type: PeerType = PeerType.PARTICIPANT
     standalone_enabled: bool = True
     quorum_listen_on_all_ips: bool = False
 
     client_address: Address | None = None
     secure_address: Address | None = None
-    """The clients' port with TLS; ``secure`` says how."""
+    """The TLS client port. ``secure`` has its settings."""
     secure: TlsSettings | None = None
     port_unification: bool = False
-    """Whether ``client_address`` takes clients with TLS, too."""
+    """Whether ``client_address`` also accepts TLS clients."""
     ssl_quorum: bool = False
-    """Whether members call each other with TLS; ``members_tls`` says how."""
+    """Whether members connect to each other with TLS. ``members_tls`` has the settings."""
     quorum_port_unification: bool = False
-    """Whether the members' ports take calls with and without TLS."""
+    """Whether the member ports accept connections both with and without TLS."""
     members_tls: TlsSettings | None = None
     logins: Logins = NO_LOGINS
-    """How clients and members prove who they are."""
+    """The authentication settings for clients and members."""
     x509_super_user: str | None = None
-    """The owner of a certificate that is above all access lists."""
+    """The certificate subject that bypasses all ACLs."""
     client_port_listen_backlog: int = -1
-    """-1 = the operating system's."""
+    """The listen backlog; -1 means the operating system's default."""
     max_client_connections: int = 60
-    """Per address; <= 0 = no limit."""
+    """The limit per client address; 0 or less means no limit."""
     min_session_timeout: int = -1
     max_session_timeout: int = -1
     max_buffer: int = 0xFFFFF
-    """jute.maxbuffer: the longest request."""
+    """jute.maxbuffer: the maximum size of a request."""
     global_outstanding_limit: int = 1000
     leader_serves: bool = True
     four_letter_words: frozenset[str] = frozenset(("srvr",))
 
     snap_count: int = 100_000
     snap_size_limit: int = 4_194_304 * 1024
-    """Bytes of log after which a snapshot is taken; <= 0 = by ``snap_count`` alone."""
+    """The bytes of log after which a snapshot is taken. With 0 or less, only ``snap_count`` applies."""
     trust_empty_snapshot: bool = False
-    """Whether a log without any snapshot is replayed, as upgrades from 3.4 need."""
+    """Whether a log without a snapshot is replayed, which upgrades from 3.4 need."""
     snapshot_compression: str = PLAIN
-    """How new snapshots are compressed, as ``zookeeper.persistence.compression`` names it."""
+    """The compression of new snapshots, as a constant of ``zookeeper.persistence.compression``."""
     preallocate: int = 65_536 * 1024
-    """Bytes by which a log file grows."""
+    """The bytes by which a log file grows."""
     purge_snapshots_kept: int = 3
     purge_interval: int = 0
-    """0 = never purge."""
+    """The interval of autopurge; 0 disables it."""
     commit_log_count: int = 500
     force_sync: bool = True
     fsync_warning_threshold: int = 1000
@@ -141,22 +141,22 @@ class MemberConfig:
     enforce_quota: bool = False
     skip_acl: bool = False
     super_digest: str | None = None
-    """``super:hash``, what a client must authenticate as to be above all access lists."""
+    """The digest identity (``super:hash``) that bypasses all ACLs."""
     container_check_interval: int = 60_000
 
     admin_enabled: bool = True
     admin_address: Address = _DEFAULT_ADMIN_ADDRESS
     admin_https: bool = False
-    """Whether the admin server takes requests by TLS only, with ``members_tls``."""
+    """Whether the admin server accepts only HTTPS, using ``members_tls``."""
     admin_port_unification: bool = False
-    """Whether it takes them either way."""
+    """Whether the admin server accepts both HTTP and HTTPS."""
     admin_client_auth: bool = False
-    """Whether its clients by TLS need a certificate."""
+    """Whether HTTPS clients of the admin server need a certificate."""
     admin_command_url: str = "/commands"
     admin_idle_timeout: int = 30_000
-    """<= 0 = no limit."""
+    """The idle timeout of admin connections; 0 or less means no limit."""
     metrics_address: Address | None = None
-    """Where Prometheus may scrape; None unless metricsProvider.className asks for it."""
+    """The address of the Prometheus endpoint, or None unless metricsProvider.className enables it."""
 
     warnings: list[ConfigWarning] = field(default_factory=list)
 
@@ -166,7 +166,7 @@ class MemberConfig:
 
     @property
     def standalone(self) -> bool:
-        """Whether the member serves alone, without elections (QuorumPeerConfig.isDistributed, negated)."""
+        """Whether the member runs alone, without elections (the opposite of QuorumPeerConfig.isDistributed)."""
         count = len(self.participants)
         return count == 0 or (count == 1 and self.standalone_enabled)
 
@@ -177,13 +177,13 @@ class MemberConfig:
 
     @property
     def myself(self) -> ServerSpec | None:
-        """This member's line; None for a standalone member without one."""
+        """This member's ``server.N`` line, or None for a standalone server without one."""
         for server in self.servers:
             if server.id == self.my_id:
                 return server
         return None
 
     def ensemble_text(self, version: int | None = None) -> str:
-        """The member list as ``/zookeeper/config`` and NEWLEADER carry it (QuorumMaj.toString)."""
+        """Return the member list as ``/zookeeper/config`` and NEWLEADER carry it (QuorumMaj.toString)."""
         lines = [f"server.{server.id}={server}" for server in self.servers]
         return "\n".join([*lines, f"version={self.config_version if version is None else version:x}"])

@@ -1,15 +1,21 @@
-"""Reads Apache ZooKeeper's own configuration file, zoo.cfg, into a :class:`MemberConfig`.
+"""Parses Apache ZooKeeper's configuration file, zoo.cfg, into a :class:`MemberConfig`.
 
-Promises the syntax, units, defaults and validations of Apache ZooKeeper 3.8 (QuorumPeerConfig.java,
-QuorumPeer.QuorumServer): a member starts on every file that Apache starts on, unless that would be unsafe. Every key falls
-in one of three classes: done (the table at the end); known to Apache but not done here (a warning says what happens instead;
-it is an error where doing without would be unsafe: ``unsupported_keys``); and unknown to Apache, which ignores it (a warning).
-A key may carry the prefix ``zookeeper.`` of the Java property it stands for. Errors and warnings name file and line.
+The syntax, units, defaults and validation are those of Apache ZooKeeper 3.8 (QuorumPeerConfig.java,
+QuorumPeer.QuorumServer). A member starts with every file that Apache starts with, unless that would be unsafe. Each key
+is in one of three classes:
 
-Apache reads its own keys strictly, as ``Integer.parseInt`` does. Other keys become Java properties, which it reads as
-``Integer.getInteger`` does: hexadecimal (``0x10``) and octal (``010``) work, and a malformed value leaves the default.
+- supported: see the table at the end of this module;
+- known to Apache but unsupported (``unsupported_keys``): a warning says what happens instead, or it is an error if
+  ignoring the key would be unsafe;
+- unknown to Apache, which ignores it: a warning.
 
-:func:`load` reads the files; :func:`parse` is the same without touching any, for files that are given as bytes.
+A key may have the ``zookeeper.`` prefix of its Java property. Errors and warnings name the file and the line.
+
+Apache parses its own keys strictly, with ``Integer.parseInt``. Other keys become Java properties, which it parses with
+``Integer.getInteger``: hexadecimal (``0x10``) and octal (``010``) are allowed, and a malformed value leaves the
+default.
+
+:func:`load` reads the files. :func:`parse` does the same without I/O.
 """
 
 import os
@@ -44,7 +50,7 @@ _NEXT_DYNAMIC_SUFFIX = ".dynamic.next"
 _MIN_SNAPSHOTS_KEPT = 3
 _MIN_COMMIT_LOG = 500
 _MAX_SERVER_ID = (1 << 63) - 2
-"""Apache keeps the greatest 64-bit number for observers that no configuration lists."""
+"""Apache reserves the greatest 64-bit number for observers that are not in the configuration."""
 _MAX_TTL_SERVER_ID = 254
 _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
@@ -56,9 +62,9 @@ def load(path: str) -> MemberConfig:
 
 
 def parse(data: bytes, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> MemberConfig:
-    """The configuration that ``data``, the content of ``file``, stands for.
+    """Parse ``data``, the contents of ``file``. Raises ConfigError.
 
-    ``read`` and ``exists`` give the other files it names (dynamicConfigFile, myid). Raises ConfigError.
+    ``read`` and ``exists`` give access to the other files that it refers to (dynamicConfigFile, myid).
     """
     return _Parser(file, read, exists).parse(data)
 
@@ -70,11 +76,11 @@ def _read(path: str) -> bytes:
     except OSError as error:
         raise ConfigError(f"the file cannot be read ({error.strerror})", path) from None
     except ValueError:
-        raise ConfigError("the file's name is not possible", repr(path)) from None
+        raise ConfigError("the file name is invalid", repr(path)) from None
 
 
 def parse_address(text: str) -> list[str]:
-    """Split ``host:port[:more]``; the host may be an IPv6 address in brackets. Raises ValueError."""
+    """Split ``host:port[:more]``, where the host may be an IPv6 address in brackets. Raises ValueError."""
     if not text.startswith("["):
         return text.split(":")
     host, bracket, rest = text[1:].partition("]")
@@ -86,7 +92,7 @@ def parse_address(text: str) -> list[str]:
 
 
 def parse_int(text: str) -> int | None:
-    """The number that Java's ``Long.parseLong`` makes of ``text``; None where that fails."""
+    """Parse a number as Java's ``Long.parseLong`` does. Return None if that would fail."""
     digits = text[1:] if text[:1] in ("+", "-") else text
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 64):
         return None
@@ -95,7 +101,7 @@ def parse_int(text: str) -> int | None:
 
 
 def decode_int(text: str) -> int | None:
-    """The number that Java's ``Long.decode`` makes of ``text``, which may be hexadecimal or octal; None where that fails."""
+    """Parse a decimal, hexadecimal or octal number as Java's ``Long.decode`` does. Return None if that would fail."""
     match = _DECODED.fullmatch(text)
     if match is None:
         return None
@@ -109,7 +115,7 @@ _DECODED = re.compile(r"([+-]?)(?:(?:0[xX]|#)([0-9a-fA-F]{1,64})|0([0-7]{1,64})|
 
 
 class _Parser:
-    """One reading of one file. Methods raise ConfigError through :meth:`fail`, which knows the line."""
+    """The state of parsing one file. Methods raise ConfigError through :meth:`fail`, which adds the current line."""
 
     def __init__(self, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> None:
         self.file = file
@@ -125,9 +131,9 @@ class _Parser:
         self.secure_host: str | None = None
         self.secure_port: int | None = None
         self.tls_settings: list[Property] = []
-        """Settings that matter with a secure port only. Whether there is one shows at the end."""
+        """The TLS settings. They are checked at the end, when it is known whether a TLS port exists."""
         self.login_settings: dict[str, str] = {}
-        """Settings that say how clients and members log in."""
+        """The authentication settings for clients and members."""
         self.dynamic_file: str | None = None
         self.create_folders = True
         self.admin_host = WILDCARD
@@ -135,7 +141,7 @@ class _Parser:
         self.metrics_provider = ""
         self.metrics_host = WILDCARD
         self.metrics_port = "7000"
-        """Read only if metrics are served, as by Apache."""
+        """The raw value. As in Apache, it is parsed only if metrics are enabled."""
 
     # The file
 
@@ -150,7 +156,7 @@ class _Parser:
         return self.config
 
     def settings(self, data: bytes) -> list[Property]:
-        """The file's settings, the last of each key, prefixes taken off."""
+        """Return the file's settings without their prefixes. The last value of each key wins."""
         last: dict[str, Property] = {}
         for key, value, line in properties.parse(properties.decode(data, self.file), self.file):
             key = key.removeprefix("zookeeper.")
@@ -158,7 +164,7 @@ class _Parser:
                 self.warn("the line has no effect: it has no key", line)
                 continue
             if key in last:
-                self.warn(f"{key} was already set in line {last[key].line}; this line counts", line)
+                self.warn(f"{key} was already set in line {last[key].line}; this line wins", line)
                 del last[key]
             last[key] = Property(key, value, line)
         return list(last.values())
@@ -181,7 +187,7 @@ class _Parser:
             self.set_unsupported(instead)
         elif key.startswith("server."):
             if "dynamicConfigFile" in self.seen:
-                self.fail(f"{key} must stand in the file that dynamicConfigFile names")
+                self.fail(f"{key} must be in the file that dynamicConfigFile names")
             self.set_server(key.removeprefix("server."), value)
         else:
             self.warn(f"{key} has no effect: it is not a setting of ZooKeeper{self.suggestion(key)}")
@@ -195,7 +201,7 @@ class _Parser:
         self.warn(f"{key} has no effect: {instead.instead}")
 
     def suggestion(self, key: str) -> str:
-        from difflib import get_close_matches  # only a user's mistake pays for this import
+        from difflib import get_close_matches  # imported only for a misspelled key
 
         lowered = {
             known.lower(): known
@@ -210,13 +216,13 @@ class _Parser:
         return f"; did you mean {lowered[close[0]]}?" if close else ""
 
     def parse_dynamic(self, path: str) -> None:
-        """The member list in a file of its own (written by Apache's reconfig); its version is the file's suffix."""
+        """Parse the dynamic configuration file that Apache's reconfig writes. Its suffix is the version."""
         static_file, self.file = self.file, path
         try:
             for setting in self.settings(self.read(path)):
                 self.at = setting
                 if setting.key == "version":
-                    self.fail("version does not belong inside a dynamic file; the end of its name says it")
+                    self.fail("version does not belong inside a dynamic file; it is the suffix of the file's name")
                 elif setting.key.startswith(("group.", "weight.")):
                     self.dispatch(setting)
                 elif setting.key.startswith("server."):
@@ -243,7 +249,7 @@ class _Parser:
         self.config.warnings.append(ConfigWarning(message, self.file, self.at.line if line is None else line))
 
     def note(self, message: str) -> None:
-        """A warning that no single line is to blame for."""
+        """Add a warning that belongs to no single line."""
         self.config.warnings.append(ConfigWarning(message, self.file))
 
     def integer(self, value: str, low: int, high: int = _INT_MAX) -> int:
@@ -254,7 +260,7 @@ class _Parser:
         return number
 
     def at_least(self, number: int, low: int) -> int:
-        """``number``, or ``low`` with a warning, as Apache raises what is too small."""
+        """Return ``number``, or ``low`` with a warning if it is less, as Apache does."""
         if number < low:
             self.warn(f"{self.at.key} is raised from {number} to {low}")
         return max(number, low)
@@ -265,22 +271,22 @@ class _Parser:
         return value.lower() == "true"
 
     def boolean(self, value: str) -> bool:
-        """A Java property's boolean: Apache takes whatever is not ``true`` as false, without a word."""
+        """Parse a boolean Java property. Apache silently treats everything except ``true`` as false."""
         if value.lower() not in ("true", "false"):
-            self.warn(f"{self.at.key} is {value!r}, which Apache takes as false, and so is it taken here")
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as false, as does Quorate")
         return value.lower() == "true"
 
     def unless_false(self, value: str) -> bool:
-        """A switch that only ``false`` turns off."""
+        """Parse a switch that only ``false`` turns off."""
         if value.lower() not in ("true", "false"):
-            self.warn(f"{self.at.key} is {value!r}, which Apache takes as true, and so is it taken here")
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as true, as does Quorate")
         return value.lower() != "false"
 
     def yes(self, value: str, otherwise: bool) -> bool:
-        """Apache's ``yes`` and ``no`` properties: whatever is neither is ``otherwise``."""
+        """Parse a ``yes`` or ``no`` property. Any other value means ``otherwise``."""
         if value not in ("yes", "no"):
             taken = "yes" if otherwise else "no"
-            self.warn(f"{self.at.key} is {value!r}, which Apache takes as {taken}, and so is it taken here")
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as {taken}, as does Quorate")
             return otherwise
         return value == "yes"
 
@@ -290,7 +296,7 @@ class _Parser:
             self.fail(f"{self.at.key}: {text!r} is not a port, expected a number from {low} to 65535")
         return number
 
-    # Keys that need more than one line
+    # Keys with their own parsing
 
     def set_server(self, number: str, value: str) -> None:
         server = parse_int(number)
@@ -318,7 +324,7 @@ class _Parser:
         )
 
     def client_part(self, part: str, value: str) -> Address | None:
-        """``[host:]port`` after a semicolon of ``value``."""
+        """Parse the ``[host:]port`` after a semicolon in ``value``."""
         if not part:
             return None
         where = self.split_address(part.strip())
@@ -344,7 +350,7 @@ class _Parser:
         return PeerType(value.strip().lower())
 
     def set_purge_interval(self, value: str) -> None:
-        """A bare number is hours; 3.9 also takes a unit."""
+        """Parse the interval: a number of hours or, as in 3.9, a number with a unit."""
         for suffix, unit in (("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)):
             if value.lower().endswith(suffix):
                 self.config.purge_interval = max(0, self.integer(value[: -len(suffix)], -_INT_MAX)) * unit
@@ -360,7 +366,7 @@ class _Parser:
         for word in requested:
             if word not in known:
                 self.warn(f"{self.at.key}: {word!r} is not a four-letter command and is left out")
-        # Apache's own scripts depend on srvr, so it is always allowed
+        # Apache's own scripts depend on srvr, so it is always allowed.
         self.config.four_letter_words = known.intersection(["srvr", *requested])
 
     def set_super_digest(self, value: str) -> None:
@@ -371,9 +377,7 @@ class _Parser:
     def set_snapshot_compression(self, value: str) -> None:
         known = {"": PLAIN, "gz": GZIP, "snappy": SNAPPY}
         if value.lower() not in known:
-            self.warn(
-                f"{self.at.key} is {value!r}, expected gz or snappy; snapshots are not compressed, as by Apache's"
-            )
+            self.warn(f"{self.at.key} is {value!r}, expected gz or snappy; snapshots are not compressed, as in Apache")
         self.config.snapshot_compression = known.get(value.lower(), PLAIN)
 
     def set_version(self, value: str) -> None:
@@ -383,23 +387,23 @@ class _Parser:
 
     def set_election_algorithm(self, value: str) -> None:
         if self.integer(value, 0) != 3:
-            self.fail(f"electionAlg is {value}, but 3 (fast leader election) is the only one there is")
+            self.fail(f"electionAlg is {value}, but 3 (fast leader election) is the only supported algorithm")
 
     def session_bound(self, value: str) -> int:
-        """Milliseconds; -1 asks for the default."""
+        """Parse a session timeout in milliseconds; -1 selects the default."""
         timeout = self.integer(value, -_INT_MAX)
         return timeout if timeout == -1 else self.at_least(timeout, 0)
 
     def set_admin_port(self, value: str) -> None:
         number = decode_int(value)
         if number is None:
-            self.warn(f"{self.at.key} is {value!r}, expected a port; the default counts")
+            self.warn(f"{self.at.key} is {value!r}, expected a port; the default is used")
         else:
             self.admin_port = self.port(str(number), 0)
 
     def set_command_url(self, value: str) -> None:
         if value and not value.startswith("/"):
-            self.warn(f"{self.at.key} is {value!r}, expected a path; /{value} is taken")
+            self.warn(f"{self.at.key} is {value!r}, expected a path; /{value} is used")
         path = value.strip("/")
         self.config.admin_command_url = f"/{path}" if path else ""
 
@@ -410,7 +414,7 @@ class _Parser:
             self.warn(f"{self.at.key} is relative, so it depends on where the member is started")
         return value
 
-    # What only the whole file shows
+    # Checks that need the whole file
 
     def finish(self) -> None:
         config = self.config
@@ -423,7 +427,7 @@ class _Parser:
         config.servers = tuple([self.servers[server] for server in sorted(self.servers)])
         read_only = self.seen.get("readonlymode.enabled")
         if read_only is not None and read_only.value.lower() == "true":
-            config.four_letter_words |= {"isro"}  # clients that may read only ask it
+            config.four_letter_words |= {"isro"}  # read-only clients send it
         self.finish_sessions()
         self.finish_members()
         self.finish_client_addresses()
@@ -477,15 +481,13 @@ class _Parser:
             other = by_session_prefix.setdefault(server.id & 0xFF, server.id)
             if other != server.id:
                 self.note(
-                    f"server.{other} and server.{server.id} give out the same session ids when they start in the same"
+                    f"server.{other} and server.{server.id} generate the same session ids when they start in the same"
                     " millisecond: use numbers whose last eight bits differ"
                 )
         myself = config.myself
         if myself is not None and myself.peer_type is not config.peer_type:
             if "peerType" in self.seen:
-                self.note(
-                    f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which counts"
-                )
+                self.note(f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which wins")
             config.peer_type = myself.peer_type
 
     def finish_my_id(self) -> None:
@@ -512,7 +514,7 @@ class _Parser:
         config.client_address = self.merge_address(
             "clientPort", self.client_host, self.client_port, None if myself is None else myself.client
         )
-        # 0 stands for no port: nobody could know which one it is
+        # Port 0 disables the port, because clients could not find an ephemeral one.
         config.secure_address = self.merge_address(
             "secureClientPort", self.secure_host, self.secure_port or None, None if myself is None else myself.secure
         )
@@ -520,7 +522,7 @@ class _Parser:
             self.note("clientPort is not set, so no client can connect")
 
     def merge_address(self, key: str, host: str | None, port: int | None, dynamic: Address | None) -> Address | None:
-        """The address that ``key`` names and that of the server's own line (``dynamic``), which must not contradict each other."""
+        """Merge the address from ``key`` with the one in this server's line (``dynamic``). They must not conflict."""
         static = None if port is None else Address(host or WILDCARD, port)
         if static is None and host is not None and key not in self.seen:
             self.fail_at(f"{key}Address", f"{key}Address is set but {key} is not")
@@ -562,7 +564,7 @@ class _Parser:
         for setting in settings:
             self.at = setting
             if not wanted:
-                self.warn(f"{setting.key} has no effect: it matters with {kind.needed} only")
+                self.warn(f"{setting.key} has no effect: it applies only with {kind.needed}")
             elif setting.key in kind.unsupported:
                 self.set_unsupported(kind.unsupported[setting.key])
         if not wanted:
@@ -584,19 +586,20 @@ class _Parser:
             self.config.metrics_address = Address(self.metrics_host, self.port(self.metrics_port, 0))
         elif name and name not in _QUIET_PROVIDERS:
             self.fail_at(
-                "metricsProvider.className", f"{name} is not a metrics provider; there is {_PROMETHEUS_PROVIDER}"
+                "metricsProvider.className",
+                f"{name} is not a supported metrics provider; expected {_PROMETHEUS_PROVIDER}",
             )
 
 
 class _TlsKeys(NamedTuple):
-    """The keys of one kind of port with TLS, and those that ask for it."""
+    """The keys of one kind of TLS port, and the ``switches`` that enable it."""
 
     prefix: str
     supported: frozenset[str]
     unsupported: dict[str, Unsupported]
     switches: tuple[str, ...]
     needed: str
-    """The same in a few words."""
+    """The switches, in the wording for warnings."""
 
 
 _CLIENT_TLS = _TlsKeys(
@@ -619,7 +622,7 @@ _Setter = Callable[[_Parser, str], None]
 
 
 def _field(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
-    """A key that is one field of the configuration."""
+    """Return the setter of a key that maps to one field of the configuration."""
 
     def setter(parser: _Parser, value: str) -> None:
         setattr(parser.config, name, convert(parser, value))
@@ -628,7 +631,7 @@ def _field(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
 
 
 def _deferred(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
-    """A key that the parser keeps until the whole file is read."""
+    """Return the setter of a key that the parser keeps until the whole file is read."""
 
     def setter(parser: _Parser, value: str) -> None:
         setattr(parser, name, convert(parser, value))
@@ -647,12 +650,15 @@ def _property(
     unit: int = 1,
     read: Callable[[str], int | None] = decode_int,
 ) -> _Setter:
-    """A number that Apache reads as a Java property: what it cannot read leaves the default, what is too small is raised."""
+    """Return the setter of a numeric Java property.
+
+    A malformed value leaves the default, and a value below ``low`` is raised to it.
+    """
 
     def setter(parser: _Parser, value: str) -> None:
         number = read(value)
         if number is None or not -high - 1 <= number <= high:
-            parser.warn(f"{parser.at.key} is {value!r}, expected a whole number up to {high}; the default counts")
+            parser.warn(f"{parser.at.key} is {value!r}, expected a whole number up to {high}; the default is used")
         else:
             setattr(parser.config, name, parser.at_least(number, low) * unit)
 
@@ -667,7 +673,7 @@ def _text(parser: _Parser, value: str) -> str:
 
 def _host(parser: _Parser, value: str) -> str:
     if not value:
-        parser.warn(f"{parser.at.key} is empty, which Java takes as 127.0.0.1, and so is it taken here")
+        parser.warn(f"{parser.at.key} is empty, which Java takes as 127.0.0.1, as does Quorate")
         return "127.0.0.1"
     return value.removeprefix("[").removesuffix("]")
 
@@ -733,4 +739,4 @@ _SUPPORTED: dict[str, _Setter] = {
     "metricsProvider.httpHost": _deferred("metrics_host", _host),
     "metricsProvider.httpPort": _deferred("metrics_port", lambda parser, value: value),
 }
-"""What a member does, by the key's name in the file."""
+"""The setter of each supported key."""

@@ -1,15 +1,19 @@
-"""The settings that decide how a member treats requests (from zoo.cfg and Apache's system properties)."""
+"""The settings that control request processing, from zoo.cfg and Apache's system properties."""
 
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 
 MAX_BUFFER = 0xFFFFF
-"""The default of jute.maxbuffer, bytes."""
+"""The default of jute.maxbuffer, in bytes."""
 
 
 class RequestSettings:
-    """``max_buffer`` is jute.maxbuffer in bytes; ``super_digest`` is ``user:base64(sha1("user:password"))`` or None.
+    """The settings that control request processing.
 
-    ``logins``: how clients may prove who they are; ``x509_super_user``: the owner of a certificate that no list binds.
+    Attributes:
+        max_buffer: jute.maxbuffer, in bytes.
+        super_digest: The superuser's ``user:base64(sha1("user:password"))``, or None.
+        logins: The ways in which clients may authenticate.
+        x509_super_user: The certificate subject that bypasses all ACLs.
     """
 
     __slots__ = (

@@ -1,8 +1,8 @@
-"""The keys of zoo.cfg that say how clients and members prove who they are: SASL, and what is asked of every client.
+"""The authentication keys of zoo.cfg: SASL for clients and members, and the schemes that clients must use.
 
-Users and passwords are in the JAAS file that ``java.security.auth.login.config`` names (Apache is told of it by a property of Java's).
-Names, values and defaults are those of Apache ZooKeeper 3.8 (QuorumPeerConfig, ServerCnxnFactory.configureSaslLogin, AuthenticationHelper,
-SaslServerCallbackHandler, QuorumAuth).
+Users and passwords are in the JAAS file that ``java.security.auth.login.config`` names, which for Apache is a JVM
+property. Names, values and defaults are those of Apache ZooKeeper 3.8 (QuorumPeerConfig,
+ServerCnxnFactory.configureSaslLogin, AuthenticationHelper, SaslServerCallbackHandler, QuorumAuth).
 """
 
 from collections.abc import Callable, Mapping
@@ -13,7 +13,7 @@ from quorate.security import jaas
 from quorate.zookeeper.config.tls import Fail
 
 BUILT_IN: Final = frozenset(("ip", "digest"))
-"""Schemes that are always in use."""
+"""The schemes that are always enabled."""
 SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
 
 FILE: Final = "java.security.auth.login.config"
@@ -40,7 +40,11 @@ KEYS: Final = frozenset(
 
 
 class ClientSasl(NamedTuple):
-    """``users``: passwords by name. No access list binds ``super_users``. ``keep_failed``: a client whose login fails stays, as nobody."""
+    """The SASL settings for clients.
+
+    ``users`` maps names to passwords. ``super_users`` bypass all ACLs. With ``keep_failed``, a client whose login fails
+    stays connected without a SASL identity.
+    """
 
     users: Mapping[str, str]
     super_users: frozenset[str] = frozenset()
@@ -48,9 +52,14 @@ class ClientSasl(NamedTuple):
 
 
 class Logins(NamedTuple):
-    """``schemes``: those that access lists may name. ``required``: a client must have an identity of one of them; empty if it need not.
+    """The authentication settings of a member.
 
-    ``clients`` and ``members``: how they log in by SASL; None if they cannot. ``file``: the JAAS file; empty without one.
+    Attributes:
+        schemes: The schemes that ACLs may use.
+        required: The schemes of which a client must have at least one identity; empty if none is required.
+        clients: The SASL settings for clients, or None.
+        members: The SASL settings for members, or None.
+        file: The JAAS file, or empty.
     """
 
     schemes: frozenset[str] = BUILT_IN
@@ -75,7 +84,11 @@ def read(
     fail: Fail,
     warn: Callable[[str, str], None],
 ) -> Logins:
-    """What the keys say. ``switched_on``: schemes besides BUILT_IN, with the key that asks for each; ``standalone``: there are no other members."""
+    """Parse the authentication keys.
+
+    ``switched_on`` maps each scheme beyond BUILT_IN to the key that enables it. ``standalone`` is true if there are no
+    other members.
+    """
     reading = _LoginParser(values, read_file, fail, warn)
     schemes = BUILT_IN.union(switched_on)
     clients = reading.clients(switched_on.get("sasl", ""))
@@ -108,11 +121,12 @@ class _LoginParser:
         return value.lower() == "true"
 
     def _modules(self, section: str, required_by: str) -> list[jaas.LoginModule]:
-        """Those of a section. ``required_by``: the key that needs it."""
+        """Return the login modules of a JAAS section. ``required_by`` is the key that needs the section."""
         if not self._file:
             self._fail(
                 required_by,
-                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other variables are not read",
+                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other "
+                "variables are not read",
             )
         modules = self._sections.get(section)
         if not modules:
@@ -121,7 +135,8 @@ class _LoginParser:
             if module.name != jaas.DIGEST:
                 self._fail(
                     FILE,
-                    f"{self._file}:{module.line}: {module.name} is refused, for only DIGEST-MD5 is supported, and not GSSAPI (Kerberos);"
+                    f"{self._file}:{module.line}: {module.name} is refused, because only DIGEST-MD5 is supported, "
+                    "not GSSAPI (Kerberos);"
                     f" expected {jaas.DIGEST}",
                 )
         return modules
@@ -132,18 +147,16 @@ class _LoginParser:
         }
 
     def clients(self, provider: str) -> ClientSasl | None:
-        """``provider``: the key because of which access lists may name users; empty without one."""
+        """Return the SASL settings for clients. ``provider`` is the key that enables the sasl scheme, or empty."""
         section = self._values.get(_SECTION) or "Server"
         if not provider and section not in self._sections:
             for key in CLIENT_KEYS:
                 if key in self._values:
-                    self._warn(key, f"{key} has no effect: it matters with SASL for clients only")
+                    self._warn(key, f"{key} has no effect: it applies only with SASL for clients")
             return None
         users = self._users(section, provider or FILE)
         if not provider:
-            self._warn(
-                FILE, f"clients can log in, but access lists cannot name them without authProvider.sasl={SASL_PROVIDER}"
-            )
+            self._warn(FILE, f"clients can log in, but ACLs cannot name them without authProvider.sasl={SASL_PROVIDER}")
         password = self._values.get(_SUPER_PASSWORD)
         if password is not None and "super" in users:
             users["super"] = password
@@ -169,7 +182,8 @@ class _LoginParser:
                 hint = f" (authProvider.sasl={SASL_PROVIDER} adds it)" if name == "sasl" else ""
                 self._fail(
                     required_by,
-                    f"{required_by}: scheme {name!r} is not in use{hint}; there are {', '.join(sorted(schemes))}",
+                    f"{required_by}: scheme {name!r} is not enabled{hint}; the enabled schemes are "
+                    f"{', '.join(sorted(schemes))}",
                 )
         return frozenset(names)
 
@@ -191,6 +205,6 @@ class _LoginParser:
             return QuorumSasl(users, server, None)
         if "username" not in options or "password" not in options:
             self._fail(
-                FILE, f"{self._file}: section {section} needs username and password, by which this member logs in"
+                FILE, f"{self._file}: section {section} needs username and password, with which this member logs in"
             )
         return QuorumSasl(users, server, (options["username"], options["password"]))

@@ -1,7 +1,7 @@
-"""The keys ``ssl.…`` of zoo.cfg: what a port with TLS shows of itself, and whom it lets in.
+"""The ``ssl.*`` keys of zoo.cfg: the key store, the trust store and the client authentication of TLS ports.
 
-The keys for members' ports begin with ``ssl.quorum.``, those for clients' with ``ssl.``. Names, values and defaults are those of
-Apache ZooKeeper 3.8 (ClientX509Util, QuorumX509Util, X509Util, KeyStoreFileType).
+The keys of the member ports start with ``ssl.quorum.``, and those of the client port with ``ssl.``. Names, values and
+defaults are those of Apache ZooKeeper 3.8 (ClientX509Util, QuorumX509Util, X509Util, KeyStoreFileType).
 """
 
 import os
@@ -33,14 +33,14 @@ MEMBER_KEYS = frozenset([MEMBERS + name for name in (*_NAMES, "hostnameVerificat
 _KINDS = {".jks": JKS, ".pem": PEM, ".p12": PKCS12}
 _CLIENT_AUTH = {"": REQUIRED, "need": REQUIRED, "want": OPTIONAL, "none": NONE}
 _OLD = ("SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1")
-"""Protocols that Java has names for; neither Java 17 nor OpenSSL 3 offers them unless told to in their own files."""
+"""Protocol names that Java knows, but that Java 17 and OpenSSL 3 disable by default."""
 
 Fail = Callable[[str, str], NoReturn]
-"""Raises ConfigError for a key and a reason; without a key, for the line that asks for TLS."""
+"""A function that raises ConfigError for a key and a message. An empty key means the line that enables TLS."""
 
 
 def read(values: Mapping[str, str], fail: Fail, prefix: str = CLIENTS) -> TlsSettings:
-    """What the keys that begin with ``prefix`` say about its ports."""
+    """Return the TLS settings from the keys that start with ``prefix``."""
     keys = _store(values, f"{prefix}keyStore", fail)
     if keys is None:
         fail("", f"a port with TLS needs {prefix}keyStore.location, a file with a certificate and its key")
@@ -50,7 +50,7 @@ def read(values: Mapping[str, str], fail: Fail, prefix: str = CLIENTS) -> TlsSet
         fail(f"{prefix}clientAuth", f"{prefix}clientAuth is {auth!r}, expected none, want or need")
     trusted = _store(values, f"{prefix}trustStore", fail)
     if trusted is None and (prefix == MEMBERS or client_certificates != NONE):
-        instead = " (or ssl.clientAuth=none: clients show none)" if prefix == CLIENTS else ""
+        instead = " (or ssl.clientAuth=none: clients send no certificate)" if prefix == CLIENTS else ""
         fail("", f"a port with TLS needs {prefix}trustStore.location, the authorities that sign certificates{instead}")
     names = prefix == MEMBERS and values.get(f"{prefix}hostnameVerification", "").lower() != "false"
     return TlsSettings(
@@ -76,9 +76,9 @@ def _store(values: Mapping[str, str], key: str, fail: Fail) -> StoreFile | None:
         extension = os.path.splitext(path)[1]
         kind = _KINDS.get(extension, "BCFKS" if extension == ".bcfks" else "")
         if not kind:
-            fail(blamed, f"{path} ends in none of .jks, .p12 and .pem: say its type with {key}.type")
+            fail(blamed, f"{path} ends in none of .jks, .p12 and .pem: set its type with {key}.type")
     if kind not in (JKS, PKCS12, PEM):
-        reason = "BCFKS is refused, for only Java reads it" if kind == "BCFKS" else f"{blamed} is {kind!r}"
+        reason = "BCFKS is refused, because only Java reads it" if kind == "BCFKS" else f"{blamed} is {kind!r}"
         fail(blamed, f"{reason}; expected JKS, PKCS12 or PEM")
     return StoreFile(path, kind, values.get(f"{key}.password", ""), values.get(f"{key}.passwordPath", ""))
 

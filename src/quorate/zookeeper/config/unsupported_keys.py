@@ -1,12 +1,12 @@
-"""What Apache ZooKeeper can be told in zoo.cfg and a Quorate member does not do.
+"""The zoo.cfg keys that Apache ZooKeeper knows and Quorate does not support.
 
-Apache turns every key it does not know itself into the Java property ``zookeeper.<key>``, so the list is the union of
-QuorumPeerConfig.parseProperties and of every property that its server reads (3.8, 3.9 and master). A key is listed
-without the prefix; both spellings are accepted.
+Apache turns every key that its parser does not know into the Java property ``zookeeper.<key>``. So this list covers
+both QuorumPeerConfig.parseProperties and every property that the server reads (3.8, 3.9 and master). Keys are listed
+without the prefix, and both spellings are accepted.
 
-A member starts with a ``WARN`` key, and says what happens instead: the key tunes or adds something that a member can do
-without, or a detail of a protection that another key switches on. A ``REFUSE`` key switches a protection on. To start
-without that protection would be unsafe, so the member does not start.
+With a ``WARN`` key, the member starts and says what happens instead. Such a key tunes or adds an optional feature, or a
+detail of a protection that another key enables. A ``REFUSE`` key enables a protection. Running without it would be
+unsafe, so the member does not start.
 """
 
 from typing import Literal, NamedTuple
@@ -16,12 +16,14 @@ from quorate.zookeeper.config.sasl import SASL_PROVIDER
 WARN: Literal["warn"] = "warn"
 REFUSE: Literal["refuse"] = "refuse"
 
-METRICS_TLS = "metrics are served in plain text; the admin server has them, too, and HTTPS"
-NO_HOST_NAMES = "clients are known by their certificates, not by host names"
-KERBEROS = "it matters with GSSAPI (Kerberos) only, which is not supported; SASL is done with DIGEST-MD5"
-QUORUM_RULE = "only plain majorities are supported, and another quorum rule than its peers' could split the ensemble"
+METRICS_TLS = "metrics are served in plain text; the admin server also serves them, and supports HTTPS"
+NO_HOST_NAMES = "clients are identified by their certificates, not by host names"
+KERBEROS = "it applies only to GSSAPI (Kerberos), which is not supported; SASL uses DIGEST-MD5"
+QUORUM_RULE = (
+    "only plain majorities are supported, and a quorum rule that differs from the peers' could split the ensemble"
+)
 
-JVM = "there is no Java virtual machine to watch"
+JVM = "there is no Java virtual machine to monitor"
 PAUSES = "the event loop's pauses are measured every 500 ms, and not logged (jvm_pause_time_ms)"
 ONE_THREAD = "one event loop serves all connections"
 NO_CACHE = "replies are not cached"
@@ -29,12 +31,15 @@ NO_THROTTLE = "connections are bounded by maxClientCnxns, requests by globalOuts
 WATCHES = "there is one watch manager, which needs no cleaner"
 NO_STATS = "these statistics are not collected"
 NODELAY = "TCP_NODELAY is always set"
-TEST_ONLY = "it serves Apache's own tests"
-NEVER_READ = "guides name it, but no version of ZooKeeper's server reads it"
+TEST_ONLY = "it is only for Apache's own tests"
+NEVER_READ = "guides mention it, but no version of ZooKeeper's server reads it"
 
 
 class Unsupported(NamedTuple):
-    """``action`` is WARN or REFUSE unless the value is one of ``harmless`` (lower case): what a member does anyway."""
+    """The handling of an unsupported key. ``instead`` describes what Quorate does.
+
+    ``action`` applies unless the lower-case value is in ``harmless``, the values that match Quorate's behaviour.
+    """
 
     action: Literal["warn", "refuse"]
     instead: str
@@ -47,8 +52,8 @@ ON = ("true",)
 UNSUPPORTED: dict[str, Unsupported] = {
     # authentication
     "quorum.auth.kerberos.servicePrincipal": Unsupported(WARN, KERBEROS),
-    "ensembleAuthName": Unsupported(WARN, "it matters with an authProvider for it only, which is refused"),
-    "letAnySaslUserDoX": Unsupported(WARN, "users who log in by SASL may do what access lists grant them"),
+    "ensembleAuthName": Unsupported(WARN, "it applies only with its authProvider, which is refused"),
+    "letAnySaslUserDoX": Unsupported(WARN, "users who log in by SASL have the permissions that ACLs grant them"),
     "requireKerberosConfig": Unsupported(WARN, KERBEROS, OFF),
     "security.auth_to_local": Unsupported(WARN, KERBEROS),
     "server.principal": Unsupported(WARN, KERBEROS),
@@ -58,7 +63,7 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "kerberos.canonicalizeHostNames": Unsupported(WARN, KERBEROS, OFF),
     "kerberos.minReLoginTimeMs": Unsupported(WARN, KERBEROS),
     "kinit": Unsupported(WARN, KERBEROS),
-    # what guides name and no server reads
+    # keys that guides mention but no server reads
     "jaasLoginRenew": Unsupported(WARN, NEVER_READ),
     "requireClientAuthScheme": Unsupported(WARN, NEVER_READ),
     "traceFile": Unsupported(WARN, NEVER_READ),
@@ -66,10 +71,10 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "client.secure": Unsupported(WARN, NEVER_READ),
     "sasl.client": Unsupported(WARN, NEVER_READ),
     "sasl.clientconfig": Unsupported(WARN, NEVER_READ),
-    # the schemes that there are
+    # authentication schemes
     "DigestAuthenticationProvider.enabled": Unsupported(REFUSE, "the digest scheme cannot be switched off", ON),
     "DigestAuthenticationProvider.digestAlg": Unsupported(
-        REFUSE, "digests are SHA1, and other digests would match no access list", ("sha1", "sha-1")
+        REFUSE, "digests are SHA1, and other digests would match no ACL", ("sha1", "sha-1")
     ),
     "IPAuthenticationProvider.usexforwardedfor": Unsupported(
         REFUSE, "the ip scheme sees the address of the connection, which would be the proxy's", OFF
@@ -88,16 +93,16 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "observerMaster.sizeLimit": Unsupported(WARN, "observers connect to the leader"),
     "localSessionsEnabled": Unsupported(WARN, "every session is global", OFF),
     "localSessionsUpgradingEnabled": Unsupported(WARN, "every session is global", OFF),
-    "readonlymode.enabled": Unsupported(WARN, "a member without a quorum refuses clients; isro is answered", OFF),
+    "readonlymode.enabled": Unsupported(WARN, "a member without a quorum refuses clients; isro is enabled", OFF),
     "syncEnabled": Unsupported(WARN, "observers always write their log and snapshots", ON),
     "observer.syncEnabled": Unsupported(WARN, "observers always write their log and snapshots", ON),
     "observer.reconnectDelayMs": Unsupported(
         WARN, "a learner that finds no leader tries again after 20 to 500 ms", ("0",)
     ),
     "observer.election.DelayMs": Unsupported(WARN, "observers look for the leader at once"),
-    "cnxTimeout": Unsupported(WARN, "an election connection that takes 5000 ms is given up", ("5000",)),
+    "cnxTimeout": Unsupported(WARN, "an election connection attempt times out after 5000 ms", ("5000",)),
     "quorumCnxnTimeoutMs": Unsupported(WARN, "TCP reports dead election connections", ("-1",)),
-    "electionPortBindRetry": Unsupported(WARN, "a taken port ends the start"),
+    "electionPortBindRetry": Unsupported(WARN, "the member does not start if the port is in use"),
     "tcpKeepAlive": Unsupported(WARN, "the protocol's own pings find dead peers", OFF),
     "clientTcpKeepAlive": Unsupported(WARN, "session timeouts find dead clients", OFF),
     "quorum.cnxn.threads.size": Unsupported(WARN, ONE_THREAD),
@@ -107,30 +112,28 @@ UNSUPPORTED: dict[str, Unsupported] = {
         WARN, "a learner that finds no leader tries again after 20 to 500 ms"
     ),
     "leader.maxTimeToWaitForEpoch": Unsupported(WARN, "a leader waits initLimit ticks for a quorum", ("-1",)),
-    "leader.maxConcurrentSnapSyncs": Unsupported(WARN, "learners are synchronised as they come"),
-    "leader.maxConcurrentDiffSyncs": Unsupported(WARN, "learners are synchronised as they come"),
-    "leader.maxConcurrentSnapshots": Unsupported(WARN, "learners are synchronised as they come"),
-    "leader.maxConcurrentSnapshotTimeout": Unsupported(WARN, "learners are synchronised as they come"),
+    "leader.maxConcurrentSnapSyncs": Unsupported(WARN, "learners are synchronised without a concurrency limit"),
+    "leader.maxConcurrentDiffSyncs": Unsupported(WARN, "learners are synchronised without a concurrency limit"),
+    "leader.maxConcurrentSnapshots": Unsupported(WARN, "learners are synchronised without a concurrency limit"),
+    "leader.maxConcurrentSnapshotTimeout": Unsupported(WARN, "learners are synchronised without a concurrency limit"),
     "leader.ackLoggingFrequency": Unsupported(WARN, "acknowledgements are not logged"),
     "leader.closeSocketAsync": Unsupported(WARN, "closing never blocks"),
     "learner.closeSocketAsync": Unsupported(WARN, "closing never blocks"),
     "learner.asyncSending": Unsupported(WARN, "sending never blocks"),
     "leader.nodelay": Unsupported(WARN, NODELAY, ON),
     "follower.nodelay": Unsupported(WARN, NODELAY, ON),
-    "follower.skipLearnerRequestToNextProcessor": Unsupported(WARN, "requests have one way through a member", OFF),
+    "follower.skipLearnerRequestToNextProcessor": Unsupported(WARN, "there is no chain of request processors", OFF),
     "forward_learner_requests_to_commit_processor_disabled": Unsupported(
-        WARN, "requests have one way through a member", OFF
+        WARN, "there is no chain of request processors", OFF
     ),
-    "forceSnapshotSync": Unsupported(
-        WARN, "a learner gets what it misses, as a difference where that is possible", OFF
-    ),
+    "forceSnapshotSync": Unsupported(WARN, "a learner gets a DIFF whenever that is possible", OFF),
     "snapshotSizeFactor": Unsupported(WARN, "learners outside commitLogCount get a snapshot"),
     # requests and connections
     "maxCnxns": Unsupported(WARN, "connections are bounded per address by maxClientCnxns", ("0",)),
-    "enableEagerACLCheck": Unsupported(WARN, "access lists of writes are checked by the leader", OFF),
-    "flushDelay": Unsupported(WARN, "whatever queued up during a sync goes into the next one", ("0",)),
-    "maxWriteQueuePollTime": Unsupported(WARN, "whatever queued up during a sync goes into the next one"),
-    "maxBatchSize": Unsupported(WARN, "whatever queued up during a sync goes into the next one"),
+    "enableEagerACLCheck": Unsupported(WARN, "the ACLs of writes are checked by the leader", OFF),
+    "flushDelay": Unsupported(WARN, "all writes that queue up during an fsync go into the next one", ("0",)),
+    "maxWriteQueuePollTime": Unsupported(WARN, "all writes that queue up during an fsync go into the next one"),
+    "maxBatchSize": Unsupported(WARN, "all writes that queue up during an fsync go into the next one"),
     "jute.maxbuffer.extrasize": Unsupported(WARN, "a transaction may be longer than any request"),
     "largeRequestMaxBytes": Unsupported(WARN, NO_THROTTLE),
     "largeRequestThreshold": Unsupported(WARN, NO_THROTTLE, ("-1",)),
@@ -140,9 +143,9 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "request_throttler.shutdownTimeout": Unsupported(WARN, NO_THROTTLE),
     "request_stale_latency_check": Unsupported(WARN, NO_THROTTLE, OFF),
     "request_stale_connection_check": Unsupported(
-        WARN, "a request that has arrived is carried out, whether or not its connection still stands", OFF
+        WARN, "a received request is executed even if its connection has closed", OFF
     ),
-    "throttled_op_wait_time": Unsupported(WARN, "no request is failed for having waited", ("0",)),
+    "throttled_op_wait_time": Unsupported(WARN, "requests never fail because of their time in a queue", ("0",)),
     "connection_throttle_tokens": Unsupported(WARN, NO_THROTTLE, ("0",)),
     "connection_throttle_fill_time": Unsupported(WARN, NO_THROTTLE),
     "connection_throttle_fill_count": Unsupported(WARN, NO_THROTTLE),
@@ -187,11 +190,11 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "serializeLastProcessedZxid.enabled": Unsupported(WARN, "snapshots are written as 3.8 writes them", OFF),
     "txnLogSizeLimitInKb": Unsupported(WARN, "a log file ends with a snapshot (snapCount, snapSizeLimitInKb)", ("-1",)),
     "db.autocreate": Unsupported(REFUSE, "a member with an empty data folder would vote as if it had lost nothing", ON),
-    # observation
+    # monitoring
     "admin.httpVersion": Unsupported(WARN, "the admin server speaks HTTP/1.1", ("11",)),
     "admin.rateLimiterIntervalInMS": Unsupported(WARN, "the admin server takes and restores no snapshots"),
-    "admin.snapshot.enabled": Unsupported(WARN, "`quorate backup` does it, and the admin server does not", OFF),
-    "admin.restore.enabled": Unsupported(WARN, "`quorate restore` does it, and the admin server does not", OFF),
+    "admin.snapshot.enabled": Unsupported(WARN, "use `quorate backup` instead of the admin server", OFF),
+    "admin.restore.enabled": Unsupported(WARN, "use `quorate restore` instead of the admin server", OFF),
     "jvm.pause.monitor": Unsupported(WARN, PAUSES, ON),
     "jvm.pause.sleep.time.ms": Unsupported(WARN, PAUSES, ("500",)),
     "jvm.pause.warn-threshold.ms": Unsupported(WARN, PAUSES),
@@ -215,20 +218,20 @@ UNSUPPORTED: dict[str, Unsupported] = {
 
 _TLS_UNSUPPORTED = {
     "context.supplier.class": Unsupported(
-        REFUSE, "there is no Java to load the class, and other certificates would count"
+        REFUSE, "there is no Java to load the class, so different certificates would be trusted"
     ),
-    "crl": Unsupported(REFUSE, "certificates that were revoked would be let in", OFF),
-    "ocsp": Unsupported(REFUSE, "certificates that were revoked would be let in", OFF),
-    "handshakeDetectionTimeoutMillis": Unsupported(WARN, "a handshake that takes 10000 ms is given up"),
+    "crl": Unsupported(REFUSE, "revoked certificates would be accepted", OFF),
+    "ocsp": Unsupported(REFUSE, "revoked certificates would be accepted", OFF),
+    "handshakeDetectionTimeoutMillis": Unsupported(WARN, "a handshake times out after 10000 ms"),
 }
-RELOADED = "changed key and trust stores are always taken up"
+RELOADED = "changed key and trust stores are always reloaded"
 
 MEMBER_TLS_UNSUPPORTED: dict[str, Unsupported] = {
     **{f"ssl.quorum.{name}": instead for name, instead in _TLS_UNSUPPORTED.items()},
     "sslQuorumReloadCertFiles": Unsupported(WARN, RELOADED, ON),
     "ssl.quorum.allowReverseDnsLookup": Unsupported(WARN, "certificates must name a host of the member list", OFF),
 }
-"""Keys that matter with sslQuorum only; without it they are warned of."""
+"""The keys that apply only with sslQuorum. Without it, they cause a warning."""
 
 CLIENT_TLS_UNSUPPORTED: dict[str, Unsupported] = {
     **{f"ssl.{name}": instead for name, instead in _TLS_UNSUPPORTED.items()},
@@ -240,7 +243,7 @@ CLIENT_TLS_UNSUPPORTED: dict[str, Unsupported] = {
     "ssl.allowReverseDnsLookup": Unsupported(WARN, NO_HOST_NAMES, OFF),
     "ssl.sslProvider": Unsupported(WARN, "OpenSSL is used", ("openssl", "openssl_refcnt")),
 }
-"""Keys that matter with a secure client port only; without one they are warned of."""
+"""The keys that apply only with a secure client port. Without one, they cause a warning."""
 
 X509_PROVIDER = "org.apache.zookeeper.server.auth.X509AuthenticationProvider"
 
@@ -261,11 +264,11 @@ UNSUPPORTED_PREFIXES: dict[str, Unsupported] = {
     "metricsProvider.ssl.": Unsupported(WARN, METRICS_TLS),
     "metricsProvider.": Unsupported(WARN, "metrics are served over HTTP, at httpHost and httpPort"),
 }
-"""Families of keys: whatever starts so. The first that fits counts."""
+"""Families of keys, by prefix. The first match wins."""
 
 
 def find_unsupported(key: str) -> Unsupported | None:
-    """What becomes of ``key``, or None if Apache does not know it or a member does it."""
+    """Return the handling of ``key``, or None if it is supported or unknown to Apache."""
     found = UNSUPPORTED.get(key)
     if found is None:
         for prefix, family in UNSUPPORTED_PREFIXES.items():

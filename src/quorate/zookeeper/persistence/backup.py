@@ -1,7 +1,8 @@
-"""The state of a member from its files, also while it runs: for backups, and for an ensemble that begins with one.
+"""Reads a member's state from its files, even while it runs, for backup and restore.
 
-Snapshots are fuzzy: they have some of the writes that came while they were written, and the log makes them exact. So a backup is a snapshot with the log applied,
-written as a snapshot that needs no log. Apache's servers and tools read it.
+Snapshots are fuzzy: they contain some of the writes made while they were written, and replaying the log makes them
+exact. So a backup is a snapshot with the log applied, written as a snapshot that needs no log. Apache's servers and
+tools can read it.
 """
 
 from quorate.common.disk import Disk
@@ -14,9 +15,10 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 
 class BackupReader:
-    """Reads the newest snapshot. The folders are those of ``dataLogDir`` and ``dataDir``; their names are put before those of files in messages.
+    """Reads the newest snapshot and the log after it.
 
-    Raises CorruptionError, StorageError, UsageError. Where a member writes to the files, that may be because they change, and another attempt may succeed.
+    The disks are ``dataLogDir`` and ``dataDir``, and the folder names prefix file names in messages. Raises
+    CorruptionError, StorageError or UsageError. If a running member is changing the files, a retry may succeed.
     """
 
     def __init__(self, log_disk: Disk, data_disk: Disk, log_folder: str, data_folder: str) -> None:
@@ -26,13 +28,14 @@ class BackupReader:
         self.empty = self._found.empty
 
     def check_complete(self) -> None:
-        """Raises CorruptionError if the watermark in the copy of a member's folder shows that a part is missing."""
+        """Raise CorruptionError if the watermark in a copy of a member's folder shows that data is missing."""
         check_copy(watermark.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
 
     def tree(self, zxid: int = 0) -> DataTree | None:
-        """The tree with everything that is logged by now, None if that does not reach to ``zxid`` yet. To be taken once.
+        """Return the tree with the whole log applied, or None if the log does not reach ``zxid`` yet.
 
-        Of a running member, ``zxid`` is one that it had reached after the snapshot was read: the snapshot has nothing of later writes. Raises as the constructor does.
+        The tree can be taken only once. For a running member, ``zxid`` must be a zxid that it reached after the
+        snapshot was read, so that the snapshot contains no later write. Raises the same errors as the constructor.
         """
         found = self._found
         entries, last = found.tail, found.last_zxid

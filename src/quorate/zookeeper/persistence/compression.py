@@ -1,8 +1,8 @@
 """The compression of snapshot files: none, gzip or Snappy (SnapStream.java).
 
-The end of a file's name tells the method. A member reads all of them; the setting ``snapshot.compression.method`` is
-for new files only. Snappy's files have the frames of snappy-java (SnappyOutputStream): a head, then blocks, each a
-length and so many bytes of raw Snappy.
+The file's extension gives the method. A member reads all methods; ``snapshot.compression.method`` applies only to new
+files. Snappy files use the framing of snappy-java (SnappyOutputStream): a header, then blocks that each have a length
+and raw Snappy data.
 """
 
 import zlib
@@ -18,38 +18,40 @@ SNAPPY: Final = ".snappy"
 
 _SNAPPY_MAGIC: Final = b"\x82SNAPPY\0"
 _SNAPPY_HEAD: Final = _SNAPPY_MAGIC + INT.pack(1) + INT.pack(1)
-"""The magic, the format's version, and the oldest one that readers must know."""
+"""The magic, the format version, and the minimum compatible version."""
 _MAGIC: Final = {GZIP: b"\x1f\x8b", SNAPPY: _SNAPPY_MAGIC}
 MAGIC_BYTES: Final = len(_SNAPPY_MAGIC)
 
 _BLOCK: Final = 32 << 10
-"""snappy-java's own."""
+"""The block size of snappy-java."""
 _LONGEST_BLOCK: Final = 1 << 20
-"""Bytes that a block may have, before and after decompression."""
+"""The maximum size of a block, both before and after decompression."""
 _PIECE: Final = 1 << 20
 
 
 def has_magic(head: bytes, extension: str) -> bool:
-    """Whether the first MAGIC_BYTES of a compressed file are those of its kind."""
+    """Return whether the first MAGIC_BYTES of a compressed file match its extension."""
     return head.startswith(_MAGIC[extension])
 
 
 def compress(pieces: Iterator[bytes], extension: str) -> Iterator[bytes]:
-    """Compress a file's contents. Gives a piece for each piece, if only an empty one, so that the caller can rest in between."""
+    """Compress a file's contents. It yields one piece, possibly empty, per input piece, so that the caller can
+    pause.
+    """
     if extension == GZIP:
         return _gzip(pieces)
     return _snappy(pieces) if extension == SNAPPY else pieces
 
 
 def decompress(pieces: Iterator[bytes], extension: str, name: str) -> Iterator[bytes]:
-    """The contents, in pieces of a bounded size. Raises CorruptionError, which names the file ``name``."""
+    """Decompress a file's contents into pieces of bounded size. Raises CorruptionError for the file ``name``."""
     if extension == GZIP:
         return _gunzip(pieces, name)
     return _unsnappy(pieces, name) if extension == SNAPPY else pieces
 
 
 def _gzip(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    # the fastest level: clients are served by the same thread
+    # Use the fastest level, because the same thread serves clients.
     stream = zlib.compressobj(1, zlib.DEFLATED, 31)
     for piece in pieces:
         yield stream.compress(piece)
@@ -61,7 +63,7 @@ def _gunzip(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
     for piece in pieces:
         while piece:
             if stream.eof:
-                raise CorruptionError(name, 0, "bytes behind the end of the gzip stream")
+                raise CorruptionError(name, 0, "bytes after the end of the gzip stream")
             try:
                 out = stream.decompress(piece, _PIECE)
             except zlib.error as error:
@@ -73,11 +75,11 @@ def _gunzip(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
     if rest:
         yield rest
     if not stream.eof:
-        raise CorruptionError(name, 0, "the gzip stream is cut short")
+        raise CorruptionError(name, 0, "the gzip stream is truncated")
 
 
 def _snappy(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    from cramjam import snappy  # few members need it, and none at its start
+    from cramjam import snappy  # few members need it, and none at startup
 
     yield _SNAPPY_HEAD
     for piece in pieces:
@@ -93,7 +95,7 @@ def _unsnappy(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
 
     buffer = b""
     start = 0
-    """Of ``buffer`` in the file."""
+    """The offset of ``buffer`` in the file."""
     for piece in pieces:
         buffer += piece
         at = 0
@@ -122,4 +124,4 @@ def _unsnappy(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
         buffer = buffer[at:]
         start += at
     if buffer or not start:
-        raise CorruptionError(name, start, "the Snappy file is cut short")
+        raise CorruptionError(name, start, "the Snappy file is truncated")

@@ -1,8 +1,7 @@
-"""Removes snapshots and logs that nothing needs any more (autopurge; PurgeTxnLog.java, DatadirCleanupManager.java).
+"""Autopurge: removes old snapshots and logs (PurgeTxnLog.java, DatadirCleanupManager.java).
 
-The newest ``keep`` snapshots that look whole stay. So do all logs that are needed to go on from the oldest of these.
-Everything older is removed, also snapshots that are not whole. A newer snapshot that is not whole stays: it is
-evidence.
+It keeps the newest ``keep`` valid snapshots, and all logs needed to replay from the oldest of them. Everything older is
+removed, including invalid snapshots. A newer invalid snapshot is kept as evidence.
 """
 
 import logging
@@ -23,7 +22,9 @@ _SMALLEST_SNAPSHOT: Final = 10
 
 
 def is_valid_snapshot(disk: Disk, path: str) -> bool:
-    """What Apache checks before it counts on a snapshot: that the end of the last seal is there."""
+    """Return whether a snapshot looks complete, by Apache's check: it ends with a seal, or has its compression's
+    magic.
+    """
     for extension in (GZIP, SNAPPY):
         if path.endswith(extension):
             return has_magic(disk.read(path, 0, MAGIC_BYTES), extension)
@@ -32,7 +33,7 @@ def is_valid_snapshot(disk: Disk, path: str) -> bool:
 
 
 def unneeded(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], list[str]]:
-    """Paths of the logs and of the snapshots that may go, oldest first. Raises StorageError."""
+    """Return the paths of the logs and of the snapshots that can be removed, oldest first. Raises StorageError."""
     keep = max(keep, KEEP_MIN)
     found = [(zxid_of(name, SNAPSHOT_PREFIX), name) for name in data_disk.list(FOLDER)]
     snapshots = sorted((zxid, f"{FOLDER}/{name}") for zxid, name in found if zxid >= 0)
@@ -52,7 +53,7 @@ def unneeded(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], lis
 
 
 class Purger:
-    """Purges at :meth:`start` and then every ``interval_ms``; 0 or less means never, as in Apache."""
+    """Purges at :meth:`start` and then every ``interval_ms``. As in Apache, 0 or less disables it."""
 
     def __init__(self, log_disk: Disk, data_disk: Disk, env: Environment, keep: int, interval_ms: int) -> None:
         self._log_disk = log_disk
@@ -84,7 +85,7 @@ class Purger:
         self.purge(purged)
 
     def purge(self, done: Done) -> None:
-        """Remove what is not needed now; the snapshots first, because without their logs they would be of no use."""
+        """Remove the unneeded files now. Snapshots go first, because they are useless without their logs."""
         try:
             logs, snapshots = unneeded(self._log_disk, self._data_disk, self._keep)
         except StorageError as error:

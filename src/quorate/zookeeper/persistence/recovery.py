@@ -1,9 +1,8 @@
-"""Reads the data folders of a member when it starts (FileTxnSnapLog.restore, QuorumPeer.loadDataBase).
+"""Reads a member's data folders at startup (FileTxnSnapLog.restore, QuorumPeer.loadDataBase).
 
-The result is the newest whole snapshot, every transaction logged after it, and the two epochs. If a part is missing in
-a way that no crash explains, the result is an error. As in Apache, a snapshot that was never finished is skipped. An
-unreadable snapshot is skipped only if the log makes up for it. This module changes nothing: the caller carries out
-``steps``.
+The result is the newest complete snapshot, all transactions logged after it, and the two epochs. Missing data that a
+crash cannot explain is an error. As in Apache, an unfinished snapshot is skipped. A corrupt snapshot is skipped only if
+the log covers it. This module changes no file: the caller executes ``steps``.
 """
 
 import logging
@@ -32,17 +31,17 @@ _log = logging.getLogger(__name__)
 ACCEPTED_EPOCH: Final = "acceptedEpoch"
 CURRENT_EPOCH: Final = "currentEpoch"
 TEMPORARY_PREFIX: Final = "tmp."
-"""Of snapshots being written; not a suffix, because Apache takes ``snapshot.5.tmp`` for a snapshot."""
+"""The prefix of snapshots that are being written. A suffix would not work: Apache loads ``snapshot.5.tmp``."""
 
 _READ_BYTES: Final = 1 << 20
 _LONGEST_EPOCH: Final = 20
 
 
 class Recovery:
-    """Reads both folders at once. Raises CorruptionError, UsageError or StorageError, all of which mean: do not start.
+    """The state in both folders, which the constructor reads.
 
-    ``log_folder`` and ``data_folder`` are put before file names in messages. ``trust_empty_snapshot`` lets a log without
-    any snapshot be replayed.
+    ``log_folder`` and ``data_folder`` prefix file names in messages. ``trust_empty_snapshot`` allows replaying a log
+    without a snapshot. Raises CorruptionError, UsageError or StorageError; the member must then not start.
     """
 
     def __init__(
@@ -58,7 +57,7 @@ class Recovery:
         installation = pending(names)
         tree, unreadable = self._newest_snapshot() if installation is None else self._installed(installation)
         self.snapshot_zxid = -1 if tree is None else tree.last_zxid
-        """-1 if there is none."""
+        """The zxid of the loaded snapshot, or -1 if there is none."""
         base = max(self.snapshot_zxid, 0)
         installed = None if installation is None else installation.read_log(log_disk, log_folder)
         tail = read_tail(log_disk, base, log_folder) if installed is None else installed
@@ -67,7 +66,8 @@ class Recovery:
         self._check_log_covers(unreadable, last)
         if tree is None and tail.entries and not trust_empty_snapshot:
             raise StorageError(
-                f"{log_folder}{FOLDER}: the log has transactions, but there is no snapshot that they go on from; expected"
+                f"{log_folder}{FOLDER}: the log has transactions, but there is no snapshot that they continue from; "
+                "expected"
                 " one, or snapshot.trust.empty=true if this is an upgrade from ZooKeeper 3.4"
             )
         for note in tail.notes:
@@ -77,21 +77,21 @@ class Recovery:
         ]
         self._read_epochs()
         self.empty = tree is None and not tail.entries
-        """Nothing whole is there: a member begins a history."""
+        """True if there is no snapshot and no transaction, so that the member starts a new history."""
         if tree is None:
             tree = DataTree()
             if self.empty:
                 self._first_snapshot(tree)
         self.tree = tree
         self.steps: list[Step] = []
-        """To be made durable, one after the other, before anything is stored or promised.
+        """The operations to make durable, one step after another, before anything is stored or promised.
 
-        What was read may be in the system's cache alone: a process that was killed may have written it and not lived to
-        sync it. The log goes on in a new file, whose syncs would not cover it.
+        The recovered data may exist only in the page cache, if a process was killed before its fsync. The log continues
+        in a new file, whose fsyncs would not cover that data.
         """
         if installation is not None:
-            # the one who began it may have been killed before the sync of a truncation or of the new log's name; what
-            # comes next must not become durable without these
+            # The previous process may have been killed before it synced a truncation or the new log's name. The next
+            # steps must not become durable before those.
             self.steps.append((data_disk, [Sync(FOLDER)]))
             self.steps.append((log_disk, [*_syncs(log_disk, base, ()), Sync(FOLDER)]))
             self.steps += installation.steps(log_disk, data_disk)
@@ -104,9 +104,9 @@ class Recovery:
         self.steps.append((data_disk, [*self._repairs, Sync(FOLDER)]))
 
     def _check_folders(self, log_names: list[str]) -> None:
-        """Two folders must not hold one another's files: a setting changed, or two members share one (ZOOKEEPER-2967)."""
+        """Reject folders that hold each other's files: a setting changed, or two members share one (ZOOKEEPER-2967)."""
         if self._names == log_names:
-            return  # one folder
+            return  # both are the same folder
         for names, prefix, key, folder in (
             (log_names, SNAPSHOT_PREFIX, "dataLogDir", self._log_folder),
             (self._names, LOG_PREFIX, "dataDir", self._data_folder),
@@ -114,24 +114,25 @@ class Recovery:
             wrong = [name for name in names if zxid_of(name, prefix) >= 0]
             if wrong:
                 raise UsageError(
-                    f"{folder}{FOLDER} ({key}) holds {wrong[0]}, which does not belong there: have dataDir and dataLogDir"
+                    f"{folder}{FOLDER} ({key}) holds {wrong[0]}, which does not belong there: have dataDir and "
+                    "dataLogDir"
                     " changed?"
                 )
 
     # ---- snapshots
 
     def _check_log_covers(self, unreadable: list[int], last: int) -> None:
-        """Whether the log from an older snapshot on holds all that the unreadable ones did.
+        """Raise CorruptionError unless the log after the loaded snapshot covers the unreadable snapshots.
 
-        It need not: a member that was sent a snapshot by its leader never logged what is in it, and its log, which goes on in
-        a new epoch, looks complete from any older snapshot.
+        It may not: a member never logs the contents of a snapshot that it got from its leader. Its log then continues
+        in a new epoch, and looks complete from any older snapshot.
         """
         logged = {entry.zxid for entry in self.tail}
         for zxid in unreadable:
             if zxid > last:
                 problem = f"the log ends at {last:#x} before it"
             elif zxid & LAST_COUNTER and zxid not in logged:
-                problem = f"the log, up to {last:#x}, lacks the transaction it was made after"
+                problem = f"the log, up to {last:#x}, lacks the snapshot's last transaction"
             else:
                 continue
             raise CorruptionError(
@@ -141,7 +142,7 @@ class Recovery:
             )
 
     def _newest_snapshot(self) -> tuple[DataTree | None, list[int]]:
-        """The newest readable snapshot, and the zxids of the unreadable newer ones, newest first."""
+        """Return the newest readable snapshot, and the zxids of newer unreadable ones, newest first."""
         found = [(zxid_of(name, SNAPSHOT_PREFIX), name) for name in self._names]
         snapshots = sorted([item for item in found if item[0] >= 0], reverse=True)
         unreadable: list[int] = []
@@ -150,7 +151,7 @@ class Recovery:
             try:
                 return load_snapshot_file(self._pieces(path), self._data_folder + path), unreadable
             except IncompleteSnapshotError as error:
-                # an Apache server promises nothing on a snapshot before it is whole
+                # An Apache server does not rely on a snapshot before it is complete.
                 _log.warning("snapshot skipped, a server was stopped while it wrote it: %s", error)
             except CorruptionError as error:
                 _log.warning("snapshot skipped: %s", error)
@@ -163,9 +164,9 @@ class Recovery:
         return None, []
 
     def _installed(self, installation: Installation) -> tuple[DataTree, list[int]]:
-        """The snapshot of a history that a crash kept from getting its name."""
+        """Load the snapshot of an installation that a crash interrupted before the final rename."""
         _log.warning(
-            "a crash interrupted the installation of the leader's state as of %#x; going on", installation.zxid
+            "a crash interrupted the installation of the leader's state as of %#x; resuming it", installation.zxid
         )
         path = installation.path
         return load_snapshot_file(self._pieces(path), self._data_folder + path), []
@@ -177,7 +178,7 @@ class Recovery:
             yield piece
 
     def _first_snapshot(self, tree: DataTree) -> None:
-        """Apache does not start on a log without a snapshot, and neither do we: a new folder gets one of nothing."""
+        """Write an empty snapshot to a new folder. Neither Apache nor Quorate starts from a log without a snapshot."""
         self.snapshot_zxid = 0
         temporary, final = snapshot_paths(0)
         self._repairs += (
@@ -190,9 +191,9 @@ class Recovery:
     # ---- epochs
 
     def _read_epochs(self) -> None:
-        """Set ``accepted_epoch`` and ``current_epoch``; a file that is not there is derived from the last zxid."""
+        """Set ``accepted_epoch`` and ``current_epoch``. A missing file is derived from the last zxid."""
         epoch = epoch_of(self.last_zxid)
-        # one that is not taken up now was given up: it must not be found beside a later history
+        # A temporary file that is not adopted now is obsolete, and must not be found next to a later history.
         begun = (ACCEPTED_EPOCH + ".tmp", CURRENT_EPOCH + ".tmp")
         self._repairs += [Remove(f"{FOLDER}/{name}") for name in begun if name in self._names]
         current = self._read_epoch(CURRENT_EPOCH)
@@ -215,11 +216,11 @@ class Recovery:
         self.current_epoch = current
 
     def _later_epoch(self, epoch: int, accepted: int, current: int) -> int:
-        """The current epoch, where the history reaches into a later one.
+        """Return the current epoch when the history extends into a later epoch.
 
-        A learner stores the history before the epoch (see contract of StoreCurrentEpoch in Zab), so a crash between the
-        two leaves this. The old epoch is then still the right one to vote with; Apache takes over the new one if its
-        file was written and only the rename is missing, and refuses otherwise (ZOOKEEPER-1653).
+        A learner stores the history before the epoch (see StoreCurrentEpoch in Zab), so a crash between the two writes
+        leaves this state. The old epoch is then still the right one to vote with. Apache adopts the new epoch if only
+        the rename of its file is missing, and otherwise refuses to start (ZOOKEEPER-1653).
         """
         begun = self._read_epoch(CURRENT_EPOCH + ".tmp")
         if begun is not None and epoch <= begun <= accepted:
@@ -230,10 +231,11 @@ class Recovery:
             raise CorruptionError(
                 f"{self._data_folder}{FOLDER}/{CURRENT_EPOCH}",
                 0,
-                f"the epochs, current {current} and accepted {accepted}, are older than the last zxid {self.last_zxid:#x}",
+                f"the epochs, current {current} and accepted {accepted}, are older than the last zxid "
+                f"{self.last_zxid:#x}",
             )
         _log.warning(
-            "the last zxid %#x is newer than the current epoch %d: a crash ended the last synchronisation",
+            "the last zxid %#x is newer than the current epoch %d: a crash interrupted the last synchronisation",
             self.last_zxid,
             current,
         )
@@ -247,25 +249,25 @@ class Recovery:
         if len(text) <= _LONGEST_EPOCH and digits.isdigit():
             return int(digits)
         if name.endswith(".tmp"):
-            return None  # a crash while it was being written
+            return None  # a crash interrupted the write
         raise CorruptionError(
             f"{self._data_folder}{FOLDER}/{name}", 0, f"expected an epoch as a decimal number, found {text!r}"
         )
 
 
 def _syncs(log_disk: Disk, zxid: int, but: Collection[str]) -> list[Operation]:
-    """Syncs of the log files that may hold something at or after ``zxid``."""
+    """Return a Sync for each log file that may hold a transaction at or after ``zxid``."""
     return [Sync(path) for _, path in files_from(log_files(log_disk), zxid) if path not in but]
 
 
 def snapshot_paths(zxid: int, mark: str = "", compression: str = PLAIN) -> tuple[str, str]:
-    """The paths of a snapshot while it is written and when it is whole."""
+    """Return the temporary and the final path of a snapshot."""
     name = f"{SNAPSHOT_PREFIX}.{zxid:x}{compression}"
     return f"{FOLDER}/{TEMPORARY_PREFIX}{mark}{name}", f"{FOLDER}/{name}"
 
 
 def epoch_operations(name: str, epoch: int) -> list[Operation]:
-    """Replace an epoch's file whole or not at all; the folder is still to be synced."""
+    """Return the operations that atomically replace an epoch file. The caller must sync the folder."""
     path = f"{FOLDER}/{name}"
     temporary = path + ".tmp"
     return [

@@ -1,13 +1,16 @@
-"""Snapshots in Apache's form: the stream that follows a SNAP packet and the file ``snapshot.<zxid>`` (SerializeUtils,
-DataTree.serialize, ReferenceCountedACLCache, FileSnap, SnapStream).
+"""Apache ZooKeeper's snapshot format: the stream after a SNAP packet, and the file ``snapshot.<zxid>``.
 
-The stream holds the sessions, the access lists by number, and the nodes, each parent before its children (Apache goes
-depth first, but no reader asks for more than the parent); the path ``/`` ends it. The file is a header, the stream, a
-seal (Adler-32 of everything before it, and ``/``), then zxid and digest with a seal, and in 3.9 the last zxid applied
-with a seal. Apache 3.8 reads the newer form too: it stops before what it does not know.
+The stream holds the sessions, the numbered ACLs, and the nodes, and ends with the path ``/``. Each parent precedes its
+children. (Apache writes depth-first, but no reader requires that.)
 
-Snapshots are fuzzy: transactions are applied while one is written, and replaying them from the snapshot's zxid on makes
-the tree exact again (see tree.py).
+The file has a header, the stream, and a seal: the Adler-32 of all preceding bytes, and ``/``. A zxid and digest with a
+seal follow, and since 3.9 the last applied zxid with a seal. Apache 3.8 also reads the newer form, because it ignores
+the extra bytes.
+
+Snapshots are fuzzy: transactions are applied while one is written. Replaying them from the snapshot's zxid makes the
+tree exact again (see tree/data_tree.py).
+
+Sources: SerializeUtils, DataTree.serialize, ReferenceCountedACLCache, FileSnap, SnapStream.
 """
 
 import re
@@ -27,11 +30,11 @@ from quorate.zookeeper.tree.quota import limited_by
 
 CHUNK_BYTES: Final = 64 * 1024
 MAX_RECORD: Final = 64 << 20
-"""Bytes that the path or the data of one node, or one string of an access list, may have in what we read."""
+"""The maximum size of a node's path or data, or of a string in an ACL, when reading."""
 
 _SESSION: Final = Struct(">qi")
 _NODE: Final = Struct(">qqqqqiiiqq")
-"""Number of the access list, and the persisted Stat: czxid mzxid ctime mtime version cversion aversion ephemeralOwner pzxid."""
+"""The ACL's number and the StatPersisted: czxid mzxid ctime mtime version cversion aversion ephemeralOwner pzxid."""
 _HEADER: Final = Struct(">4siq")
 _MAGIC: Final = b"ZKSN"
 _VERSION: Final = 2
@@ -40,15 +43,12 @@ _SEAL: Final = Struct(">qi1s")
 _DIGEST: Final = Struct(">qiQ")
 _END: Final = INT.pack(1) + b"/"
 SEAL_END: Final = _END
-"""The last bytes of every whole file."""
+"""The last bytes of every complete file."""
 
 _OPEN_KEY: Final = -1
-"""The number that readers take for the open list without looking it up."""
+"""The number that stands for the open ACL without a table entry."""
 _DENY_ALL_ACL: Final[Acl] = intern_acl((AclEntry(0, "world", "anyone"),))
-"""Permits nothing to any client.
-
-A node gets it if the snapshot lacks the node's own list, until replay sets that list.
-"""
+"""The ACL that denies everything. A node has it if the snapshot lacks its own ACL, until replay sets that."""
 
 _NAME = re.compile(r"(?:.*/)?(?:installed\.[0-9a-f]+\.)?snapshot\.([0-9a-fA-F]{1,16})(\.gz|\.snappy)?\Z")
 
@@ -57,12 +57,11 @@ _NAME = re.compile(r"(?:.*/)?(?:installed\.[0-9a-f]+\.)?snapshot\.([0-9a-fA-F]{1
 
 
 def snapshot_stream(tree: DataTree, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
-    """The stream, in pieces of about ``chunk_bytes``; transactions may be applied between two pieces.
+    """Return the stream in pieces of about ``chunk_bytes``. Transactions may be applied between pieces.
 
-    It is as of the ``tree.last_zxid`` of this call, not of the first piece. The access lists come before the nodes, so
-    a list that comes into use later has no number. Nodes made later would need one, and are left out: all transactions
-    after the snapshot's zxid are replayed over it, and make them again. A node whose list is changed later is written
-    with one that lets nobody in, and replay sets the true one.
+    The snapshot is as of ``tree.last_zxid`` at this call, not at the first piece. The ACLs precede the nodes, so an ACL
+    that comes into use later has no number. Nodes that are created later are therefore omitted, and replay creates them
+    again. A node that gets such an ACL is written with one that denies everything, and replay sets the real one.
     """
     keys: dict[Acl, int] = {acl: number for number, acl in enumerate(tree.acls, 1)}
     sealed = keys.setdefault(_DENY_ALL_ACL, len(keys) + 1)
@@ -91,7 +90,7 @@ def _stream(
         node = nodes.get(path)
         if node is None or node.czxid > zxid:
             continue
-        # the root's path is empty here
+        # The format stores the root's path as empty.
         raw = path.encode() if path != "/" else b""
         data = node.data
         acl = node.acl
@@ -122,12 +121,12 @@ def _stream(
 
 
 def size_of(tree: DataTree) -> int:
-    """Bytes of the tree's snapshot, roughly: sessions and access lists are not counted."""
+    """Return the approximate size of the tree's snapshot in bytes, without sessions and ACLs."""
     return tree.data_size + len(tree.nodes) * (_NODE.size + 2 * INT.size)
 
 
 def snapshot_file(tree: DataTree, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
-    """The file, in pieces as :func:`snapshot_stream` gives them; its name is ``snapshot.<tree.last_zxid>`` at this call."""
+    """Return the file in pieces, as :func:`snapshot_stream` does. Name it after ``tree.last_zxid`` at this call."""
     return _file(tree, snapshot_stream(tree, chunk_bytes))
 
 
@@ -139,7 +138,7 @@ def _file(tree: DataTree, stream: Iterator[bytes]) -> Iterator[bytes]:
         check = adler32(piece, check)
         yield piece
     tail = _SEAL.pack(check, 1, b"/")
-    # the digest is of the end: whoever replays up to this zxid has left the fuzzy part
+    # The digest is that of the final state: replay up to this zxid has left the fuzzy range.
     tail += _DIGEST.pack(tree.last_zxid, DIGEST_VERSION, tree.digest)
     tail += _SEAL.pack(adler32(tail, check), 1, b"/")
     tail += LONG.pack(tree.last_zxid)
@@ -151,7 +150,7 @@ def _file(tree: DataTree, stream: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class MalformedSnapshotError(RemoteProtocolError):
-    """``offset`` counts from the stream's start."""
+    """The snapshot stream is invalid at ``offset``, counted from its start."""
 
     def __init__(self, offset: int, reason: str) -> None:
         super().__init__(f"snapshot stream: byte {offset}: {reason}")
@@ -159,16 +158,16 @@ class MalformedSnapshotError(RemoteProtocolError):
         self.reason = reason
 
 
-# what the parser expects next
+# Parser states: the element that is expected next.
 _SESSION_COUNT, _SESSIONS, _ACL_COUNT, _ACL_HEAD, _ACL_ENTRIES, _NODES = range(6)
 
 
 class SnapshotParser:
-    """Makes a tree of a stream that comes in pieces of any size.
+    """Builds a tree from a stream that arrives in pieces of any size.
 
-    Feed until ``done``; ``leftover`` is then what came after the stream's end. ``tree`` is whole when ``done`` and has
-    ``last_zxid`` 0: the stream does not tell it. Raises MalformedSnapshot, after which the parser must not be used. It
-    holds no more than one incomplete record of at most ``max_record`` bytes beside the tree.
+    Call ``feed`` until ``done``. ``leftover`` then holds the bytes after the stream, and ``tree`` is complete. Its
+    ``last_zxid`` is 0, because the stream does not contain it. After a MalformedSnapshotError, the parser is unusable.
+    Besides the tree, it buffers at most one incomplete record of at most ``max_record`` bytes.
     """
 
     __slots__ = (
@@ -203,7 +202,10 @@ class SnapshotParser:
         self._pieces: list[bytes] = []
         self._buffered = 0
         self._need = 4
-        """Bytes without which nothing more can be read: less is kept in pieces, or a long record would be copied often."""
+        """The bytes needed for progress.
+
+        Until they arrive, pieces are not joined, to avoid copying a long record often.
+        """
         self._consumed = 0
         self._acls: dict[int, Acl] = {_OPEN_KEY: OPEN_ACL}
         self._acl_key = 0
@@ -212,7 +214,7 @@ class SnapshotParser:
         self._limited: list[str] = []
 
     def feed(self, data: bytes) -> None:
-        """Take the next piece. Raises MalformedSnapshot."""
+        """Parse the next piece. Raises MalformedSnapshotError."""
         if self.done:
             self.leftover += data
         else:
@@ -239,14 +241,14 @@ class SnapshotParser:
 
     @property
     def position(self) -> int:
-        """Bytes of the stream that have been read."""
+        """The number of bytes of the stream that have been consumed."""
         return self._consumed
 
     def _bad(self, position: int, reason: str) -> MalformedSnapshotError:
         return MalformedSnapshotError(self._consumed + position, reason)
 
     def _head(self, buffer: bytes) -> int:
-        """Read sessions and access lists as far as they are there; where to go on."""
+        """Read the sessions and ACLs that are complete in ``buffer``. Return the position after them."""
         end = len(buffer)
         position = 0
         while True:
@@ -265,11 +267,11 @@ class SnapshotParser:
                 if not self._left:
                     self._state = _ACL_COUNT
             elif state == _ACL_COUNT:
-                self._left = self._count(buffer, position, "access lists")
+                self._left = self._count(buffer, position, "ACLs")
                 self._state = _ACL_HEAD if self._left else _NODES
             elif state == _ACL_HEAD:
                 self._acl_key = LONG.unpack_from(buffer, position)[0]
-                self._acl_left = self._count(buffer, position + 8, "entries of an access list")
+                self._acl_left = self._count(buffer, position + 8, "entries of an ACL")
                 self._state = _ACL_ENTRIES
                 self._end_of_acl()
             elif state == _ACL_ENTRIES:
@@ -299,7 +301,7 @@ class SnapshotParser:
             self._state = _ACL_HEAD if self._left else _NODES
 
     def _acl_entry(self, buffer: bytes, position: int) -> int:
-        """Read an entry: where it ends or, negative, how many bytes from ``position`` are needed to say more."""
+        """Read one ACL entry. Return its end, or the negated number of bytes from ``position`` needed to continue."""
         fields: list[str] = []
         at = position + 4
         for _ in range(2):
@@ -320,7 +322,7 @@ class SnapshotParser:
         return at
 
     def _read_nodes(self, buffer: bytes, position: int) -> int:
-        """Read nodes as far as they are whole; where the first incomplete one starts, or the stream ends."""
+        """Read the complete nodes. Return the start of the first incomplete one, or the end of the stream."""
         tree = self.tree
         nodes = tree.nodes
         acls = self._acls
@@ -377,7 +379,7 @@ class SnapshotParser:
             node.data = data
             node.owner = owner
             node.czxid = czxid
-            # equal numbers share one object: a tree of millions has few nodes that ever changed
+            # Equal numbers share one object to save memory: in a large tree, few nodes have ever changed.
             node.mzxid = czxid if mzxid == czxid else mzxid
             node.pzxid = czxid if pzxid == czxid else pzxid
             node.ctime = ctime
@@ -389,7 +391,7 @@ class SnapshotParser:
             node.packed_stat = None
             acl = acls.get(key)
             if acl is None:
-                # Apache's own fuzzy snapshots have such nodes; replay gives them their list
+                # Apache's fuzzy snapshots have such nodes. Replay sets their ACL.
                 acl = _DENY_ALL_ACL
             node.acl = acl
             if acl is not OPEN_ACL:
@@ -405,7 +407,7 @@ class SnapshotParser:
                     siblings = parent.children
                     last_prefix = prefix
                 if not name or path in nodes:
-                    raise self._bad(start, f"node {path!r} is there already or has no name")
+                    raise self._bad(start, f"node {path!r} is a duplicate or has no name")
                 siblings.add(name)
                 if owner:
                     tree.own(path, owner)
@@ -420,7 +422,7 @@ class SnapshotParser:
                 if limited_by(path) is not None:
                     self._limited.append(path)
             else:
-                # digest.py's order: pzxid third and no number of the access list
+                # This is the order of digest.py: pzxid is third, and the ACL's number is omitted.
                 node.digest = share = crc32(
                     b"".join(
                         (
@@ -448,17 +450,18 @@ class SnapshotParser:
 
 
 class IncompleteSnapshotError(CorruptionError):
-    """The file was never written to its end: it is empty, or ends within the tree and without a seal.
+    """The file was not written completely: it is empty, or ends within the tree without a seal.
 
-    Apache's servers write under the final name, so that a killed one leaves such a file. No changed bit makes one.
+    Apache's servers write under the final name, so a killed server leaves such a file. A flipped bit cannot cause this
+    error.
     """
 
 
 def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int = MAX_RECORD) -> DataTree:
-    """The tree in a snapshot file, whose contents come whole or in pieces and whose name tells zxid and compression.
+    """Load a snapshot file, given as bytes or in pieces. Its ``name`` gives the zxid and the compression.
 
-    ``tree.snapshot_digest`` is what the file says of the digest. Raises CorruptionError, with the offset in the
-    decompressed contents, for anything that is not a whole, intact snapshot; IncompleteSnapshot if that is the reason.
+    The result's ``snapshot_digest`` is the digest recorded in the file. Raises IncompleteSnapshotError for an
+    unfinished file, and CorruptionError, with the offset in the decompressed contents, for any other damage.
     """
     match = _NAME.match(name)
     if match is None:
@@ -501,7 +504,7 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
 
 
 def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int, name: str, offset: int) -> None:
-    """Verify what follows the stream at ``offset`` of the file; ``check`` is the checksum of all before it."""
+    """Verify the data after the stream, at ``offset`` in the file. ``check`` is the checksum of all earlier bytes."""
     seal, longest = _SEAL.size, 3 * _SEAL.size + _DIGEST.size + LONG.size
     while len(tail) <= longest:
         piece = next(pieces, None)
@@ -516,7 +519,7 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
     if with_zxid:
         ends.append(ends[-1] + LONG.size + seal)
     if len(tail) != ends[-1]:
-        raise CorruptionError(name, offset, f"{min(len(tail), longest + 1)} bytes behind the tree are not its seals")
+        raise CorruptionError(name, offset, f"{min(len(tail), longest + 1)} bytes after the tree are not valid seals")
     for end in ends:
         value, size, slash = _SEAL.unpack_from(tail, end - seal)
         expected = adler32(tail[: end - seal], check)
@@ -534,5 +537,5 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
     if with_digest:
         zxid, version, digest = _DIGEST.unpack_from(tail, seal)
         if version == DIGEST_VERSION and zxid >= tree.last_zxid:
-            # an older one is of a time before the snapshot, and says nothing of what follows
+            # An older digest predates the snapshot, and cannot verify what follows.
             tree.snapshot_digest = (zxid, digest)

@@ -1,15 +1,15 @@
-"""Replaces a member's whole history by its leader's, in one step that no crash divides.
+"""Atomically replaces a member's whole history with its leader's.
 
-The old history may hold committed entries, and this member may be one of the few that hold them. So nothing of it may
-be lost until everything that the leader sent is durable. The leader's snapshot alone is not everything: a leader that
-is still being established sends the state that it recovered, and its log after that. So the new history is written
-beside the old one:
+The old history may hold committed entries of which few other copies exist, so none of it may be lost before everything
+from the leader is durable. The leader's snapshot alone is not enough: a leader that is not established yet sends its
+recovered state, followed by its log. So the new history is written next to the old one:
 
-1. ``installed.log.<first zxid>``: the transactions after the snapshot, in the log's format; no such file if there are none;
-2. ``tmp.installed.snapshot.<zxid>``: the snapshot;
-3. renamed to ``installed.<first zxid, or 0>.snapshot.<zxid>``: from here on, this is the history, whatever else is in the folders;
-4. the log after the snapshot's zxid is cut, and the new log gets its name;
-5. newer snapshots are removed, and the snapshot gets its name.
+1. The transactions after the snapshot, if there are any, are written to ``installed.log.<first zxid>``.
+2. The snapshot is written to ``tmp.installed.snapshot.<zxid>``.
+3. It is renamed to ``installed.<first zxid, or 0>.snapshot.<zxid>``. This is the commit point: from here on, the new
+   history is valid, whatever else the folders hold.
+4. The old log is truncated after the snapshot's zxid, and the new log gets its final name.
+5. Newer snapshots are removed, and the snapshot gets its final name.
 
 After a crash, recovery completes an installation that has reached step 3, and removes the files of any other. Apache's
 servers and tools ignore all these names.
@@ -37,13 +37,14 @@ _LOG_PREFIX: Final = f"{PREFIX}log."
 _COMMITTED: Final = re.compile(r"installed\.([0-9a-f]{1,16})\.snapshot\.([0-9a-f]{1,16})(\.gz|\.snappy|)")
 
 Step = tuple[Disk, list[Operation]]
-"""To be made durable before the next one is begun."""
+"""Operations on one disk that must be durable before the next step starts."""
 
 
 class Installation:
-    """The history that goes on from a snapshot at ``zxid``; ``first`` is the first transaction after it, 0 if there is none.
+    """The installation of a snapshot at ``zxid`` and the log after it.
 
-    ``compression`` is the end of the snapshot's name.
+    ``first`` is the zxid of the first transaction after the snapshot, or 0. ``compression`` is the snapshot's
+    extension.
     """
 
     __slots__ = ("first", "snapshot", "zxid")
@@ -52,7 +53,7 @@ class Installation:
         self.zxid = zxid
         self.first = first
         self.snapshot = f"{SNAPSHOT_PREFIX}.{zxid:x}{compression}"
-        """The name it is to get."""
+        """The snapshot's final name."""
 
     @property
     def path(self) -> str:
@@ -63,11 +64,11 @@ class Installation:
         return f"{FOLDER}/{PREFIX}{log_name(self.first)}"
 
     def commit(self, data_disk: Disk, temporary: str) -> Step:
-        """From then on the snapshot ``temporary`` and the log beside it are the history."""
+        """Return the step that makes the snapshot at ``temporary``, and its log, the valid history."""
         return data_disk, [Rename(temporary, self.path), Sync(FOLDER)]
 
     def steps(self, log_disk: Disk, data_disk: Disk) -> list[Step]:
-        """What is left to do after ``commit``, by the process that began or by the next one."""
+        """Return the steps after ``commit``, for this process or the next one."""
         steps: list[Step] = []
         if self.first == 0 or log_disk.exists(self.log_path):
             groups, _ = cut_after(log_disk, self.zxid)
@@ -81,9 +82,9 @@ class Installation:
         return steps
 
     def read_log(self, log_disk: Disk, folder: str) -> LogTail | None:
-        """The transactions after the snapshot; None if they have got their place in the log already.
+        """Return the transactions after the snapshot, or None if their file already has its final name.
 
-        Raises CorruptionError: all of the file was durable before it counted.
+        Any damage raises CorruptionError, because the whole file was durable before the commit point.
         """
         tail = LogTail()
         if not self.first:
@@ -103,7 +104,7 @@ class Installation:
 
 
 def pending(names: Sequence[str]) -> Installation | None:
-    """The installation that a crash interrupted after its commit, by the names in the data's folder."""
+    """Return the installation that a crash interrupted after its commit point, given the data folder's file names."""
     for name in names:
         match = _COMMITTED.fullmatch(name)
         if match is not None:
@@ -112,5 +113,5 @@ def pending(names: Sequence[str]) -> Installation | None:
 
 
 def leftovers(log_disk: Disk) -> list[Operation]:
-    """What removes the log of an installation that was never committed."""
+    """Return the operations that remove the log of an installation that was never committed."""
     return [Remove(f"{FOLDER}/{name}") for name in log_disk.list(FOLDER) if name.startswith(_LOG_PREFIX)]

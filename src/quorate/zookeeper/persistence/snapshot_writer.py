@@ -1,7 +1,7 @@
-"""Writes a snapshot to disk a little at a time, so that the member goes on serving meanwhile.
+"""Writes a snapshot incrementally, so that the member keeps serving.
 
-Apache writes snapshots in a thread. Here the one loop does it, in turns of about a millisecond with rests between them.
-Memory is bounded by what the disk has not taken yet.
+Apache writes snapshots in a thread. Here the event loop writes them, in slices of about a millisecond with pauses in
+between. Memory use is limited to the bytes that the disk has not written yet.
 """
 
 import logging
@@ -17,13 +17,13 @@ _log = logging.getLogger(__name__)
 TURN_BYTES: Final = 256 << 10
 _TURN_TIME: Final = MILLISECOND
 _SYNC_BYTES: Final = 8 << 20
-"""It is synced piecewise, lest an epoch that is to be stored wait for one sync of all of it; no more than this is unwritten."""
+"""The bytes between fsyncs, and the limit of unwritten bytes. Small fsyncs keep an epoch write from waiting long."""
 
 
 class SnapshotWriter:
-    """Writes ``chunks`` to ``path``, synced; ``done`` when all is durable, or has failed, or was cancelled.
+    """Writes ``chunks`` to ``path`` and syncs it. ``done`` is called on completion, failure or cancellation.
 
-    After each turn it rests ``pause`` times as long as that took; 0 only lets other events through.
+    After each slice, it pauses ``pause`` times as long as the slice took. With 0, it only yields to other events.
     """
 
     __slots__ = (
@@ -57,7 +57,7 @@ class SnapshotWriter:
         self._synced = 0
         self._unwritten = 0
         self._scheduled = False
-        """A turn is coming; otherwise the disk is behind, and its next completion brings one."""
+        """True if the next slice is scheduled. Otherwise the disk is behind, and its next completion schedules one."""
         self._ended = False
 
     def start(self) -> None:
@@ -65,7 +65,7 @@ class SnapshotWriter:
         self._turn()
 
     def cancel(self) -> None:
-        """Write no more. ``done`` is still called; then the file may be removed."""
+        """Stop writing. ``done`` is still called, and the file may be removed after that."""
         self.cancelled = True
         if not self._ended:
             self._ended = True
@@ -87,8 +87,8 @@ class SnapshotWriter:
         except StopIteration:
             last = True
         except Exception as error:
-            _log.exception("the tree can not be written")
-            self._fail(StorageError(f"{self.path}: the tree can not be written: {error!r}"))
+            _log.exception("the tree cannot be written")
+            self._fail(StorageError(f"{self.path}: the tree cannot be written: {error!r}"))
             return
         operations: list[Operation] = [Write(self.path, self._offset, pieces)] if size else []
         self._offset += size
@@ -126,4 +126,4 @@ class SnapshotWriter:
 
 
 def _ignored(error: StorageError | None) -> None:
-    """Ignores the error: a failed disk gives it again to the next writer."""
+    """Ignore the error: a failed disk reports it again for the next write."""

@@ -1,17 +1,18 @@
-"""The durable state of one member, in the folder layout of Apache ZooKeeper (FileTxnSnapLog.java, QuorumPeer.java).
+"""The durable state of one member, in Apache ZooKeeper's folder layout (FileTxnSnapLog.java, QuorumPeer.java).
 
-Under ``version-2/``: ``log.<zxid>`` on the log's disk; ``snapshot.<zxid>``, ``acceptedEpoch`` and ``currentEpoch`` on the
-data's. Both may be the same folder; two disks all the same, so that a snapshot never delays the log's syncs.
+Under ``version-2/``, the log disk holds ``log.<zxid>``, and the data disk holds ``snapshot.<zxid>``, ``acceptedEpoch``
+and ``currentEpoch``. Even for a single folder there are two Disk objects, so that a snapshot never delays the log's
+fsyncs.
 
-Promises:
+Guarantees:
 
-- Appends, truncations, epochs and installed snapshots become durable in the order of the calls: a crash leaves what a
-  prefix of them left. Everything but an append therefore waits for what came before it and holds back what comes after.
-- Recovery finds the newest valid snapshot and every transaction after it, or raises. What it drops is a torn tail, which
-  nobody was told is durable (see ``txn_log``).
-- A snapshot file under its final name is whole. It becomes visible only when the log that it covers is durable.
-- The watermark, if there is one, never claims more than is durable. Recovery reports a history that ends before it.
-- After the first error every later call ends with that error: the member must stop and recover.
+- Appends, truncations, epochs and installed snapshots become durable in call order, so a crash leaves the result of a
+  prefix of the calls. Every operation except an append therefore runs alone.
+- Recovery finds the newest valid snapshot and every transaction after it, or raises. It drops only a torn tail, which
+  was never reported as durable (see ``txn_log``).
+- A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
+- The watermark, if there is one, never exceeds what is durable. Recovery reports a history that ends before it.
+- After the first error, every later call fails with that error. The member must stop and recover.
 """
 
 import logging
@@ -41,18 +42,22 @@ from quorate.zookeeper.tree.data_tree import DataTree
 _log = logging.getLogger(__name__)
 
 _PAUSE_FACTOR: Final = 2
-"""A snapshot of what is being served rests this many times as long as it works."""
+"""While the member serves, the snapshot writer pauses this many times as long as it works."""
 
 
 class StoreSettings:
-    """Sizes are bytes.
+    """The settings of a store. Sizes are in bytes.
 
-    ``preallocate`` is the step by which log files grow (0: as they are written); a snapshot is due after between half
-    of and the whole ``snap_count`` transactions, or ``snap_size`` bytes of log (<= 0: by count alone); ``log_size``
-    bytes begin a new log file (0: only a snapshot does). ``trust_empty_snapshot`` lets a log without any snapshot be
-    replayed, as upgrades from ZooKeeper 3.4 need. New snapshots are compressed by ``compression``, a word of ``compression.py``;
-    ``snapshot_turn`` bytes of them are written at a time.
-    ``log_folder`` and ``data_folder`` are put before file names in messages.
+    Attributes:
+        preallocate: The step by which log files grow; 0 disables preallocation.
+        snap_count: A snapshot is due after a random number of transactions between half of this and all of it.
+        snap_size: The same, for bytes of log; 0 or less disables it.
+        snapshot_turn: The bytes of a snapshot that are written in one slice.
+        log_size: The size at which a new log file starts. With 0, only a snapshot starts one.
+        trust_empty_snapshot: Whether a log without a snapshot is replayed, which upgrades from ZooKeeper 3.4 need.
+        compression: The compression of new snapshots, as a constant of ``compression.py``.
+        log_folder: The prefix of log file names in messages.
+        data_folder: The prefix of other file names in messages.
     """
 
     __slots__ = (
@@ -92,9 +97,10 @@ class StoreSettings:
 
 
 class Recovered:
-    """The stored state. ``tail`` are the logged transactions after ``snapshot_zxid``: not applied, maybe not committed.
+    """The recovered state.
 
-    ``incomplete``: the disk has lost a part of the history, or of the epochs, that was durable (see ``watermark``).
+    ``tail`` holds the transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
+    ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``watermark``).
     """
 
     __slots__ = ("accepted_epoch", "current_epoch", "incomplete", "snapshot_zxid", "tail", "tree")
@@ -111,7 +117,7 @@ class Recovered:
 
 
 class _Job:
-    """A call that waits for its turn. An ``exclusive`` one holds back what comes after it until it is done."""
+    """A queued operation. An ``exclusive`` one blocks later operations until it is done."""
 
     __slots__ = ("done", "exclusive", "start")
 
@@ -122,7 +128,7 @@ class _Job:
 
 
 class Store:
-    """See the module's text. ``recover`` comes first."""
+    """A member's log, snapshots and epochs. Call ``recover`` first. The module docstring lists the guarantees."""
 
     def __init__(
         self,
@@ -132,7 +138,7 @@ class Store:
         settings: StoreSettings,
         watermark: HistoryWatermark | None = None,
     ) -> None:
-        """Without a ``watermark`` the store knows only Apache's files, and takes a shortened log for a whole one."""
+        """Create the store. Without a ``watermark`` it uses only Apache's files, and cannot detect a truncated log."""
         self._watermark = watermark
         self._log_disk = log_disk
         self._data_disk = data_disk
@@ -145,19 +151,19 @@ class Store:
         self._error: StorageError | None = None
         self._writer: SnapshotWriter | None = None
         self.snapshot_zxid = -1
-        """The newest durable snapshot's."""
+        """The zxid of the newest durable snapshot."""
         self.snapshots_taken = 0
         self.snapshot_ms = 0.0
-        """How long the last one took."""
+        """The duration of the last snapshot."""
         self._txns_at = 0
         self._bytes_at = 0
         self._txns_due = 0
         self._bytes_due = 0
 
     def recover(self) -> Recovered:
-        """Read everything; repairs are queued before whatever is stored next.
+        """Read the stored state, and queue the repairs ahead of all later writes.
 
-        Raises CorruptionError, UsageError or StorageError, each of which means: do not start.
+        Raises CorruptionError, UsageError or StorageError; the member must then not start.
         """
         settings = self._settings
         found = Recovery(
@@ -178,22 +184,22 @@ class Store:
         self._reset_due()
         self._txns_at -= len(found.tail)
         if found.snapshot_zxid < 0:
-            self.make_snapshot_due()  # the log was trusted without one, once
+            self.make_snapshot_due()  # a log without a snapshot is trusted only once
         self._run(lambda finished: self._steps(found.steps, finished), self._repaired)
         if watermark is not None:
             self._run(watermark.store, self._watermark_written)  # only now is the recovered history durable
         return recovered
 
     def settle(self, done: Done) -> None:
-        """Report when everything that was recovered, and whatever had to be repaired, is durable."""
+        """Call ``done`` when the recovered state and its repairs are durable."""
         self._run(lambda finished: finished(None), done)
 
     def _repaired(self, error: StorageError | None) -> None:
         if error is not None and not self._stopped:
-            _log.error("the data folder could not be put in order: %s", error)
+            _log.error("the data folder could not be repaired: %s", error)
 
     def stop(self) -> None:
-        """Give up a snapshot that is being written; what was submitted before is still carried out."""
+        """Cancel any snapshot in progress. Operations that were already submitted still complete."""
         self._stopped = True
         self._cancel_snapshot()
         if self._watermark is not None:
@@ -226,10 +232,10 @@ class Store:
         if self._error is None:
             self._error = error
 
-    # ---- what the member must not forget
+    # ---- the log and the epochs
 
     def append(self, entries: list[ZabEntry], done: Done) -> None:
-        """Log ``entries``, which follow all before them."""
+        """Log ``entries``, which must follow all earlier ones."""
         done = self._recording(lambda watermark: watermark.logged(entries, self._watermark_written), done)
         if self._exclusive or self._jobs or self._error is not None:
             self._run(lambda finished: self._txn_log.append(entries, finished), done, exclusive=False)
@@ -237,14 +243,17 @@ class Store:
             self._txn_log.append(entries, done)
 
     def truncate(self, zxid: int, done: Done) -> None:
-        """Forget every transaction after ``zxid``. StorageError if the log has no ``zxid`` or a snapshot is past it."""
+        """Remove all transactions after ``zxid``. Fails with StorageError if the log lacks it or a snapshot is
+        newer.
+        """
 
         def start(finished: Done) -> None:
             self._cancel_snapshot()
             if zxid < self.snapshot_zxid:
                 raise StorageError(
-                    f"{self._settings.log_folder}{FOLDER}: the log cannot be cut back to {zxid:#x}, because"
-                    f" {SNAPSHOT_PREFIX}.{self.snapshot_zxid:x} already holds what came after; empty the data folder to"
+                    f"{self._settings.log_folder}{FOLDER}: the log cannot be truncated to {zxid:#x}, because"
+                    f" {SNAPSHOT_PREFIX}.{self.snapshot_zxid:x} already holds later transactions; empty the data "
+                    "folder to"
                     " have the member rebuilt from its peers"
                 )
             self._lower_watermark(zxid, lambda: self._cut(zxid, finished), finished)
@@ -252,12 +261,13 @@ class Store:
         self._run(start, self._recording(lambda watermark: watermark.truncated(zxid, self._watermark_written), done))
 
     def _cut(self, zxid: int, finished: Done) -> None:
-        """Remove the log after ``zxid``, which it must hold."""
+        """Truncate the log after ``zxid``, which it must contain."""
         groups, last = cut_after(self._log_disk, zxid)
-        last = max(last, self.snapshot_zxid, 0)  # zxid 0, before the first transaction, is held by every log
+        last = max(last, self.snapshot_zxid, 0)  # every log contains zxid 0, the state before the first transaction
         if last != zxid:
             raise StorageError(
-                f"{self._settings.log_folder}{FOLDER}: the log cannot be cut after {zxid:#x}, which it does not hold; before"
+                f"{self._settings.log_folder}{FOLDER}: the log cannot be truncated after {zxid:#x}, which it does "
+                "not hold; before"
                 f" that it has {last:#x}"
             )
         self._txn_log.restart(zxid)
@@ -284,8 +294,11 @@ class Store:
         self._run(start, done)
 
     def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
-        """Make ``tree``, the leader's state as of ``zxid``, and ``entries`` after it the whole history, in place of the present
-        one: a crash leaves all of either (installation.py)."""
+        """Atomically replace the history with ``tree``, the leader's state as of ``zxid``, and the ``entries`` after
+        it.
+
+        See snapshot_install.py.
+        """
         last = entries[-1].zxid if entries else zxid
         compression = self._settings.compression
         installation = Installation(zxid, entries[0].zxid if entries else 0, compression)
@@ -304,7 +317,7 @@ class Store:
 
             def logged(error: StorageError | None) -> None:
                 if error is None:
-                    # nothing of the old log may come to the disk after the new history counts
+                    # No write to the old log may reach the disk after the commit point.
                     commit = installation.commit(self._data_disk, temporary)
                     self._lower_watermark(zxid, lambda: self._steps([commit], committed), finished)
                 else:
@@ -332,10 +345,10 @@ class Store:
 
         self._run(start, done)
 
-    # ---- snapshots of what is being served
+    # ---- snapshots of the live tree
 
     def should_snapshot(self, zxid: int) -> bool:
-        """Whether a snapshot of the tree, which is as of ``zxid``, is due; never while one is being written."""
+        """Return whether a snapshot of the tree at ``zxid`` is due. It is never due while one is being written."""
         if zxid <= self.snapshot_zxid:
             return False
         log = self._txn_log
@@ -346,7 +359,7 @@ class Store:
         return self._writer is None and not self._exclusive and self._error is None
 
     def make_snapshot_due(self) -> None:
-        """Have a snapshot taken as soon as may be, unless the newest one holds everything already."""
+        """Request a snapshot as soon as possible, unless the newest one is up to date."""
         if self._txn_log.last_zxid > self.snapshot_zxid:
             self._txns_due = -1
 
@@ -355,11 +368,11 @@ class Store:
         return self._writer is not None
 
     def take_snapshot(self, tree: DataTree, done: Done) -> None:
-        """Write ``tree`` while it goes on changing; in small pieces, so that serving goes on too.
+        """Write a snapshot of ``tree`` in small slices, while the tree keeps changing.
 
-        One at a time: while one is being written another is not begun. ``done(None)`` is also called if there was
-        nothing to do or what came meanwhile made it pointless. A snapshot must not be what fills the disk, because a full
-        disk stops the member: ``done`` gets an error if the disk has no room for two.
+        Only one snapshot is written at a time. ``done(None)`` is also called if there was nothing to do, or the
+        snapshot was cancelled. A full disk stops the member, so ``done`` gets an error if the disk has no room for two
+        snapshots.
         """
         zxid = tree.last_zxid
         if self._writer is not None or self._exclusive or self._error is not None or zxid <= self.snapshot_zxid:
@@ -387,7 +400,7 @@ class Store:
             if error is not None or writer.cancelled:
                 ended(error)
             else:
-                # it can't be cancelled any more: whoever comes now comes after it on the data's disk
+                # It can no longer be cancelled: later operations queue behind it on the data disk.
                 self._data_disk.submit([Rename(temporary, final), Sync(FOLDER)], visible)
 
         def visible(error: StorageError | None) -> None:
@@ -403,7 +416,8 @@ class Store:
                 self._writer = None
 
             def removed(failure: StorageError | None) -> None:
-                # A failed write has ended the data's disk. Without snapshots, the log would grow until it fills its own.
+                # A failed write disables the data disk. Without snapshots, the log would grow until its own disk is
+                # full.
                 self._error = self._error or failure
                 done(error)
 
@@ -433,27 +447,27 @@ class Store:
         half = self._settings.snap_count // 2
         self._txns_at = log.appended_txns
         self._bytes_at = log.appended_bytes
-        # at random, lest all members of an ensemble take theirs at the same time
+        # The thresholds are random, so that the members of an ensemble do not take snapshots at the same time.
         self._txns_due = half + self._env.random.randrange(half)
         half = max(self._settings.snap_size // 2, 1)
         self._bytes_due = half + self._env.random.randrange(half)
 
-    # ---- sizes, for those who watch
+    # ---- sizes, for monitoring
 
     @property
     def last_zxid(self) -> int:
-        """The newest zxid that was given to ``append``, found, or installed."""
+        """The newest zxid that was appended, recovered or installed."""
         return self._txn_log.last_zxid
 
     def log_size(self) -> int:
-        """Bytes in the log's folder, zeros written ahead included."""
+        """Return the bytes in the log folder, including preallocated space."""
         return _folder_size(self._log_disk)
 
     def data_size(self) -> int:
-        """Bytes in the data's folder (the same, if it is the same)."""
+        """Return the bytes in the data folder, which may be the same as the log folder."""
         return _folder_size(self._data_disk)
 
-    # ---- one thing after the other
+    # ---- the job queue
 
     def _run(self, start: Callable[[Done], None], done: Done, exclusive: bool = True) -> None:
         self._jobs.append(_Job(start, done, exclusive))
@@ -489,11 +503,11 @@ class Store:
         self._env.call_soon(lambda: done(error))
 
     def _after_flush(self, then: Callable[[], None], finished: Done) -> None:
-        """Call ``then`` when all that was appended is durable and visible to reads."""
+        """Call ``then`` when all appends are durable and visible to reads."""
         self._txn_log.flush(_continuation(then, finished))
 
     def _steps(self, steps: Sequence[tuple[Disk, list[Operation]]], finished: Done, at: int = 0) -> None:
-        """Make each step durable before the next is begun."""
+        """Execute the steps in order, making each one durable before the next starts."""
         if at == len(steps):
             finished(None)
             return

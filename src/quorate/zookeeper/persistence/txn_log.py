@@ -1,24 +1,27 @@
-"""The transaction log, in the format of Apache ZooKeeper (FileTxnLog.java, FilePadding.java).
+"""The transaction log, in Apache ZooKeeper's format (FileTxnLog.java, FilePadding.java).
 
-A file ``log.<zxid of its first transaction, hex>`` is a 16-byte header ("ZKLG", int 2, long database id) and records:
-Adler-32 of the payload as a long, the payload as a buffer, and the byte 'B'. Files are extended ahead with zeros; a record
-of length zero is the end. A transaction's zxid is at byte 12 of its payload (TxnHeader).
+A file ``log.<zxid of its first transaction, hex>`` has a 16-byte header ("ZKLG", int 2, long database id), followed by
+records. A record is the Adler-32 of the payload as a long, the payload as a buffer, and the byte 'B'. Files are
+preallocated with zeros, so a record of length zero marks the end. A transaction's zxid is at byte 12 of its payload
+(TxnHeader).
 
-What a crash explains
-    Writes are synced in order, and at most UNSYNCED_LIMIT bytes of log are ever waiting for their sync. Of these, any
-    sector may be lost while others, even later ones, are there; a lost sector of a new or pre-allocated file reads as
-    zeros from the end of what was synced to the end of the sector. So a bad record is a *torn tail*, and is cut, if
+Crash recovery
+    Writes are synced in order, and at most UNSYNCED_LIMIT bytes are unsynced at any time. Any unsynced sector may be
+    lost, even if later ones survive. In a new or preallocated file, a lost sector reads as zeros from the end of the
+    synced data to the end of the sector. So a bad record is a *torn tail*, and is truncated, in two cases:
 
-    - nothing is behind it: no data beyond the length it claims, or no whole record where that length is impossible; or
-    - a sector it lies in reads as zeros from the record's beginning on, and all data behind it is within UNSYNCED_LIMIT:
-      the whole of that may have been waiting for its sync.
+    - Nothing follows it: there is no data beyond its stated length or, if that length is impossible, no complete
+      record.
+    - One of its sectors reads as zeros from the start of the record on, and all data after it is within UNSYNCED_LIMIT,
+      so that all of it may have been unsynced.
 
-    Any other bad record is corruption: what is behind it was acknowledged, and cutting it would lose it silently. So is a
-    last record that is there to its end mark, no sector of it lost, and yet does not check out: no crash makes that.
+    Any other bad record is corruption: the data after it was acknowledged, and truncation would lose it silently. A
+    last record that is complete up to its end mark and has no lost sector, but is invalid, is corruption too, because a
+    crash cannot cause that.
 
-What is found at the end of a file that is not the newest was either cut by a crash between two runs, or rotted. The next
-file decides: it must go on with the very next zxid, or with a new epoch if the last record is incomplete, for a member
-that lost its unacknowledged tail may rejoin under a new leader.
+A bad record at the end of an older file is either the torn tail of an earlier run, or bit rot. The next file decides.
+It must continue with the next zxid or, if the bad record is incomplete, with a new epoch, because a member that lost
+its unacknowledged tail may rejoin under a new leader.
 """
 
 import zlib
@@ -45,7 +48,7 @@ FORMAT_VERSION: Final = 2
 _FILE_HEADER: Final = HEADER.pack(MAGIC, FORMAT_VERSION, 0)
 
 RECORD: Final = Struct(">qi")
-"""Adler-32 and length; the payload and END follow."""
+"""The Adler-32 and the length. The payload and END follow."""
 END: Final = b"B"
 _END_BYTE: Final = END[0]
 _OVERHEAD: Final = RECORD.size + 1
@@ -65,7 +68,7 @@ def log_name(zxid: int) -> str:
 
 
 def zxid_of(name: str, prefix: str) -> int:
-    """The zxid in a file's name, -1 if it is no such file. An extension (``.gz``) may follow."""
+    """Return the zxid in a file name, or -1 if the name does not match. An extension such as ``.gz`` may follow."""
     parts = name.split(".")
     if len(parts) < 2 or parts[0] != prefix or not 1 <= len(parts[1]) <= 16:
         return -1
@@ -76,13 +79,13 @@ def zxid_of(name: str, prefix: str) -> int:
 
 
 def log_files(disk: Disk) -> list[tuple[int, str]]:
-    """(zxid, path) of every log file, oldest first."""
+    """Return the (zxid, path) of every log file, oldest first."""
     found = [(zxid_of(name, LOG_PREFIX), name) for name in disk.list(FOLDER)]
     return sorted((zxid, f"{FOLDER}/{name}") for zxid, name in found if zxid >= 0)
 
 
 def files_from(files: list[tuple[int, str]], zxid: int) -> list[tuple[int, str]]:
-    """Those of ``files`` that may hold a transaction at or after ``zxid``: from the last one named no later."""
+    """Return the files that may hold a transaction at or after ``zxid``: the last to start by then, and later ones."""
     start = 0
     for index, (first, _) in enumerate(files):
         if first <= zxid:
@@ -91,14 +94,14 @@ def files_from(files: list[tuple[int, str]], zxid: int) -> list[tuple[int, str]]
 
 
 def padded_size(end: int, allocated: int, step: int) -> int:
-    """How long a file should be allocated whose data end at ``end``; it grows once less than 4 KiB are left."""
+    """Return the size to allocate for a file whose data ends at ``end``. It grows when less than 4 KiB is left."""
     if step <= 0 or end + _PADDING_MARGIN < allocated:
         return allocated
     return (end + _PADDING_MARGIN) // step * step + step
 
 
 def follows(previous: int, zxid: int) -> bool:
-    """Whether a history may go on from ``previous`` with ``zxid``: by one, or with the first of a later epoch."""
+    """Return whether ``zxid`` can follow ``previous``: it is the next zxid, or the first one of a later epoch."""
     return zxid == previous + 1 or (epoch_of(zxid) > epoch_of(previous) and zxid & 0xFFFFFFFF == 1)
 
 
@@ -106,7 +109,7 @@ def follows(previous: int, zxid: int) -> bool:
 
 
 class _Waiting:
-    """Operations that wait until less of the log is unsynced."""
+    """Operations that wait until the unsynced bytes are below the limit."""
 
     __slots__ = ("done", "operations", "size")
 
@@ -117,10 +120,10 @@ class _Waiting:
 
 
 class TxnLog:
-    """Appends to the log on ``disk``. Sizes are bytes; ``preallocate`` 0 turns that off, ``roll_at`` 0 never rolls.
+    """Appends to the log on ``disk``. Sizes are in bytes, and 0 disables ``preallocate`` or ``roll_at``.
 
-    A new file is begun for the first append, after :meth:`roll`, and when a file has grown beyond ``roll_at``. ``prefix`` is
-    put before the files' names.
+    A new file starts with the first append, after :meth:`roll`, and when a file has grown beyond ``roll_at``.
+    ``prefix`` is prepended to the file names.
     """
 
     __slots__ = (
@@ -155,7 +158,7 @@ class TxnLog:
         self.appended_bytes = 0
 
     def append(self, entries: list[ZabEntry], done: Done) -> None:
-        """Log ``entries``, in the order of their zxids; ``done`` when they are durable."""
+        """Log ``entries`` in zxid order, and call ``done`` when they are durable."""
         start = 0
         total = len(entries)
         if total == 0:
@@ -169,7 +172,9 @@ class TxnLog:
             self._submit(operations, size, _fails_later)
 
     def _pack(self, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
-        """Operations that log the entries from ``start``, their bytes, and where to go on (the limit bounds them)."""
+        """Encode entries from ``start`` on, up to UNSYNCED_LIMIT. Return the operations, their size and the next
+        index.
+        """
         first = entries[start].zxid
         if first <= self.last_zxid:
             raise LocalProtocolError(f"zxid {first:#x} cannot be logged after {self.last_zxid:#x}")
@@ -196,7 +201,7 @@ class TxnLog:
         if not path:
             path = self._path = f"{FOLDER}/{self._prefix}{log_name(first)}"
             self._offset = self._allocated = len(_FILE_HEADER)
-            # a file of this name can only be one without a transaction
+            # An existing file with this name cannot contain a transaction.
             operations += (Remove(path), Write(path, 0, [_FILE_HEADER]), Sync(FOLDER))
         offset = self._offset
         end = offset + size
@@ -210,15 +215,15 @@ class TxnLog:
         return operations, size, index + 1
 
     def flush(self, done: Done) -> None:
-        """``done`` when everything appended so far is durable."""
+        """Call ``done`` when all earlier appends are durable."""
         self._submit([], 0, done)
 
     def roll(self) -> None:
-        """The next append begins a new file."""
+        """Make the next append start a new file."""
         self._path = ""
 
     def restart(self, last_zxid: int) -> None:
-        """The log was cut or overtaken by a snapshot: go on after ``last_zxid``, in a new file."""
+        """Continue in a new file after ``last_zxid``, following a truncation or the installation of a snapshot."""
         self.roll()
         self.last_zxid = last_zxid
 
@@ -246,18 +251,18 @@ class TxnLog:
 
 
 def _fails_later(error: StorageError | None) -> None:
-    """For the first parts of an append in several: if one fails the disk is dead, and so fails the last one."""
+    """Ignore the result of an early part of a split append. If it fails, the disk fails the last part too."""
 
 
 # ---- reading
 
 
 class LogReader:
-    """Iterates over the transactions of one file, reading it window by window.
+    """Iterates over the transactions of one file, reading it in windows.
 
-    When the iteration has ended, ``end`` is the offset behind the last whole record, 0 if even the header is torn, and
-    ``torn`` says what is wrong with what follows, '' if nothing is. Raises CorruptionError for damage that no crash
-    explains and UsageError for a file that is no transaction log; both name ``shown``.
+    After the iteration, ``end`` is the offset after the last complete record, or 0 if the header is torn. ``torn``
+    describes the damage after it, and is empty if there is none. Raises CorruptionError for damage that a crash cannot
+    explain, and UsageError for a file that is not a transaction log. Both name the file as ``shown``.
     """
 
     def __init__(self, disk: Disk, path: str, shown: str = "") -> None:
@@ -267,15 +272,15 @@ class LogReader:
         self.end = 0
         self.torn = ""
         self.incomplete = False
-        """The torn record is not there as a whole, as opposed to one that is whole and wrong."""
+        """True if the torn record is incomplete, rather than complete with a wrong checksum."""
         self.more = False
-        """There is data behind the torn record."""
+        """True if there is data after the torn record."""
         self._disk = disk
         self._window = b""
         self._start = 0
 
     def _have(self, offset: int, length: int) -> int:
-        """The index in ``_window`` of ``offset``, with ``length`` bytes there (the caller knows the file has them)."""
+        """Load ``length`` bytes at ``offset``, which the file must have. Return their index in ``_window``."""
         index = offset - self._start
         if index < 0 or index + length > len(self._window):
             self._window = self._disk.read(self.path, offset, max(length, _WINDOW))
@@ -319,12 +324,12 @@ class LogReader:
                 raise CorruptionError(self.shown, offset, f"zxid {zxid:#x} comes after {last:#x}")
             last = zxid
             offset += length + _OVERHEAD
-            # ``end`` moves before the entry is handed out, so that a caller who stops there knows where it ends
+            # Update ``end`` before yielding, so that a caller that stops here knows where this entry ends.
             self.end = offset
             yield ZabEntry(zxid, payload)
 
     def _header(self) -> bool:
-        """Check the file's header; False if it never became durable."""
+        """Check the file's header. Return False if it never became durable."""
         if self.size == 0:
             return False
         head = self._disk.read(self.path, 0, HEADER.size)
@@ -339,13 +344,13 @@ class LogReader:
         if magic != MAGIC:
             raise UsageError(f"{self.shown} is not a ZooKeeper transaction log: it begins with {magic!r}")
         if version != FORMAT_VERSION:
-            raise UsageError(f"{self.shown} is a transaction log of format {version}; format {FORMAT_VERSION} is known")
+            raise UsageError(f"{self.shown} is a transaction log of format {version}, expected format {FORMAT_VERSION}")
         return True
 
-    # ---- damage (see the module's text)
+    # ---- damage (see the module docstring)
 
     def _ended(self, offset: int, length: int, what: str, whole: bool = False) -> None:
-        """No good record at ``offset``: the end, a torn tail, or corruption. ``length`` is 0 if it can't be trusted."""
+        """Classify an invalid record as the end, a torn tail or corruption. ``length`` is 0 if it cannot be trusted."""
         data_end = self._data_end(offset)
         if data_end <= offset:
             return
@@ -353,10 +358,10 @@ class LogReader:
         more = data_end > record_end if length else False
         if not more and self._whole_record_behind(offset, data_end):
             more = True
-            record_end = offset + RECORD.size  # whatever length it claims, it does not end there
+            record_end = offset + RECORD.size  # its stated length is wrong
         if more and not (data_end - offset <= UNSYNCED_LIMIT and self._lost_sector(offset, record_end)):
             raise CorruptionError(
-                self.shown, offset, f"{what}, and {data_end - min(record_end, data_end)} bytes of data behind it"
+                self.shown, offset, f"{what}, and {data_end - min(record_end, data_end)} bytes of data after it"
             )
         if not more and self._is_bit_rot(offset, record_end if length else 0, data_end):
             raise CorruptionError(self.shown, offset, f"{what}, though the record was written to its end")
@@ -365,9 +370,10 @@ class LogReader:
         self.more = more
 
     def _is_bit_rot(self, offset: int, record_end: int, data_end: int) -> bool:
-        """Whether the last record, though bad, is there to its last byte: then a bit of it changed later.
+        """Return whether the invalid last record was written completely, which means that a bit changed later.
 
-        ``record_end`` is 0 if its length can't be trusted; then it is the length that changed if the rest checks out.
+        ``record_end`` is 0 if the length cannot be trusted. If the rest of the record is then valid, the length has
+        changed.
         """
         if data_end == record_end:
             return not self._lost_sector(offset, record_end)
@@ -378,7 +384,7 @@ class LogReader:
         return data[-1] == END[0] and adler32(data[RECORD.size : -1]) == checksum
 
     def _data_end(self, offset: int) -> int:
-        """The offset behind the last byte from ``offset`` on that is not zero; ``offset`` if all are."""
+        """Return the offset after the last non-zero byte from ``offset`` on, or ``offset`` if there is none."""
         end = offset
         while offset < self.size:
             window = self._disk.read(self.path, offset, _WINDOW)
@@ -392,18 +398,18 @@ class LogReader:
         return end
 
     def _lost_sector(self, offset: int, record_end: int) -> bool:
-        """Whether a sector that the record lies in reads as zeros, from the record's beginning on."""
+        """Return whether one of the record's sectors reads as zeros, from the start of the record on."""
         start = offset
         while start < record_end:
             stop = min(start // SECTOR * SECTOR + SECTOR, self.size)
-            # a checksum's upper half is zero anyway: to lose no more than that is to lose nothing
+            # The upper half of the checksum is always zero, so zeros there prove nothing.
             if stop - offset > 4 and not self._disk.read(self.path, start, stop - start).strip(b"\0"):
                 return True
             start = stop
         return False
 
     def _whole_record_behind(self, offset: int, data_end: int) -> bool:
-        """Whether anything behind the bad record's head is a whole record: what follows an end mark and checks out."""
+        """Return whether a valid record follows an end mark anywhere after the bad record's header."""
         data = self._disk.read(self.path, offset, min(data_end - offset, UNSYNCED_LIMIT))
         at = data.find(END)
         limit = len(data) - _OVERHEAD - _SMALLEST_TXN
@@ -423,24 +429,24 @@ class LogReader:
 
 
 class LogTail:
-    """What the log holds after a snapshot, and how its end has to be put in order."""
+    """The transactions after a snapshot, and the repairs that the end of the log needs."""
 
     __slots__ = ("entries", "last_zxid", "notes", "repairs")
 
     def __init__(self) -> None:
         self.entries: list[ZabEntry] = []
         self.last_zxid = -1
-        """The newest zxid in any file that was read, -1 if there is none."""
+        """The newest zxid in the files that were read, or -1."""
         self.repairs: list[list[Operation]] = []
-        """To be made durable one after the other before anything is appended."""
+        """The groups of operations to make durable, one after another, before the next append."""
         self.notes: list[str] = []
-        """What is worth a line in the program's log."""
+        """The warnings to log."""
 
 
 def read_tail(disk: Disk, after: int, folder: str = "") -> LogTail:
-    """All transactions after ``after``, the zxid of a snapshot, checked to follow it and one another without a gap.
+    """Read all transactions after ``after``, a snapshot's zxid, and check that they follow it without a gap.
 
-    ``folder`` is put before file names in messages. Raises CorruptionError, UsageError, StorageError.
+    ``folder`` prefixes file names in messages. Raises CorruptionError, UsageError or StorageError.
     """
     tail = LogTail()
     files = files_from(log_files(disk), after + 1)
@@ -468,14 +474,14 @@ def read_tail(disk: Disk, after: int, folder: str = "") -> LogTail:
                 torn = None
             start = reader.end
         if repeated:
-            tail.notes.append(f"{reader.shown}: {repeated} transactions are there a second time, ignored")
+            tail.notes.append(f"{reader.shown}: {repeated} transactions are duplicates, ignored")
         if reader.torn:
             torn = reader
         if index + 1 < len(files):
             if reader.torn:
-                tail.notes.append(f"{reader.shown}: {reader.torn}, left from a crash; the next file goes on")
+                tail.notes.append(f"{reader.shown}: {reader.torn}, left from a crash; the next file continues the log")
         elif reader.torn and reader.more and first <= after and -1 < tail.last_zxid < after:
-            # what a snapshot covers was durable before it: no crash can have torn it
+            # The log that a snapshot covers was durable before the snapshot, so a crash cannot have torn it.
             raise CorruptionError(reader.shown, reader.end, f"{reader.torn}, before the snapshot at {after:#x}")
         elif empty:
             tail.notes.append(f"{reader.shown}: no transaction in it, removed")
@@ -487,7 +493,7 @@ def read_tail(disk: Disk, after: int, folder: str = "") -> LogTail:
 
 
 def _check_repeated(tail: LogTail, entry: ZabEntry, previous: int, shown: str, offset: int) -> None:
-    """A transaction that does not follow: harmless if it is one we have (a learner may be sent some twice)."""
+    """Accept an out-of-order transaction only if it is a duplicate. A learner may be sent some twice."""
     if entry.zxid > previous:
         raise CorruptionError(shown, offset, f"transactions between {previous:#x} and {entry.zxid:#x} are missing")
     index = bisect_left(tail.entries, entry.zxid, key=lambda known: known.zxid)
@@ -497,13 +503,15 @@ def _check_repeated(tail: LogTail, entry: ZabEntry, previous: int, shown: str, o
 
 def _check_tear(torn: LogReader, previous: int, zxid: int) -> None:
     if zxid != previous + 1 and not torn.incomplete:
-        raise CorruptionError(torn.shown, torn.end, f"{torn.torn}, and the log goes on with {zxid:#x} in the next file")
+        raise CorruptionError(
+            torn.shown, torn.end, f"{torn.torn}, and the log continues with {zxid:#x} in the next file"
+        )
 
 
 def cut_after(disk: Disk, zxid: int) -> tuple[list[list[Operation]], int]:
-    """What to do to be rid of every transaction after ``zxid``, and the newest zxid that stays (-1 for none).
+    """Return the operations that remove all transactions after ``zxid``, and the newest remaining zxid (or -1).
 
-    The groups must be made durable one after the other: whatever a crash leaves is then a log without a gap.
+    The groups must be made durable one after another, so that a crash leaves a log without a gap.
     """
     groups: list[list[Operation]] = []
     files = log_files(disk)

@@ -1,12 +1,12 @@
-"""The history that a member must have at its next start; the body of ``consensus.watermark`` for ZooKeeper.
+"""The body of ``consensus.watermark`` for ZooKeeper: the history that a member must have at its next start.
 
-Apache's formats cannot show three kinds of loss: the end of the log, the end of an epoch in the middle of the log
-(the next file goes on with the first zxid of a later epoch), and a changed epoch file, which has no checksum.
+Apache's formats cannot reveal three kinds of loss: the end of the log, the end of an epoch in the middle of the log
+(the next file starts a later epoch), and a change in an epoch file, which has no checksum. The body is:
 
     u64 accepted epoch, u64 current epoch, u8 incomplete, u64 zxid of the newest snapshot received from a leader,
     then u64 for each of the newest epochs: its last logged zxid
 
-The file is in ``dataDir``, outside ``version-2``, so it also shows that ``version-2`` was emptied or replaced.
+The file is in ``dataDir``, outside ``version-2``, so it also reveals that ``version-2`` was emptied or replaced.
 """
 
 import logging
@@ -26,11 +26,11 @@ log = logging.getLogger(__name__)
 _HEADER: Final = Struct(">QQ?Q")
 _ZXID: Final = Struct(">Q")
 _EPOCHS: Final = 56
-"""How many epochs' last zxids fit in the file."""
+"""The number of epochs whose last zxids fit in the file."""
 
 
 def check_copy(body: bytes, found: Recovery, folder: str) -> None:
-    """Raises CorruptionError if the copy of a member's folder lacks a transaction that its watermark ``body`` names."""
+    """Raise CorruptionError if a copy of a member's folder lacks a transaction that the watermark ``body`` names."""
     if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
         return
     claimed = {_HEADER.unpack_from(body)[3], *(zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :]))}
@@ -45,11 +45,11 @@ def check_copy(body: bytes, found: Recovery, folder: str) -> None:
 
 
 class HistoryWatermark:
-    """Follows what the store has made durable, and checks a recovered history against it.
+    """Tracks what the store has made durable, and checks a recovered history against it.
 
-    ``incomplete`` is true from a start that found a loss until the member has taken a leader's history. A server
-    that is not a ``voter`` reports the loss and goes on with the epochs in its files: a standalone server has no leader
-    to repair it, and no quorum relies on an observer.
+    ``incomplete`` is true from a start that finds a loss until the member has adopted a leader's history. A server that
+    is not a ``voter`` reports the loss and continues with the epochs in its files: a standalone server has no leader to
+    repair it, and no quorum relies on an observer.
     """
 
     def __init__(self, file: Watermark, voter: bool) -> None:
@@ -115,7 +115,7 @@ class HistoryWatermark:
                 self._file.shown,
             )
 
-    # ---- what became durable; ``done`` receives the result of the delayed write
+    # ---- delayed updates; ``done`` receives the result of the delayed write
 
     def logged(self, entries: Sequence[ZabEntry], done: Done) -> None:
         """Record that ``entries`` are durable."""
@@ -148,12 +148,12 @@ class HistoryWatermark:
         self.store(done)
 
     def lower(self, zxid: int, done: Done) -> None:
-        """Durably give up the claim to everything after ``zxid``. The history may be cut there after ``done``."""
+        """Durably lower the watermark to ``zxid``. The history may be truncated there after ``done``."""
         self._cut(zxid)
         self.store(done)
 
     def store(self, done: Done) -> None:
-        """Write the present state durably."""
+        """Write the current state durably."""
         self._file.store(self._body(), done)
 
     def flush(self) -> None:
@@ -169,7 +169,7 @@ class HistoryWatermark:
         ends = self._ends
         for zxid in zxids:
             if zxid <= 0 or not zxid & LAST_COUNTER:
-                continue  # the name of a snapshot, but no transaction
+                continue  # a snapshot can have this zxid, but no transaction can
             if ends and epoch_of(ends[-1]) == epoch_of(zxid):
                 ends[-1] = zxid
             else:

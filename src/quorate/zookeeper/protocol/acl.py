@@ -1,6 +1,7 @@
-"""Access control lists: who may do what to a znode.
+"""Access control lists (ACLs): the permissions that identities have on a znode.
 
-An ACL is an interned tuple of entries, so that equal lists share their memory and the common open list is an identity test.
+An ACL is an interned tuple of entries. Equal ACLs share memory, and the common open ACL is recognised by an identity
+test.
 """
 
 from typing import Final, NamedTuple
@@ -10,14 +11,14 @@ from quorate.zookeeper.protocol.constants import ALL, READ
 
 
 class Id(NamedTuple):
-    """An identity: what an authentication scheme says of a client (``zookeeper.tree.digest``, ``alice:hash``)."""
+    """An identity of a client: an authentication scheme and an id, such as ``digest`` and ``alice:hash``."""
 
     scheme: str
     id: str
 
 
 class AclEntry(NamedTuple):
-    """``perms`` is a sum of the permission bits in ``constants``."""
+    """One entry of an ACL. ``perms`` is a mask of the permission bits in ``constants``."""
 
     perms: int
     scheme: str
@@ -26,19 +27,22 @@ class AclEntry(NamedTuple):
 
 Acl = tuple[AclEntry, ...]
 
-# not Final: compiled code would make a new tuple at each use, and this one is recognised by its identity
+# Not Final: compiled code would build a new tuple at each use, and this one is recognised by its identity.
 OPEN_ACL: Acl = (AclEntry(ALL, "world", "anyone"),)
 
 INTERNED_MAX: Final = 16 << 20
-"""Bytes of the lists that are remembered. Those of refused requests and deleted nodes are among them, so all are forgotten at this size."""
+"""The size in bytes at which the table of interned ACLs is cleared.
+
+The table also holds the ACLs of rejected requests and deleted nodes.
+"""
 _ENTRY_BYTES: Final = 200
-"""What Python takes for an entry, besides its characters."""
+"""The memory that Python uses for an entry, in addition to its characters."""
 _interned: dict[Acl, Acl] = {OPEN_ACL: OPEN_ACL}
 _interned_bytes = 0
 
 
 def intern_acl(acl: Acl) -> Acl:
-    """An equal list that is there already, or this one. The open list is always ``OPEN_ACL``."""
+    """Return the interned ACL that equals ``acl``. The open ACL is always ``OPEN_ACL``."""
     global _interned, _interned_bytes
     known = _interned.get(acl)
     if known is not None:
@@ -56,7 +60,7 @@ PACKED_OPEN_ACL: Final = INT.pack(1) + INT.pack(ALL) + pack_string("world") + pa
 
 
 def pack_acl(acl: Acl) -> bytes:
-    """``vector<ACL>``."""
+    """Encode a ``vector<ACL>``."""
     if acl is OPEN_ACL:
         return PACKED_OPEN_ACL
     parts = [INT.pack(len(acl))]
@@ -66,7 +70,7 @@ def pack_acl(acl: Acl) -> bytes:
 
 
 def read_acl(reader: Reader) -> Acl:
-    """``vector<ACL>``; null reads as empty. Raises RemoteProtocolError."""
+    """Decode a ``vector<ACL>``; null becomes empty. Raises RemoteProtocolError."""
     if reader.data.startswith(PACKED_OPEN_ACL, reader.offset):
         reader.offset += len(PACKED_OPEN_ACL)
         return OPEN_ACL

@@ -1,4 +1,4 @@
-"""The numbers of ZooKeeper's protocol (sources: ZooDefs.java, KeeperException.java, Watcher.java)."""
+"""The constants of ZooKeeper's protocol (ZooDefs.java, KeeperException.java, Watcher.java)."""
 
 from enum import IntEnum
 from typing import Final
@@ -93,7 +93,7 @@ class Event(IntEnum):
 
 
 class KeeperState(IntEnum):
-    """The state a watch event carries."""
+    """The state of a session, as a watch event carries it."""
 
     DISCONNECTED = 0
     SYNC_CONNECTED = 3
@@ -105,7 +105,7 @@ class KeeperState(IntEnum):
 
 
 class WatcherType(IntEnum):
-    """What checkWatches and removeWatches name."""
+    """The kind of watch that checkWatches and removeWatches refer to."""
 
     CHILDREN = 1
     DATA = 2
@@ -126,7 +126,7 @@ DELETE: Final = 8
 ADMIN: Final = 16
 ALL: Final = 31
 
-# flags of create
+# The flags of create (CreateMode.java).
 PERSISTENT: Final = 0
 EPHEMERAL: Final = 1
 PERSISTENT_SEQUENTIAL: Final = 2
@@ -135,10 +135,10 @@ CONTAINER: Final = 4
 PERSISTENT_WITH_TTL: Final = 5
 PERSISTENT_SEQUENTIAL_WITH_TTL: Final = 6
 
-# ephemeralOwner of the nodes that have no session, as signed 64-bit integers (EphemeralType.java)
+# The ephemeralOwner of container and TTL nodes, as signed 64-bit integers (EphemeralType.java).
 CONTAINER_OWNER: Final = -(1 << 63)
 TTL_OWNER_MASK: Final = -(1 << 56)
-"""0xff00000000000000; the low 40 bits of a TTL node's owner are its time to live in milliseconds."""
+"""The mask 0xff00000000000000. The low 40 bits of a TTL node's owner are its time to live in milliseconds."""
 MAX_TTL: Final = (1 << 40) - 1
 
 QUOTA_ROOT: Final = "/zookeeper/quota"

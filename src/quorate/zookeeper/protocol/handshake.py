@@ -1,8 +1,9 @@
-"""The session handshake: a client's ConnectRequest and our ConnectResponse (zookeeper.jute, module proto).
+"""The session handshake: ConnectRequest and ConnectResponse (zookeeper.jute, module proto).
 
-ConnectRequest: int protocolVersion, long lastZxidSeen, int timeOut, long sessionId, buffer passwd, boolean readOnly.
-ConnectResponse: int protocolVersion, int timeOut, long sessionId, buffer passwd, boolean readOnly. Clients older than
-3.4 know no readOnly: they leave it out, and must not be sent it.
+    ConnectRequest:  int protocolVersion, long lastZxidSeen, int timeOut, long sessionId, buffer passwd, bool readOnly
+    ConnectResponse: int protocolVersion, int timeOut, long sessionId, buffer passwd, bool readOnly
+
+Clients older than 3.4 omit readOnly, and must not be sent it.
 """
 
 from struct import Struct
@@ -14,7 +15,7 @@ from quorate.security.digest_md5 import Service
 from quorate.zookeeper.protocol.session_password import PASSWORD_BYTES
 
 MAX_REQUEST_BYTES = 1024
-"""No ConnectRequest is longer: it has 45 bytes with a 16-byte password. Bounds what a stranger can make us keep."""
+"""The size limit of a ConnectRequest, which normally has 45 bytes. It bounds the memory of unknown clients."""
 
 _FIXED: Final = Struct(">iqiqi")
 _RESPONSE: Final = Struct(">iiiqi16s")
@@ -23,13 +24,15 @@ _RESPONSE_READ_ONLY: Final = Struct(">iiiqi16s?")
 NO_PASSWORD = bytes(PASSWORD_BYTES)
 
 SASL_SERVICE = Service("zookeeper", "zk-sasl-md5")
-"""What clients log in at by SASL: the same for all servers, whatever their names."""
+"""The SASL service and server name, which are the same for all servers."""
 
 
 class ConnectRequest:
-    """``timeout`` in ms as the client asks for it, ``session`` 0 for a new one, ``last_zxid`` the newest it has seen.
+    """A client's first request.
 
-    ``read_only`` says that a read-only server will do; None comes from a client that does not know the field.
+    ``timeout`` is the requested session timeout in ms, ``session`` is 0 for a new session, and ``last_zxid`` is the
+    newest zxid that the client has seen. ``read_only`` says whether a read-only server is acceptable, and is None if
+    the client omitted the field.
     """
 
     __slots__ = ("last_zxid", "password", "protocol", "read_only", "session", "timeout")
@@ -46,9 +49,9 @@ class ConnectRequest:
 
 
 def decode_connect_request(frame: bytes) -> ConnectRequest:
-    """The request in the first frame of a connection (without its length). Raises RemoteProtocolError.
+    """Decode the first frame of a connection, without its length prefix. Raises RemoteProtocolError.
 
-    Bytes after the record are ignored, as Apache's servers do.
+    Like Apache's servers, it ignores bytes after the record.
     """
     if len(frame) > MAX_REQUEST_BYTES:
         raise RemoteProtocolError(f"connect request of {len(frame)} bytes, expected at most {MAX_REQUEST_BYTES}")
@@ -62,9 +65,9 @@ def decode_connect_request(frame: bytes) -> ConnectRequest:
 
 
 def encode_connect_response(timeout: int, session: int, password: bytes, read_only: bool | None) -> bytes:
-    """The whole frame. ``read_only`` says whether this server is; None leaves it out, for a client that left it out.
+    """Encode the whole frame. ``timeout`` is the negotiated timeout in ms, and ``password`` has 16 bytes.
 
-    ``timeout`` is the negotiated one in ms; ``password`` has 16 bytes.
+    ``read_only`` says whether this server is read-only. None omits the field, for a client that omitted it.
     """
     assert len(password) == PASSWORD_BYTES, f"a session password of {len(password)} bytes"
     if read_only is None:
@@ -75,12 +78,12 @@ def encode_connect_response(timeout: int, session: int, password: bytes, read_on
 
 
 def encode_expired_response(read_only: bool | None) -> bytes:
-    """The frame that says the session is expired or not this client's; the connection is closed after it."""
+    """Encode the response for an expired session or a wrong password. The connection is closed after it."""
     return encode_connect_response(0, 0, NO_PASSWORD, read_only)
 
 
 def negotiate_timeout(requested: int, minimum: int, maximum: int) -> int:
-    """The session timeout granted, in ms: what was asked for, within the server's bounds."""
+    """Return the requested session timeout in ms, clamped to the server's bounds."""
     if requested < minimum:
         return minimum
     return min(requested, maximum)

@@ -1,9 +1,10 @@
-"""The records of write requests, decoded (zookeeper.jute module proto, MultiOperationRecord).
+"""Decodes the records of requests (zookeeper.jute module proto, MultiOperationRecord).
 
-Functions take the body and an offset and return the fields and the offset after them, because a multi holds the same
-records in a row. Bytes after a record are ignored, as Java ignores them. Malformed bytes raise ``struct.error``,
-RemoteProtocolError, or RequestError with the code that Apache answers (MARSHALLING_ERROR, or for a null path where it
-looks at the path first BAD_ARGUMENTS). A path that is not UTF-8 decodes to one that no node can have.
+A multi holds these records in sequence, so the functions take a body and an offset, and return the fields and the end
+offset. As in Java, bytes after a record are ignored. A path that is not UTF-8 decodes to one that no node can have.
+
+Malformed bytes raise ``struct.error``, RemoteProtocolError, or RequestError with Apache's code. That is
+MARSHALLING_ERROR, or BAD_ARGUMENTS for a null path in requests where Apache checks the path first.
 """
 
 from struct import Struct
@@ -23,14 +24,14 @@ from quorate.zookeeper.protocol.constants import (
 NO_TTL: Final = -1
 
 _MULTI_HEADER: Final = Struct(">i?i")
-"""type, done, error"""
+"""The MultiHeader: type, done, error."""
 _BAD_ARGUMENTS: Final = int(Code.BAD_ARGUMENTS)
 _MARSHALLING_ERROR: Final = int(Code.MARSHALLING_ERROR)
 _OPEN_ACL_SIZE: Final = len(PACKED_OPEN_ACL)
 
 
 class RequestError(Exception):
-    """The request is refused with a code of ``zookeeper.protocol.constants.Code``."""
+    """A request failed. ``code`` is the ``constants.Code`` for its reply."""
 
     def __init__(self, code: int) -> None:
         super().__init__(code)
@@ -38,7 +39,7 @@ class RequestError(Exception):
 
 
 class MultiOp:
-    """One operation of a multi: a create of any kind, delete, setData or check. Fields that ``op`` has not are idle."""
+    """One operation of a multi: any kind of create, delete, setData or check. Other operations' fields are unused."""
 
     __slots__ = ("acl", "data", "flags", "op", "path", "returns_stat", "ttl", "version")
 
@@ -55,7 +56,7 @@ class MultiOp:
     ) -> None:
         self.op = op
         self.returns_stat = returns_stat
-        """It is a plain create whose result has the node's Stat."""
+        """True for a plain create whose result includes the node's Stat (create2)."""
         self.path = path
         self.version = version
         self.data = data
@@ -72,7 +73,7 @@ def read_int(body: bytes, offset: int) -> int:
 
 
 def read_path(body: bytes, offset: int, code_of_null: int = _MARSHALLING_ERROR) -> tuple[str, int]:
-    """A path and the offset after it. Raises RequestError alone."""
+    """Return a path and the offset after it. Raises only RequestError."""
     size = read_int(body, offset)
     start = offset + 4
     if size < 0:
@@ -88,7 +89,7 @@ def read_path(body: bytes, offset: int, code_of_null: int = _MARSHALLING_ERROR) 
 
 
 def read_data(body: bytes, offset: int) -> tuple[bytes | None, int]:
-    """A node's data and the offset after it; the caller reads on from there, which bounds it."""
+    """Return a node's data and the offset after it. The caller's next read checks that offset."""
     size = read_int(body, offset)
     start = offset + 4
     if size < 0:
@@ -100,7 +101,7 @@ def read_data(body: bytes, offset: int) -> tuple[bytes | None, int]:
 
 
 def read_entries(body: bytes, offset: int) -> tuple[Acl, int]:
-    """``vector<ACL>`` of a request. Not interned yet: most lists that are refused should leave nothing behind."""
+    """Decode a request's ``vector<ACL>``. It is not interned yet, so that most rejected ACLs retain no memory."""
     if body[offset : offset + _OPEN_ACL_SIZE] == PACKED_OPEN_ACL:
         return OPEN_ACL, offset + _OPEN_ACL_SIZE
     reader = Reader(body, offset)
@@ -110,13 +111,13 @@ def read_entries(body: bytes, offset: int) -> tuple[Acl, int]:
         perms, scheme, id_ = reader.int32(), reader.string(), reader.string()
         if scheme == "world" and id_ is None:
             raise RequestError(Code.MARSHALLING_ERROR)
-        # a null scheme or id reads as empty, which no scheme accepts
+        # A null scheme or id becomes empty, which no scheme accepts.
         entries.append(AclEntry(perms, scheme or "", id_ or ""))
     return tuple(entries), reader.offset
 
 
 def read_create(body: bytes, offset: int) -> tuple[str, bytes | None, Acl, int, int]:
-    """CreateRequest: path, data, acl, flags, end."""
+    """Decode a CreateRequest: path, data, acl, flags, and the end offset."""
     path, offset = read_path(body, offset)
     data, offset = read_data(body, offset)
     acl, offset = read_entries(body, offset)
@@ -124,27 +125,27 @@ def read_create(body: bytes, offset: int) -> tuple[str, bytes | None, Acl, int, 
 
 
 def read_delete(body: bytes, offset: int) -> tuple[str, int, int]:
-    """DeleteRequest: path, version, end."""
+    """Decode a DeleteRequest: path, version, and the end offset."""
     path, offset = read_path(body, offset)
     return path, read_int(body, offset), offset + 4
 
 
 def read_set_data(body: bytes, offset: int) -> tuple[str, bytes | None, int, int]:
-    """SetDataRequest: path, data, version, end."""
+    """Decode a SetDataRequest: path, data, version, and the end offset."""
     path, offset = read_path(body, offset, _BAD_ARGUMENTS)
     data, offset = read_data(body, offset)
     return path, data, read_int(body, offset), offset + 4
 
 
 def read_set_acl(body: bytes) -> tuple[str, Acl, int]:
-    """SetACLRequest: path, acl, version."""
+    """Decode a SetACLRequest: path, acl, version."""
     path, offset = read_path(body, 0, Code.BAD_ARGUMENTS)
     acl, offset = read_entries(body, offset)
     return path, acl, read_int(body, offset)
 
 
 def read_check(body: bytes, offset: int) -> tuple[str, int, int]:
-    """CheckVersionRequest: path, version, end."""
+    """Decode a CheckVersionRequest: path, version, and the end offset."""
     path, offset = read_path(body, offset, Code.BAD_ARGUMENTS)
     return path, read_int(body, offset), offset + 4
 
@@ -155,7 +156,7 @@ def read_ttl(body: bytes, offset: int) -> int:
 
 
 def check_reconfig(body: bytes) -> None:
-    """ReconfigRequest: three strings and a configuration's number, none of which is used."""
+    """Check the syntax of a ReconfigRequest: three strings and a configuration id, none of which is used."""
     reader = Reader(body)
     for _ in range(3):
         reader.buffer()
@@ -163,10 +164,10 @@ def check_reconfig(body: bytes) -> None:
 
 
 def read_multi(body: bytes) -> list[MultiOp]:
-    """MultiOperationRecord of writes.
+    """Decode a MultiOperationRecord of writes.
 
-    As Apache 3.8 reads it, the kind of create follows from the flags and not from the type: a container by its flag,
-    anything else a plain create. TTL flags need the record that has a TTL.
+    As in Apache 3.8, the flags and not the type determine the kind of create: the container flag gives a container, and
+    other flags give a plain create. TTL flags require the record that has a TTL.
     """
     parts: list[MultiOp] = []
     offset = 0
@@ -203,7 +204,7 @@ def read_multi(body: bytes) -> list[MultiOp]:
 
 
 def read_multi_read(body: bytes) -> list[tuple[int, str]]:
-    """MultiOperationRecord of reads: (GET_DATA or GET_CHILDREN, path). Their watch flags count for nothing."""
+    """Decode a MultiOperationRecord of reads into (GET_DATA or GET_CHILDREN, path). Watch flags are ignored."""
     parts: list[tuple[int, str]] = []
     offset = 0
     while True:

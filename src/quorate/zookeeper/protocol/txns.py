@@ -1,7 +1,7 @@
-"""Transactions: the leader's decisions, as they are logged, proposed and applied (zookeeper.jute, module txn).
+"""Transactions, as they are proposed, logged and applied (zookeeper.jute, module txn).
 
-A transaction is a 32-byte header, a body by type, and the digest of the tree after it (absent in old logs). A multi's
-body holds the bodies of its parts, each with its type.
+A transaction has a 32-byte header, a body that depends on its type, and the digest of the resulting tree, which old
+logs lack. The body of a multi holds the type and body of each part.
 """
 
 from struct import Struct
@@ -16,29 +16,29 @@ from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.paths import valid_path
 
 HEADER: Final = Struct(">qiqqi")
-"""clientId, cxid, zxid, time (ms), type."""
+"""The TxnHeader: clientId, cxid, zxid, time (ms), type."""
 _HEADER_SIZE: Final = 32
 _TIME_AT: Final = 20
 _DIGEST_SIZE: Final = 12
-"""i32 digest version, u64 tree digest."""
+"""The size of a TxnDigest: i32 digest version, u64 tree digest."""
 _DIGESTS: Final = 1 << 64
 DIGEST_VERSION: Final = 2
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _CREATE_CONTAINER: Final = int(Op.CREATE_CONTAINER)
 _CREATE_TTL: Final = int(Op.CREATE_TTL)
 _DELETE: Final = int(Op.DELETE)
 _SET_DATA: Final = int(Op.SET_DATA)
 _USUAL: Final = frozenset(map(int, (Op.CREATE, Op.CREATE2, Op.DELETE, Op.SET_DATA)))
 _FIRST_FIELD: Final = _HEADER_SIZE + 4
-"""Where the path begins, after its length."""
+"""The offset of the path, after its length."""
 _OPEN_CREATE_END: Final = len(PACKED_OPEN_ACL) + 5
-"""Bytes behind the data of a create whose access list is the open one: that list, the flag of ephemerals, the parent's cversion."""
+"""The bytes after the data of a create with the open ACL: the ACL, the ephemeral flag and the parent's cversion."""
 
 
 @mypyc_attr(acyclic=True)
 class Create:
-    """A node is made: CREATE and CREATE2 (owner 0 or a session), CREATE_CONTAINER, CREATE_TTL by ``op``."""
+    """The creation of a node. ``op`` is CREATE, CREATE2, CREATE_CONTAINER or CREATE_TTL."""
 
     __slots__ = ("acl", "data", "ephemeral", "op", "parent_cversion", "path", "ttl")
 
@@ -66,7 +66,7 @@ class Create:
 
 @mypyc_attr(acyclic=True)
 class Delete:
-    """DELETE or DELETE_CONTAINER by ``op``."""
+    """The deletion of a node. ``op`` is DELETE or DELETE_CONTAINER."""
 
     __slots__ = ("op", "path")
 
@@ -80,7 +80,7 @@ class Delete:
 
 @mypyc_attr(acyclic=True)
 class SetData:
-    """``version`` is the new version. ``op`` is SET_DATA, or RECONFIG, which sets the configuration node."""
+    """A change of a node's data, with the new ``version``. ``op`` is SET_DATA, or RECONFIG for the config node."""
 
     __slots__ = ("data", "op", "path", "version")
 
@@ -97,7 +97,7 @@ class SetData:
 
 
 class SetAcl:
-    """``version`` is the new aversion."""
+    """A change of a node's ACL. ``version`` is the new aversion."""
 
     __slots__ = ("acl", "path", "version")
     op = Op.SET_ACL
@@ -114,7 +114,7 @@ class SetAcl:
 
 
 class Check:
-    """Part of a multi only: nothing changes. ``version`` is what the client gave."""
+    """A version check in a multi, which changes nothing."""
 
     __slots__ = ("path", "version")
     op = Op.CHECK
@@ -129,7 +129,7 @@ class Check:
 
 
 class CreateSession:
-    """``timeout`` in milliseconds."""
+    """The creation of a session. ``timeout`` is in milliseconds."""
 
     __slots__ = ("timeout",)
     op = Op.CREATE_SESSION
@@ -142,7 +142,7 @@ class CreateSession:
 
 
 class CloseSession:
-    """``paths`` are the ephemerals that go with the session; None in logs older than 3.6, then the tree knows."""
+    """The end of a session. ``paths`` are its ephemeral nodes, or None in logs from before 3.6."""
 
     __slots__ = ("paths",)
     op = Op.CLOSE_SESSION
@@ -158,7 +158,7 @@ class CloseSession:
 
 
 class Error:
-    """The request failed with ``code``; a failure consumes a zxid too."""
+    """A request that failed with ``code``. A failure also consumes a zxid."""
 
     __slots__ = ("code",)
     op = Op.ERROR
@@ -171,7 +171,7 @@ class Error:
 
 
 class Multi:
-    """All parts or none. In a failed multi every part is an Error."""
+    """An atomic group of operations. In a failed multi, every part is an Error."""
 
     __slots__ = ("parts",)
     op = Op.MULTI
@@ -190,7 +190,7 @@ Record = Create | Delete | SetData | SetAcl | Check | CreateSession | CloseSessi
 
 
 def pack_record(record: Record) -> bytes:
-    """The body of a transaction, or of a multi's part."""
+    """Encode the body of a transaction or of a part of a multi."""
     out = BytesWriter()
     record.write(out)
     return out.getvalue()
@@ -198,7 +198,7 @@ def pack_record(record: Record) -> bytes:
 
 @mypyc_attr(acyclic=True)
 class Txn:
-    """One transaction. ``digest`` is the tree's digest after it, or None if the transaction has none."""
+    """One transaction. ``digest`` is the digest of the resulting tree, or None if the transaction has none."""
 
     __slots__ = ("cxid", "digest", "record", "session", "time", "zxid")
 
@@ -228,12 +228,12 @@ class Txn:
 
 
 def created_ms(data: bytes) -> int:
-    """When the leader made the transaction, wall ms; 0 for bytes that are none."""
+    """Return the leader's wall-clock time in ms at which it created the transaction, or 0 if ``data`` is too short."""
     return read_i64_be(data, _TIME_AT) if len(data) >= _HEADER_SIZE else 0
 
 
 def reconfig_data(data: bytes) -> bytes | None:
-    """The new member list if ``data`` is a reconfig transaction, else None. Raises RemoteProtocolError."""
+    """Return the new member list if ``data`` is a reconfig transaction, else None. Raises RemoteProtocolError."""
     if len(data) < _HEADER_SIZE or read_i32_be(data, 28) != Op.RECONFIG:
         return None
     record = unpack_txn(data).record
@@ -242,7 +242,7 @@ def reconfig_data(data: bytes) -> bytes | None:
 
 
 def unpack_txn(data: bytes) -> Txn:
-    """A transaction from its bytes. Raises RemoteProtocolError for bytes that are none."""
+    """Decode a transaction. Raises RemoteProtocolError if it is malformed."""
     if len(data) < _HEADER_SIZE:
         raise RemoteProtocolError(f"transaction of {len(data)} bytes is shorter than its header")
     session: int = read_i64_be(data, 0)
@@ -263,7 +263,7 @@ def unpack_txn(data: bytes) -> Txn:
 
 
 def unpack_proposed(data: bytes) -> Txn:
-    """A transaction that a leader sent. Raises RemoteProtocolError also for one that no client's request can lead to."""
+    """Decode a leader's proposal. Raises RemoteProtocolError if it is malformed or no valid request could cause it."""
     txn = unpack_txn(data)
     record = txn.record
     if type(record) is Create:
@@ -290,7 +290,7 @@ def _check_path(path: str) -> None:
 
 
 def _unpack_usual(data: bytes, op: int) -> tuple[Record, int] | None:
-    """The record and the digest of the commonest transactions without a Reader; None if anything is not as usual."""
+    """Decode the record and digest of the most common transactions without a Reader. Return None for others."""
     record_end = len(data) - _DIGEST_SIZE
     if record_end < _FIRST_FIELD:
         return None
@@ -325,7 +325,7 @@ def _read_record(op: int, reader: Reader) -> Record:
         return SetData(reader.text(), reader.buffer(), reader.int32(), op)
     if op == Op.CREATE or op == Op.CREATE2:
         path, data, acl, ephemeral = reader.text(), reader.buffer(), read_acl(reader), reader.boolean()
-        # CreateTxnV0 of old logs ends here; -1 lets the tree count by itself
+        # The CreateTxnV0 of old logs ends here. With -1, the tree computes the cversion itself.
         parent_cversion = reader.int32() if reader.remaining() >= 4 else -1
         return Create(op, path, data, acl, ephemeral, parent_cversion)
     if op == Op.CREATE_CONTAINER:

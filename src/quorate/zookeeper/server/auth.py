@@ -1,12 +1,18 @@
-"""The identities of a client, and what an access control list permits them.
+"""The authentication schemes: the identities of a client, and the validation of ACLs.
 
-Schemes: ``world`` (anyone), ``auth`` (the client that sets the list; expanded when it is set), ``digest`` (user and
-password), ``ip`` (given to every connection), ``x509`` (the owner of the certificate that a client shows), ``sasl`` (a user
-who logged in) and ``super`` (a client that knows the super password, or is a superuser by x509 or sasl; no list binds it). A list
-that names any other scheme is refused, as Apache does when no provider for it is configured.
+- ``world``: every client.
+- ``auth``: the client that sets the ACL. It is replaced by that client's identities.
+- ``digest``: a user and password.
+- ``ip``: the address, which every connection has.
+- ``x509``: the subject of the client's certificate.
+- ``sasl``: a user that has logged in with SASL.
+- ``super``: a client with the super password, or an x509 or sasl superuser. It bypasses all ACLs.
 
-Sources: ZooKeeperServer.checkACL, PrepRequestProcessor.fixupACL, ProviderRegistry, DigestAuthenticationProvider,
-IPAuthenticationProvider, X509AuthenticationProvider, SASLAuthenticationProvider, FinalRequestProcessor (masking), AuthUtil.
+An ACL with any other scheme is rejected, as in Apache when no provider for it is configured. ``tree.permissions``
+checks identities against ACLs.
+
+Sources: PrepRequestProcessor.fixupACL, ProviderRegistry, DigestAuthenticationProvider, IPAuthenticationProvider,
+X509AuthenticationProvider, SASLAuthenticationProvider, FinalRequestProcessor (masking), AuthUtil.
 """
 
 import re
@@ -27,14 +33,14 @@ SUPER: Final = Id("super", "")
 ANYONE: Final = ("world", "anyone")
 
 _PRINCIPAL = re.compile(r"[^/@]*(/[^/@]*)?@[^/@]*\Z")
-"""A user of Kerberos's, whose names the scheme sasl was made for; other names have no ``@``."""
+"""A Kerberos principal, for which the sasl scheme was designed. Other names have no ``@``."""
 
 
 def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUILT_IN) -> Acl:
-    """The list as it is stored: without repeated entries, ``auth`` replaced by the caller's authenticated identities.
+    """Return the ACL to store: without duplicates, and with ``auth`` replaced by the caller's authenticated identities.
 
-    ``schemes``: those in use. Raises RequestError(INVALID_ACL) for an empty list, an entry of an unknown scheme or with a malformed id, or
-    ``auth`` from a client that is not authenticated.
+    ``schemes`` are the enabled schemes. Raises RequestError(INVALID_ACL) for an empty ACL, an unknown scheme, a
+    malformed id, or ``auth`` from an unauthenticated client.
     """
     if acl is OPEN_ACL:
         return acl
@@ -63,18 +69,18 @@ def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUIL
 
 
 def expansion(acls: list[Acl], identities: tuple[Id, ...], schemes: frozenset[str]) -> int:
-    """The packed bytes, at least, that ``fix_acl`` would put in the place of ``auth`` in these lists."""
+    """Return a lower bound of the encoded bytes with which ``fix_acl`` would replace ``auth`` in these ACLs."""
     count = sum([len({entry for entry in acl if entry.scheme == "auth"}) for acl in acls])
     return count and count * sum([12 + len(scheme) + len(id_) for scheme, id_ in _authenticated(identities, schemes)])
 
 
 def _authenticated(identities: tuple[Id, ...], schemes: frozenset[str]) -> list[Id]:
-    """The ip scheme identifies but does not authenticate, and super is a privilege, not an identity."""
+    """Return the authenticated identities. The ip scheme does not authenticate, and super is only a privilege."""
     return [identity for identity in identities if identity.scheme != "ip" and identity.scheme in schemes]
 
 
 def mask_acl(acl: Acl) -> Acl:
-    """The list as getACL shows it to a client without ADMIN: digests without the hash of the password."""
+    """Return the ACL as getACL shows it to a client without ADMIN permission: without password hashes."""
     if acl is OPEN_ACL:
         return acl
     return tuple([_masked(entry) if entry.scheme == "digest" else entry for entry in acl])
@@ -86,13 +92,13 @@ def _masked(entry: AclEntry) -> AclEntry:
 
 
 def digest_id(user_password: str) -> str:
-    """``user:base64(sha1("user:password"))`` of ``user:password``."""
+    """Return the digest id ``user:base64(sha1("user:password"))``."""
     digest = b64encode(sha1(user_password.encode()).digest()).decode()
     return user_password.partition(":")[0] + ":" + digest
 
 
 def certificate_identities(certificate: bytes, settings: RequestSettings) -> tuple[Id, ...]:
-    """The identities that a client has by its certificate (DER), which TLS has checked. Raises ValueError or IndexError."""
+    """Return the identities from a client's verified certificate (DER). Raises ValueError or IndexError."""
     owner = subject(certificate)
     if owner == settings.x509_super_user:
         return (Id("super", owner), Id("x509", owner))
@@ -102,9 +108,9 @@ def certificate_identities(certificate: bytes, settings: RequestSettings) -> tup
 def authenticate(
     scheme: str, data: bytes | None, settings: RequestSettings, identities: tuple[Id, ...] = ()
 ) -> tuple[Id, ...] | None:
-    """The identities an auth packet earns (two for the super user), or None if it is refused.
+    """Return the identities that an auth packet adds (two for the superuser), or None if it is rejected.
 
-    ``identities``: those that the client has already. By ``ip`` and ``x509`` it cannot earn more than the connection gave it.
+    ``identities`` are those that the client already has. The schemes ``ip`` and ``x509`` add nothing to them.
     """
     if scheme == "ip" or (scheme == "x509" and any(identity.scheme == "x509" for identity in identities)):
         return ()
@@ -117,7 +123,7 @@ def authenticate(
 
 
 def ip_identity(address: str) -> Id:
-    """The identity every connection has, with the address as Java writes it (IPv6 in full, mapped IPv4 as IPv4)."""
+    """Return a connection's ip identity, formatted as in Java: IPv6 in full, and IPv4-mapped addresses as IPv4."""
     if ":" not in address:
         return Id("ip", address)
     plain, percent, zone = address.partition("%")
@@ -132,12 +138,12 @@ def ip_identity(address: str) -> Id:
 
 
 def user_name(identity: Id) -> str:
-    """What whoAmI tells of an identity: a digest's user without the hash, nothing for super."""
+    """Return the name that whoAmI reports: the user without the hash for digest, and empty for super."""
     if identity.scheme == "digest":
         return identity.id.partition(":")[0]
     return "" if identity.scheme == "super" else identity.id
 
 
 def _is_digest(id_: str) -> bool:
-    # Java's split drops empty parts at the end, so "user:hash:" passes and "user:" does not
+    # Java's split drops trailing empty parts, so "user:hash:" is valid and "user:" is not.
     return id_.rstrip(":").count(":") == 1

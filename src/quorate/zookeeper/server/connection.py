@@ -1,11 +1,11 @@
-"""One client's connection: frames in, replies and watch events out, in the order ZooKeeper promises.
+"""One client connection (ServerCnxn). It reads requests, and writes replies and watch events in ZooKeeper's order.
 
-Replies come in the order of the requests. A read that follows an unanswered write of the same session waits for it; other
-reads are answered from this member's tree at once. What a write changed reaches every watcher before its reply: both are
-queued on the connections in the order the tree was changed, and each connection's queue is written once per batch.
+Replies follow the order of the requests. A read waits for earlier writes of the same session; other reads are served
+from this member's tree at once. A write's watch events precede its reply, because both are queued in the order in which
+the tree changed. Each connection's queue is written once per batch.
 
-Flow control: a connection stops reading while its peer does not take what it was sent, while the server has too many
-requests outstanding, and until its session is established. Everything it queues is bounded.
+Flow control: a connection stops reading while its client does not read, while the server has too many outstanding
+requests, and until its session is established. All its queues are bounded.
 
 Sources: NIOServerCnxn.java, ZooKeeperServer.processPacket, FinalRequestProcessor.java, CommitProcessor.java.
 """
@@ -47,7 +47,7 @@ from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 
 log = getLogger(__name__)
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
 _PING: Final = int(Op.PING)
 _SYNC: Final = int(Op.SYNC)
@@ -55,18 +55,21 @@ _MOVED: Final = int(Code.SESSION_MOVED)
 _NO_NODE: Final = int(Code.NO_NODE)
 
 _REQUEST: Final = Struct(">iii")
-"""frame length, xid, type"""
+"""The frame length and the RequestHeader: xid, type."""
 _pack_reply: Final = Struct(">iiqi").pack
-"""frame length, xid, zxid, error"""
+"""Packs the frame length and the ReplyHeader: xid, zxid, error."""
 
 FLUSH_BYTES: Final = 256 * 1024
-"""Replies are written when so many bytes of them are queued, and reading goes on only if the peer takes them."""
+"""The queued bytes at which replies are written. Reading continues only if the client keeps up."""
 UNREAD_MAX = 64 << 20
-"""Bytes queued for a client that does not read (watch events can still come), before it is dropped."""
+"""The maximum bytes queued for a client that does not read, before it is dropped. Watch events can still add some."""
 PENDING_MAX: Final = 2000
-"""Requests of one connection waiting for a write before it stops reading."""
+"""The number of pending requests at which a connection stops reading."""
 _HEAVY_IDENTITIES: Final = 256
-"""Bytes. Each forwarded request carries them: a client with more is throttled within what one read brings, not after it."""
+"""The size of a client's identities, in bytes, above which overload is checked after each request.
+
+Every forwarded request carries the identities, so a check after the whole read would be too late.
+"""
 HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
 
 _CXID_MASK: Final = 0x7FFFFFFF
@@ -88,24 +91,28 @@ _WRITES: Final = frozenset(
         Op.CLOSE_SESSION,
     )
 )
-"""Requests that go to the leader. SYNC is no transaction but is ordered like one."""
+"""The requests that go to the leader. SYNC is not a transaction, but is ordered like one."""
 
-# states
+# Connection states.
 _NEW: Final = 0
 _CONNECTING: Final = 1
 _UNAUTHENTICATED: Final = 2
 _REVALIDATING: Final = 3
 _ESTABLISHED: Final = 4
 _CLOSED: Final = 5
-"""UNPROVEN: the session is established, but the client has to log in before it may do anything else.
-CLAIMING: a client that came back to its session has logged in, and the leader is asked for the session."""
+"""The states that involve authentication.
+
+In _UNAUTHENTICATED, the session is established, but the client must log in before any other request. In _REVALIDATING,
+a client that resumed its session has logged in, and the leader is validating the session.
+"""
 
 
 @mypyc_attr(acyclic=True)
 class PendingRequest:
-    """A request that waits: a write for its commit, anything else for the writes before it.
+    """A waiting request. A write waits for its commit, and any other request waits for earlier writes.
 
-    ``xid`` is the client's number for it, ``cxid`` ours (0 if nobody needs one)."""
+    ``xid`` is the client's number for it. ``cxid`` is the number in its transaction, or 0 if it has none.
+    """
 
     __slots__ = ("body", "cxid", "op", "since", "write", "xid")
 
@@ -184,7 +191,7 @@ class ConnectionServer(ABC):
 
 
 class ClientConnection:
-    """A runtime.environment.Handler, and the watcher of the watches its client sets."""
+    """The ``common.environment.Handler`` of one client, and the watcher of the watches that the client sets."""
 
     __slots__ = (
         "_connection",
@@ -218,41 +225,49 @@ class ClientConnection:
     )
 
     def __init__(self, server: ConnectionServer, secure: bool = False) -> None:
-        """``secure``: it came by the port with TLS."""
+        """Create the handler. ``secure`` is true for a connection to the TLS port."""
         self.server = server
         self.secure = secure
         self._connection: Connection | None = None
         self._state = _NEW
         self._rest = b""
-        """Bytes received and not yet processed."""
+        """The bytes that were received but not processed yet."""
         self._out: list[bytes] = []
         self._out_bytes = 0
         self._dirty = False
-        """The server flushes it at the end of the batch."""
+        """True if the server will flush this connection at the end of the batch."""
         self._first_cxid = 0
-        """What is added to the client's xids. Where a session goes on over another connection, requests of the one before may
-        still become transactions, and some clients (kazoo) count from 1 again: the same number would be another request's."""
+        """The offset that is added to the client's xids.
+
+        When a session resumes on a new connection, requests from the old one may still commit. Some clients (kazoo)
+        restart their xids at 1, so without the offset, two requests could have the same cxid.
+        """
         self._paused = False
-        """The peer does not take what it is sent."""
+        """True while the client does not read."""
         self._throttled = False
         self._reattach_deferred = False
-        """The client came back to a session and has not logged in yet. Until it has, the session stays as it is."""
+        """True if the client is resuming a session but has not logged in yet. Until then, the session is not
+        touched.
+        """
         self._responded = 0
-        """Replies to requests that waited, since the last flush."""
+        """The number of replies to pending requests since the last flush."""
         self._last_responded: PendingRequest | None = None
         self._timer: Timer | None = None
         self.address = ("", 0)
         self.session = 0
         self.timeout = 0
-        """Negotiated, ms."""
+        """The negotiated session timeout, in ms."""
         self.identities: tuple[Id, ...] = ()
         self.identity_bytes = 0
-        """Their packed size, as of the last login."""
+        """The encoded size of the identities, as of the last login."""
         self.pending: list[PendingRequest] = []
         self.read_only_aware: bool | None = None
-        """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
+        """The readOnly byte of the client's handshake, or None if it had none.
+
+        The response has the byte only if it did.
+        """
         self.acceptor: DigestServer | None = None
-        """Of the client's login by SASL."""
+        """The server side of the client's SASL login."""
         self.skip_acl = server.settings.skip_acl
         self.stats = ConnectionStats()
         self.established_ms = 0
@@ -282,7 +297,7 @@ class ClientConnection:
             self.identities = (*certificate_identities(certificate, self.server.settings), *self.identities)
         except (ValueError, IndexError) as error:
             self.server.stats.auth_failed_count += 1
-            raise RemoteProtocolError(f"the client's certificate has no name that could be read: {error}") from None
+            raise RemoteProtocolError(f"the client's certificate has no readable subject: {error}") from None
 
     def _handshake_timed_out(self) -> None:
         if (self._state == _NEW or self._reattach_deferred) and self._connection is not None:
@@ -303,7 +318,7 @@ class ClientConnection:
             self._hold(data)
 
     def _hold(self, data: bytes) -> None:
-        """Keep bytes for later; nothing more is read meanwhile."""
+        """Keep bytes for later, and stop reading until then."""
         if self._state != _CLOSED:
             self._rest = data
             assert self._connection is not None
@@ -322,7 +337,7 @@ class ClientConnection:
                 log.warning("closing the connection of %s:%d: %s", *self.address, error)
                 connection.abort()
             except Exception:
-                # a write may have been passed on: only the loss of the connection says that its outcome is unknown
+                # A write may have been submitted. Only a lost connection tells the client that its outcome is unknown.
                 log.exception("closing the connection of %s:%d: its request failed", *self.address)
                 connection.abort()
 
@@ -357,7 +372,7 @@ class ClientConnection:
         self.pending.clear()
 
     def close(self) -> None:
-        """Send what is queued and hang up."""
+        """Send the queued data and close the connection."""
         self.flush()
         self._state = _CLOSED
         if self._connection is not None:
@@ -378,7 +393,7 @@ class ClientConnection:
         if word in FOUR_LETTER_WORDS:
             reply = server.run_command(word, data[4:], self.secure)
             if reply is None:
-                self._rest = data  # its argument is still to come
+                self._rest = data  # its argument is incomplete
                 return
             assert self._connection is not None
             self._connection.write(reply)
@@ -403,7 +418,8 @@ class ClientConnection:
         server.stats.connection_request_count += 1
         if request.last_zxid > server.tree.last_zxid:
             log.info(
-                "refusing the session of %s:%d: it has seen zxid %#x, we are at %#x; it must try another member",
+                "refusing the session of %s:%d: it has seen zxid %#x, but this member is at %#x; it must try another "
+                "member",
                 *self.address,
                 request.last_zxid,
                 server.tree.last_zxid,
@@ -431,13 +447,13 @@ class ClientConnection:
             server.reopen_session(self)
 
     def established(self, valid: bool) -> None:
-        """The session exists, or does not: tell the client."""
+        """Tell the client whether its session is valid."""
         if self._state == _REVALIDATING:
             if valid:
                 self._state = _ESTABLISHED
                 self.server.soon(self._resume)
             else:
-                self.close()  # its next handshake is told that the session has ended
+                self.close()  # the client learns of the expiry in its next handshake
         if self._state != _CONNECTING:
             return
         if not valid:
@@ -452,7 +468,7 @@ class ClientConnection:
         self.server.soon(self._resume)
 
     def _logins(self, data: bytes) -> None:
-        """Requests of a client that has to log in first."""
+        """Handle the requests of a client that must log in first."""
         self.last_heard = self.server.now()
         if not self._reattach_deferred:
             self.server.touch(self)
@@ -485,7 +501,7 @@ class ClientConnection:
     # ---- requests
 
     def _requests(self, data: bytes) -> None:
-        """Handle every complete frame of ``data``, keep the rest."""
+        """Handle every complete frame in ``data``, and keep the rest."""
         server = self.server
         now = server.now
         started = self.last_heard = now()
@@ -557,7 +573,8 @@ class ClientConnection:
                 if self._paused or self._yields():
                     break
             elif op in LISTS and may_take_long(tree, op, body):
-                # behind a write, thousands of them would be answered at once: it is looked at again when the write is done
+                # Thousands of these could become due at once after a write, so read this one again when the write is
+                # done.
                 offset -= 4 + size
                 count -= 1
                 server.throttle(self)
@@ -592,7 +609,7 @@ class ClientConnection:
             server.throttle(self)
 
     def _yields(self) -> bool:
-        """Whether it is others' turn before the rest of what has come is handled."""
+        """Return whether the time slice is used up. If so, pause until other connections have had their turn."""
         arrivals = self.server.arrivals
         if not arrivals.full():
             return False
@@ -606,7 +623,7 @@ class ClientConnection:
         raise RemoteProtocolError(f"request of {size} bytes, expected 8 to {self.server.max_buffer} (jute.maxbuffer)")
 
     def _request(self, xid: int, op: int, body: bytes, now: int) -> None:
-        """A request that is not a read answered at once."""
+        """Handle a request that cannot be served at once."""
         if op in _WRITES:
             self.server.stats.ops[op] += 1
             cxid = xid + self._first_cxid & _CXID_MASK if self._first_cxid else xid
@@ -621,10 +638,10 @@ class ClientConnection:
             self.respond(xid, -1, Code.UNIMPLEMENTED, b"")
             self.close()
 
-    # ---- answers
+    # ---- replies
 
     def committed(self, txn: Txn, result: TxnResult) -> None:
-        """A transaction of this session was applied; answer it if it is the request we wait for."""
+        """Handle an applied transaction of this session, and reply if it belongs to the oldest pending request."""
         pending = self.pending
         if self._state == _CONNECTING:
             if isinstance(txn.record, CreateSession):
@@ -653,7 +670,7 @@ class ClientConnection:
             self._drain()
 
     def synced(self, cxid: int) -> None:
-        """The sync is done: everything committed before it has been applied here."""
+        """Reply to a sync: everything committed before it has been applied here."""
         pending = self.pending
         if not pending or pending[0].cxid != cxid or pending[0].op != _SYNC:
             return
@@ -669,7 +686,7 @@ class ClientConnection:
             self._drain()
 
     def _drain(self) -> None:
-        """Answer the reads up to the next write."""
+        """Reply to the pending reads up to the next write."""
         pending = self.pending
         while pending and not pending[0].write:
             waiting = pending.pop(0)
@@ -693,17 +710,17 @@ class ClientConnection:
             self._reply(xid, self._read_failed(op), b"")
         else:
             self._reply(xid, _NO_NODE if found is None else 0, found or b"")
-        # many may be due at once: what the client does not take must be seen before all of it is made
+        # Many reads may be due at once. Flush early, to notice a client that does not read before building all replies.
         if self._out_bytes >= FLUSH_BYTES:
             self.flush()
 
     def _read_failed(self, op: int) -> int:
-        """Log the exception that is being handled. Returns the code of Apache's FinalRequestProcessor for that case."""
+        """Log the current exception. Return the error code that Apache's FinalRequestProcessor uses in that case."""
         log.exception("request of type %d from %s:%d failed", op, *self.address)
         return Code.MARSHALLING_ERROR
 
     def _count_responses(self) -> None:
-        """Once per batch: its requests came together or nearly so, and the last one's latency stands for all."""
+        """Update the statistics once per batch. The last request's latency stands for all, as they arrived together."""
         count, self._responded = self._responded, 0
         waiting = self._last_responded
         assert waiting is not None
@@ -722,7 +739,7 @@ class ClientConnection:
         self.respond(xid, self.server.tree.last_zxid, code, body)
 
     def respond(self, xid: int, zxid: int, code: int, body: bytes) -> None:
-        """A reply with a zxid that says nothing, as Apache's to what is no operation on the tree."""
+        """Queue a reply with the given zxid. As in Apache, it is a dummy if the request is not a tree operation."""
         size = 16 + len(body)
         sizes = self.server.stats.client_response_size
         sizes.last = size
@@ -742,12 +759,12 @@ class ClientConnection:
                 self.server.flush_later(self)
 
     def notify(self, frame: bytes) -> None:
-        """A watch of this client fired; the frame is shared with other watchers."""
+        """Queue a watch event. The frame is shared with other watchers."""
         if self._state == _CLOSED:
             return
         stats = self.server.stats
         stats.watch_bytes += len(frame)
-        stats.response_bytes -= len(frame)  # flush counts all that is written
+        stats.response_bytes -= len(frame)  # flush counts all written bytes as response bytes
         self._send(frame)
 
     def _send(self, data: bytes) -> None:
@@ -760,7 +777,7 @@ class ClientConnection:
             self.server.flush_later(self)
 
     def flush(self) -> None:
-        """Write what is queued, at once."""
+        """Write the queued data now."""
         self._dirty = False
         if self._responded:
             self._count_responses()

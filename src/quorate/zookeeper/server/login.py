@@ -1,6 +1,7 @@
-"""How clients prove who they are: the requests AUTH and SASL.
+"""Client authentication: the AUTH and SASL requests.
 
-Where the configuration asks for an identity, a client without one is told so, whatever it asks, and loses its connection.
+If the configuration requires an identity, any other request from a client without one gets an error, and the connection
+is closed.
 
 Sources: ZooKeeperServer.processPacket and processSasl, AuthenticationHelper, ZooKeeperSaslServer.
 """
@@ -23,9 +24,9 @@ log = getLogger(__name__)
 
 LOGINS: Final = frozenset((Op.AUTH, Op.SASL))
 IDENTITY_BYTES_MAX: Final = 16 << 10
-"""Of all logins of one client, packed: some 300 usual ones."""
+"""The maximum encoded size of one client's identities, which allows about 300 typical ones."""
 _NULL_TOKEN: Final = INT.pack(-1)
-"""A token that is null."""
+"""A null SASL token."""
 
 
 class LoginServer(Protocol):
@@ -54,15 +55,15 @@ class LoginClient(Protocol):
 
 
 def is_missing(client: LoginClient) -> bool:
-    """Whether the client may do nothing but log in."""
+    """Return whether the client lacks a required identity, and so may only log in."""
     required = client.server.settings.logins.required
     return bool(required) and not any(identity.scheme in required for identity in client.identities)
 
 
 def reject(client: LoginClient, xid: int) -> None:
-    """A request of a client that has to log in first."""
+    """Reject a request from a client that must log in first, and close its connection."""
     log.warning(
-        "closing the connection of %s:%d session %#x: it does not log in, expected an identity by %s",
+        "closing the connection of %s:%d session %#x: it has not logged in, expected an identity of scheme %s",
         *client.address,
         client.session,
         " or ".join(sorted(client.server.settings.logins.required)),
@@ -72,7 +73,7 @@ def reject(client: LoginClient, xid: int) -> None:
 
 
 def log_in(client: LoginClient, xid: int, op: int, body: bytes) -> None:
-    """Answer a request that is one of LOGINS. Raises RemoteProtocolError."""
+    """Handle an AUTH or SASL request. Raises RemoteProtocolError."""
     if op == Op.SASL:
         _by_sasl(client, xid, body)
         return
@@ -113,13 +114,13 @@ def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
         return
     user = client.acceptor.user
     if user is not None:
-        log.info("client %s:%d session %#x is %r by SASL", *client.address, client.session, user)
+        log.info("client %s:%d session %#x authenticated as %r by SASL", *client.address, client.session, user)
         _add(client, (Id("sasl", user), SUPER) if user in logins.clients.super_users else (Id("sasl", user),))
     client.respond(xid, 0, 0, pack_buffer(response))
 
 
 def _bounded(client: LoginClient, proven: tuple[Id, ...]) -> bool:
-    """Whether the client may have these identities, too: each request that goes to the leader carries them all."""
+    """Return whether these identities still fit. Every request that goes to the leader carries all of them."""
     return client.identity_bytes + _size(proven) <= IDENTITY_BYTES_MAX
 
 

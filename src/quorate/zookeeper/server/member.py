@@ -1,8 +1,8 @@
-"""A member of a ZooKeeper ensemble, or a standalone server: the Zab core, its links, the durable store and the server.
+"""An ensemble member or a standalone server. It combines the Zab core, its links, the store and the server.
 
-The member is the core's driver. Events (bytes, timers, completed writes) only change state and ask for a drain. The
-drain then runs once for all of them: writes go to the store, committed entries to the tree, messages and replies to
-their connections. So a whole batch costs one sync, and one socket write per connection.
+The member is the core's driver. Events (received bytes, timers, completed writes) only update state and schedule a
+drain. The drain runs once for all of them: writes go to the store, committed entries to the tree, and messages and
+replies to their connections. So a whole batch costs one fsync, and one socket write per connection.
 """
 
 from collections import deque
@@ -64,7 +64,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = getLogger(__name__)
 
 PACKET_MAX = 64 << 20
-"""Bytes of data in one packet between members: a transaction can be longer than any request (a session's ephemerals)."""
+"""The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
 
 _RECONFIG: Final = int(Op.RECONFIG)
 
@@ -77,7 +77,7 @@ _STATES = {
 
 
 class Ports(NamedTuple):
-    """The world as each kind of port sees it, with TLS or without. ``secured``: secureClientPort; None where there is none."""
+    """The environment of each kind of port, with or without TLS. ``secured`` is for secureClientPort, or None."""
 
     clients: Environment
     secured: Environment | None
@@ -85,6 +85,8 @@ class Ports(NamedTuple):
 
 
 class ZooKeeperMember(Driver):
+    """The driver of one ZooKeeper server process (QuorumPeer.java, or ZooKeeperServerMain.java if standalone)."""
+
     def __init__(
         self,
         env: Environment,
@@ -95,10 +97,15 @@ class ZooKeeperMember(Driver):
         role_changed: Callable[[], None] = lambda: None,
         ports: Ports | None = None,
     ) -> None:
-        """``answer_word(word, argument, secure)`` answers a four-letter word that came by the secure port, or the other one.
-        ``ports``: None where no port has TLS.
-        ``failed(reason)`` is called when the member must stop: its disk no longer keeps its word, or the ensemble has other members;
-        ``role_changed`` when it begins to serve, or ends."""
+        """Recover the member's state from ``store``.
+
+        Args:
+            run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
+            failed: Called with the reason when the member must stop, because its disk failed or the ensemble has a
+                different member list.
+            role_changed: Called when the member starts or stops serving.
+            ports: The environments of the ports, or None if no port has TLS.
+        """
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
         self.config = config
@@ -157,12 +164,12 @@ class ZooKeeperMember(Driver):
         self.quorum_links = QuorumLinks(self._ports.members, self, SnapshotParser, PACKET_MAX, config.logins.members)
         self.client_listeners: list[Listener] = []
         self._writing: deque[tuple[int, list[bool]]] = deque()
-        """(token, [done]) of the writes handed to the store, in their order."""
+        """The (token, [done]) of each write that was submitted to the store, in order."""
         store.settle(self._done(self.core.recovering()))
         self._batching = Batching()
         self._containers_at = NEVER
         self.last_snapshot: tuple[int, int] | None = None
-        """Zxid and wall time (s) of the newest snapshot this process took."""
+        """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
 
     def _zab_settings(self) -> ZabSettings:
         config = self.config
@@ -179,10 +186,10 @@ class ZooKeeperMember(Driver):
             config.connect_to_leader_limit_ticks,
         )
 
-    # ---- life
+    # ---- start and stop
 
     def start(self) -> None:
-        """Listen and begin. Raises UsageError if a port is unavailable."""
+        """Listen and start the core. Raises UsageError if a port is unavailable."""
         config = self.config
         for env, address, accept in (
             (self._ports.clients, config.client_address, self.server.accept),
@@ -212,7 +219,7 @@ class ZooKeeperMember(Driver):
         self.schedule()
 
     def stop(self) -> None:
-        """Hang up and stop; what was acknowledged is on disk already."""
+        """Close all connections and stop. All acknowledged writes are already on disk."""
         super().stop()
         self.store.stop()
         for listener in self.client_listeners:
@@ -233,7 +240,7 @@ class ZooKeeperMember(Driver):
             self._write(write)
         if drained.events:
             self._handle_events(drained.events)
-        # not when there is only something to log: another drain follows that
+        # Skip the check if this drain only has writes, because another drain follows them.
         if (
             (drained.events or not drained.writes)
             and server.serving
@@ -259,7 +266,7 @@ class ZooKeeperMember(Driver):
             else:
                 self._handle(event)
         if commits < len(events):
-            self.schedule()  # a message may have given the core something to say
+            self.schedule()  # an event may have made the core produce output
         if commits and serving:
             server.timings.committed(began, len(events), commits, server.applied_ms, self.core.leading)
         proposed = server.stats.proposal_count - proposed
@@ -275,7 +282,7 @@ class ZooKeeperMember(Driver):
                 continue
             if following:
                 self._fill_pings(messages)
-            elif len(messages) > 1:  # the start of a synchronisation never comes alone
+            elif len(messages) > 1:  # DIFF and TRUNC are never the only message
                 self.server.stats.diff_count += sum([isinstance(message, Diff | Trunc) for message in messages])
             self.quorum_links.send(channel, messages)
 
@@ -306,9 +313,9 @@ class ZooKeeperMember(Driver):
                 self.server.reap_containers(self.env.wall_ms())
 
     def age(self, duration: int) -> None:
-        """Let time pass for sessions, TTL nodes and containers. The environment's wall clock has been set already."""
+        """Advance the time for sessions, TTL nodes and containers. The wall clock must already have been advanced."""
         now = self.env.now()
-        # a learner that says nothing for so long is dropped, and its clients with it
+        # A learner that is silent for this long is dropped, together with its clients.
         grace = 0 if self.peer is None else self.config.sync_limit_ticks * self.config.tick_time * MILLISECOND
         self.server.age(duration, now + grace)
         if self._containers_at != NEVER:
@@ -368,7 +375,7 @@ class ZooKeeperMember(Driver):
             self._publish_config()
             log.info("%s, epoch %#x, leader %d: serving", _STATES[role.state], role.epoch, role.leader)
         if role.state == State.LEADING:
-            # like Apache's: backups and migrations take the newest snapshot after a start, without any log
+            # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()
             server.lead(self.core, self.peer is None or self.config.leader_serves)
             self._containers_at = self.env.now() + self.config.container_check_interval * MILLISECOND
@@ -377,7 +384,7 @@ class ZooKeeperMember(Driver):
         self._role_changed()
 
     def _measure_role(self, role: RoleChange, now: int) -> None:
-        """The election is over, or the synchronisation with the leader, or both."""
+        """Record the duration of the election, the synchronisation, or both."""
         stats = self.server.stats
         if self.role.state == State.LOOKING:
             stats.election_time.record(now - self.role_since)
@@ -392,7 +399,7 @@ class ZooKeeperMember(Driver):
             stats.observer_sync_time.record(now - self.role_since)
 
     def _publish_config(self) -> None:
-        """The membership as clients read it: set on each member by itself, as by Apache's with reconfiguration off."""
+        """Write the member list to /zookeeper/config. Each member does so locally, as in Apache without reconfig."""
         tree = self.server.tree
         node = tree.nodes.get(CONFIG_NODE) or tree.add_config()
         node.data = self.config.ensemble_text().encode()
@@ -412,7 +419,7 @@ class ZooKeeperMember(Driver):
                 done = server.timings.logging(server.batch_time, write.entries, self.core.leading, done)
             self.store.append(write.entries, done)
         elif isinstance(write, Truncate):
-            log.warning("cutting the log after %#x, as the leader says", write.zxid)
+            log.warning("truncating the log after %#x, as the leader requests", write.zxid)
             self.store.truncate(write.zxid, done)
         elif isinstance(write, StoreAcceptedEpoch):
             self.store.store_accepted_epoch(write.epoch, done)
@@ -425,7 +432,7 @@ class ZooKeeperMember(Driver):
             self.store.install(parser.tree, write.zxid, write.entries, done)
 
     def _done(self, token: int) -> Done:
-        """The writes go to several files, but the core is told of them in their order."""
+        """Return the callback of a write. Writes go to several files, but are reported to the core in order."""
         writing = self._writing
         flag = [False]
         writing.append((token, flag))
@@ -451,7 +458,7 @@ class ZooKeeperMember(Driver):
                 return
             self.server.stats.snapshottime.record(int(self.store.snapshot_ms * MILLISECOND))
             self.last_snapshot = (self.store.snapshot_zxid, self.env.wall_ms() // 1000)
-            self.schedule()  # the next one may be due already
+            self.schedule()  # the next snapshot may already be due
 
         self.store.take_snapshot(self.server.tree, done)
 
@@ -509,7 +516,9 @@ class ZooKeeperMember(Driver):
             self.failed(str(error))
 
     def _inspect(self, leader: int, packet: Packet) -> None:
-        """Check a leader's packet before the core logs or acknowledges it. Raises RemoteProtocolError, MembershipError."""
+        """Check a leader's packet before the core logs or acknowledges it. Raises RemoteProtocolError,
+        MembershipError.
+        """
         if type(packet) is Proposals:
             for entry in _decode(packet):
                 self._membership.check_transaction(f"leader {leader}", entry)
@@ -532,7 +541,7 @@ class ZooKeeperMember(Driver):
 def _decode(proposals: Proposals) -> list[ZabEntry]:
     """Decode the transactions, and return the entries that hold a reconfig. Raises RemoteProtocolError.
 
-    This comes before they are logged: a damaged transaction in the log would stop this member at every start.
+    This happens before they are logged, because a malformed transaction in the log would stop every later start.
     """
     reconfigs = []
     for entry in proposals.entries:

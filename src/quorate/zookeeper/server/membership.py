@@ -40,9 +40,9 @@ class Membership(NamedTuple):
 
     voters: frozenset[int]
     version: int
-    """The zxid of the reconfig that made the list. A list from a file has 0, or the zxid that began an epoch."""
+    """The zxid of the reconfig that created the list. A list from a file has 0, or counter 0 of an epoch."""
     weighted: bool = False
-    """The list has groups or weights, so its quorums are not plain majorities."""
+    """True if the list has groups or weights, so that its quorums are not plain majorities."""
 
     def __str__(self) -> str:
         voters = ", ".join(map(str, sorted(self.voters)))
@@ -52,7 +52,7 @@ class Membership(NamedTuple):
         return self.voters == other.voters and self.weighted == other.weighted
 
     def quorums_overlap(self, other: "Membership") -> bool:
-        """Whether every quorum of this list shares a voter with every quorum of ``other``."""
+        """Return whether every quorum of this list shares a voter with every quorum of ``other``."""
         if self.weighted or other.weighted:
             return False
         shared = self.voters & other.voters
@@ -61,7 +61,7 @@ class Membership(NamedTuple):
 
 
 def parse(text: bytes) -> Membership | None:
-    """The list in the text of a vote, of NEWLEADER or of /zookeeper/config. None if it names no voter (before 3.5)."""
+    """Parse the list in a vote, NEWLEADER or /zookeeper/config. Return None if it has no voters (before 3.5)."""
     servers = _SERVER.findall(text)
     voters = frozenset([int(sid) for sid, address in servers if not address.strip().endswith(b":observer")])
     version = _VERSION.search(text)
@@ -87,20 +87,20 @@ class MembershipGuard:
         """The latest version that is known to have our voters."""
 
     def check_data_folder(self, folder: str, config_node: bytes, tail: Sequence[ZabEntry]) -> None:
-        """``config_node``: the data of /zookeeper/config in the snapshot. ``tail``: the log after the snapshot."""
+        """Check the recovered state: the data of /zookeeper/config in the snapshot, and the log after the snapshot."""
         source = f"the data folder {folder}"
         for entry in reversed(tail):
             self.check_transaction(source, entry)
         self._check_version(source, parse(config_node))
 
     def check_transaction(self, source: str, entry: ZabEntry) -> None:
-        """Rule 1. ``source`` names where the transaction is, for the message."""
+        """Apply rule 1. ``source`` names the origin of the transaction, for the error message."""
         data = reconfig_data(entry.payload)
         if data is not None and entry.zxid > self._own.version:
             raise self._reconfigured(f"{source} has a reconfig at zxid {entry.zxid:#x} to {parse(data)}")
 
     def check_vote(self, sid: int, text: bytes) -> None:
-        """Rule 2. Apache members put only committed lists into their votes."""
+        """Apply rule 2. Apache members put only committed lists into their votes."""
         theirs = parse(text)
         if theirs is None or sid not in self._members or theirs == self._announced.get(sid):
             return
@@ -113,13 +113,13 @@ class MembershipGuard:
             log.warning("server %d has %s, but %s has %s%s", sid, theirs, self._file, self._own, risk)
 
     def connected(self, sids: frozenset[int]) -> None:
-        """Forget the lists of all members but ``sids``: a member may come back with another list."""
+        """Forget the lists of all members except ``sids``, because a member may reconnect with another list."""
         self._announced = {sid: theirs for sid, theirs in self._announced.items() if sid in sids}
 
     def check_leader(self, sid: int, text: bytes = b"") -> None:
-        """Rules 2 and 3, for the ``text`` of NEWLEADER, or without it for the list in the leader's vote.
+        """Apply rules 2 and 3 to the ``text`` of NEWLEADER or, without it, to the list in the leader's vote.
 
-        Raises RemoteProtocolError if the leader is the one that lacks a reconfig: it learns our list in the next election.
+        Raises RemoteProtocolError if it is the leader that lacks a reconfig. It learns our list in the next election.
         """
         theirs = parse(text) if text else self._announced.get(sid)
         self._check_version(f"leader {sid}", theirs)

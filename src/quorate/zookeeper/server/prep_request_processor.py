@@ -1,13 +1,12 @@
-"""The leader's decision on every write: what transaction it becomes (PrepRequestProcessor.java).
+"""Turns each write request into a transaction, on the leader (PrepRequestProcessor.java).
 
-Requests are checked against the tree as it will be when they are applied: the applied tree plus the changes of all
-transactions proposed and not applied yet, which the :class:`PrepRequestProcessor` keeps by path. A transaction is therefore never
-refused when it is applied, and many can be on their way at once. A request that fails becomes an Error transaction (each
-failure is logged and consumes a zxid), a multi that fails a Multi of Errors.
+A request is checked against the future tree: the applied tree plus the outstanding changes of all proposed
+transactions. So applying a transaction never fails, and many can be in flight at once. A failed request becomes an
+Error transaction, which is logged and consumes a zxid. A failed multi becomes a Multi of Errors.
 
-Every transaction that leaves the tree's digest defined carries the digest of the tree after it; as in Apache, a failed
-single request carries none. Sessions are tracked elsewhere; here it is only made sure that no ephemeral can outlive its
-session: one that closes, or is not known to the tree, creates none.
+Each transaction carries the digest of the resulting tree, if digests are enabled. As in Apache, a failed single request
+carries none. This module does not track sessions. It only ensures that no ephemeral node outlives its session: a
+session that is closing or unknown cannot create one.
 """
 
 import struct
@@ -70,7 +69,7 @@ from quorate.zookeeper.tree.outstanding_changes import ChangeRecord, change_of, 
 from quorate.zookeeper.tree.permissions import permitted
 from quorate.zookeeper.tree.quota import exceeds
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _OP_CHECK: Final = int(Op.CHECK)
 _OP_CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
 _OP_CREATE: Final = int(Op.CREATE)
@@ -83,31 +82,31 @@ _OP_MULTI: Final = int(Op.MULTI)
 _OP_SET_DATA: Final = int(Op.SET_DATA)
 
 RECORD_SLACK = 1024
-"""Bytes a log record may have above jute.maxbuffer (Apache's jute.maxbuffer.extrasize), so that requests up to it fit."""
+"""The bytes by which a log record may exceed jute.maxbuffer (jute.maxbuffer.extrasize), so that any request fits."""
 _GROWTH = 128
-"""More bytes than a transaction without ``auth`` in its access list has above its request: headers, digest, a suffix."""
+"""An upper bound of the bytes that a transaction adds to a request without ``auth``: headers, digest and suffix."""
 _PART_GROWTH = 16
-"""The same for a part of a multi."""
+"""The same bound for one part of a multi."""
 
 _INT_MAX: Final = 0x7FFFFFFF
 
 
 def _next_version(current: int, expected: int) -> int:
-    """The version after a change that expects ``expected``, -1 for any. Raises RequestError(BAD_VERSION)."""
+    """Return the next version, if ``expected`` matches or is -1. Raises RequestError(BAD_VERSION)."""
     if expected != current and expected != -1:
         raise RequestError(Code.BAD_VERSION)
     if current == _INT_MAX:
         return -_INT_MAX - 1
-    # -1 would be a version that nobody could expect (ZOOKEEPER-4743)
+    # Skip -1, which a client could not use as an expected version (ZOOKEEPER-4743).
     return current + 1 if current != -2 else 0
 
 
 class PrepRequestProcessor:
-    """Turns requests into transactions. ``applied`` must be told what the tree has applied, in order.
+    """Turns requests into transactions. The caller must report applied zxids to ``applied``, in order.
 
-    All outstanding changes of one path share one Change, updated in place; ``_order`` has an entry per change, so that a
-    path is forgotten when its newest change is applied. A request changes nothing before its last check, but for the
-    parts of a multi, which are taken back if a later part fails.
+    All outstanding changes of a path share one ChangeRecord, which is updated in place. ``_order`` has one entry per
+    change, so that a path is dropped when its newest change is applied. A request changes nothing before its last
+    check, except for the parts of a multi, which are rolled back if a later part fails.
     """
 
     __slots__ = (
@@ -131,23 +130,23 @@ class PrepRequestProcessor:
         self._digests = settings.digest_enabled
         self._quotas = settings.enforce_quota
         self._limit = settings.max_buffer + RECORD_SLACK
-        """Bytes of the largest transaction."""
+        """The maximum size of a transaction, in bytes."""
         self._small = self._limit - _GROWTH
-        """A request body up to this size makes no transaction above the limit, but for ``auth`` in its access list."""
+        """A request body up to this size cannot exceed the limit, unless its ACL uses ``auth``."""
         self._changes: dict[str, ChangeRecord] = {}
         self._order: list[tuple[int, str]] = []
-        """(zxid, path) of the changes not applied yet, oldest first."""
+        """The (zxid, path) of the outstanding changes, oldest first."""
         self._digest = 0
-        """The tree's digest after everything prepared so far; the tree's own if nothing is outstanding."""
+        """The tree's digest after all prepared transactions."""
         self._undo: dict[str, ChangeRecord | None] | None = None
-        """While a multi is prepared: the changes as they were before it."""
+        """While a multi is being prepared, the change records as they were before it."""
         self._opening: dict[int, int] = {}
-        """Sessions whose creation is prepared and not applied yet, with its zxid."""
+        """The sessions whose creation is outstanding, with its zxid."""
         self._closing: dict[int, int] = {}
-        """Sessions whose end is prepared and not applied yet, with its zxid."""
+        """The sessions whose close is outstanding, with its zxid."""
 
     def prepare(self, request: ServerRequest, zxid: int, time_ms: int) -> Txn:
-        """The transaction of a request, with the next zxid and the wall clock's time. Never raises for what clients send."""
+        """Return the transaction for a request, with this zxid and wall-clock time. Invalid requests do not raise."""
         if not self._order:
             self._digest = self._tree.digest
         digest: int | None = None
@@ -162,7 +161,7 @@ class PrepRequestProcessor:
         return Txn(request.session, request.cxid, zxid, time_ms, record, digest)
 
     def applied(self, zxid: int) -> None:
-        """The tree has applied everything up to ``zxid``."""
+        """Drop the outstanding changes up to ``zxid``, which the tree has applied."""
         order = self._order
         if order:
             changes = self._changes
@@ -185,7 +184,7 @@ class PrepRequestProcessor:
             self._closing = {session: at for session, at in self._closing.items() if at > zxid}
 
     def reset(self) -> None:
-        """Forget everything prepared and not applied: it never will be."""
+        """Drop all outstanding changes, because they will never be applied."""
         self._changes.clear()
         self._order.clear()
         self._opening.clear()
@@ -193,7 +192,7 @@ class PrepRequestProcessor:
 
     @property
     def outstanding(self) -> int:
-        """Changes prepared and not applied yet."""
+        """The number of outstanding changes."""
         return len(self._order)
 
     # ---- requests
@@ -230,7 +229,7 @@ class PrepRequestProcessor:
         if op == Op.RECONFIG:
             check_reconfig(body)
             raise RequestError(Code.RECONFIG_DISABLED)
-        # Apache takes a check outside a multi for no request at all
+        # Apache treats a check outside a multi as an unknown request.
         raise RequestError(Code.UNIMPLEMENTED)
 
     def _set_data(
@@ -277,7 +276,7 @@ class PrepRequestProcessor:
             if not 0 < ttl <= MAX_TTL:
                 raise RequestError(Code.BAD_ARGUMENTS)
         elif op == _OP_CREATE_TTL:
-            # Apache lets a negative TTL pass here and dies of it when it applies the transaction
+            # Apache accepts a negative TTL here, and then crashes when it applies the transaction.
             raise RequestError(Code.BAD_ARGUMENTS)
         ephemeral = flags == EPHEMERAL or flags == EPHEMERAL_SEQUENTIAL
         if ephemeral and request.session not in self._tree.sessions and request.session not in self._opening:
@@ -297,7 +296,7 @@ class PrepRequestProcessor:
             self._require(parent.acl, CREATE, request)
         if flags == PERSISTENT_SEQUENTIAL or flags == EPHEMERAL_SEQUENTIAL or flags == PERSISTENT_SEQUENTIAL_WITH_TTL:
             path += f"{parent.cversion:010d}"
-        # the parent exists, so only the name is in doubt; a slash at 1 after a parent that exists is "//name"
+        # The parent exists, so only the name needs a check. A last slash at index 1 means the path is "//name".
         if slash == 1 or not valid_name(path[slash + 1 :]):
             raise RequestError(Code.NODE_EXISTS if path == "/" else Code.BAD_ARGUMENTS)
         if self._exists(path):
@@ -346,7 +345,7 @@ class PrepRequestProcessor:
 
     def _delete_container(self, request: ServerRequest, zxid: int, path: str) -> Delete:
         if request.session != 0:
-            # the server's own request: no access list is asked
+            # Only the server may send this request, because it bypasses ACLs.
             raise RequestError(Code.BAD_ARGUMENTS)
         above = parent_path(path)
         parent = self._parent_of_deleted(path, above)
@@ -356,7 +355,7 @@ class PrepRequestProcessor:
         if change.children > 0:
             raise RequestError(Code.NOT_EMPTY)
         if change.owner == 0 or self._is_session(change.owner):
-            # made anew as another kind of node since the server looked
+            # The path was recreated as another kind of node after the server selected it.
             raise RequestError(Code.BAD_VERSION)
         self._deleted(path, change, above, parent, zxid)
         return Delete(Op.DELETE_CONTAINER, path)
@@ -465,10 +464,10 @@ class PrepRequestProcessor:
         self._closing[session] = zxid
         return CloseSession(ordered)
 
-    # ---- the tree as it will be
+    # ---- the future tree
 
     def _find(self, path: str) -> ChangeRecord | None:
-        """The node as it will be, None if there will be none. Not among the changes until ``_changed`` says so."""
+        """Return the future state of a node, or None. A new record is not stored until ``_changed`` is called."""
         change = self._changes.get(path)
         if change is not None:
             return change if change.alive else None
@@ -504,7 +503,7 @@ class PrepRequestProcessor:
 
     def _save_for_undo(self, path: str) -> None:
         undo = self._undo
-        assert undo is not None, "only a multi is taken back"
+        assert undo is not None, "only a multi is rolled back"
         if path not in undo:
             change = self._changes.get(path)
             undo[path] = None if change is None else copy_change(change)
@@ -524,7 +523,7 @@ class PrepRequestProcessor:
             raise RequestError(Code.NO_AUTH)
 
     def _is_session(self, owner: int) -> bool:
-        """Whether an ephemeralOwner other than 0 is a session; the marks of TTL nodes only count where there are such."""
+        """Return whether a non-zero ephemeralOwner is a session. TTL marks count only with extendedTypesEnabled."""
         if owner == CONTAINER_OWNER:
             return False
         return not (self._settings.extended_types_enabled and owner >> 56 == -1)
@@ -534,16 +533,16 @@ class PrepRequestProcessor:
             raise RequestError(Code.QUOTA_EXCEEDED)
 
     def _check_expansion(self, request: ServerRequest, acls: list[Acl]) -> None:
-        """As ``_check_size``, before the memory is taken."""
+        """Check the size as ``_check_size`` does, but before the expansion of ``auth`` allocates memory."""
         if acls and expansion(acls, request.identities, self._settings.logins.schemes) > self._small:
             raise RequestError(Code.MARSHALLING_ERROR)
 
     def _check_size(self, record: Record) -> None:
         if len(pack_record(record)) > self._small:
-            # a larger one could be logged and never read again (ZOOKEEPER-3496)
+            # A larger record could be logged but never read again (ZOOKEEPER-3496).
             raise RequestError(Code.MARSHALLING_ERROR)
 
 
 def _uses_auth_scheme(acl: Acl) -> bool:
-    """Whether ``auth`` in the list stands for something of unknown size."""
+    """Return whether the ACL uses ``auth``, which expands to an unknown size."""
     return any(entry.scheme == "auth" for entry in acl)

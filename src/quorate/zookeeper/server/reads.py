@@ -1,12 +1,11 @@
-"""The requests that a member answers from its own tree, and the watches they leave (FinalRequestProcessor.java).
+"""The requests that a member serves from its own tree, and the watches that they set (FinalRequestProcessor.java).
 
-Each function of :data:`READS` takes the tree, the request's body without its header, and the client, and returns the body
-of the reply, or None if there is no such node (NO_NODE): clients ask so often that an exception would cost too much. It
-raises RequestError with any other code to answer: MARSHALLING_ERROR for a body that is malformed, as Apache does. Bytes
-after a record are ignored.
+Each function in :data:`READS` takes the tree, the request's body without its header, and the client. It returns the
+body of the reply, or None for NO_NODE, which is too frequent for an exception. For other errors it raises RequestError;
+as in Apache, a malformed body gives MARSHALLING_ERROR. Bytes after a record are ignored.
 
-Lists of names and paths are sorted. Apache gives them in the order of a hash table, which clients cannot rely on; sorted,
-equal trees give equal answers on every member and in every run.
+Lists of names and paths are sorted, so equal trees give equal replies on every member and in every run. Apache returns
+them in hash order, on which clients cannot rely.
 """
 
 import struct
@@ -28,19 +27,19 @@ from quorate.zookeeper.tree.watches import NO_ZXID, Watcher, event_frame
 
 _pack_int: Final = INT.pack
 _RESULT: Final = Struct(">i?i")
-"""MultiHeader: type, done, error"""
+"""The MultiHeader: type, done, error."""
 _WATCHER_TYPES = frozenset(WatcherType)
 _TRIMMED = "".join(map(chr, range(0x21)))
-"""What Java's String.trim takes away."""
+"""The characters that Java's String.trim removes."""
 MULTI_READ_MAX: Final = 64 << 20
-"""Bytes of data and names in one reply to a multiRead, whose request of a megabyte can name the same node 40,000 times."""
+"""The maximum bytes of data and names in a multiRead reply. A 1 MB request can name one node 40,000 times."""
 PERSISTENT_MODE: Final = 0
 RECURSIVE_MODE: Final = 1
 _END_OF_RESULTS = _RESULT.pack(-1, True, -1)
 
 
 class ReadClient(Watcher, Protocol):
-    """Who reads, and who is told of changes of what it watches. ``skip_acl``: access lists do not bind it."""
+    """The client that reads, and that receives the events of its watches. With ``skip_acl``, ACLs do not apply."""
 
     skip_acl: bool
 
@@ -52,7 +51,7 @@ Read = Callable[[DataTree, bytes, ReadClient], bytes | None]
 
 
 def _path_and_watch(body: bytes) -> tuple[str, bool]:
-    """The records of a path and a watch flag, when the quick way did not fit."""
+    """Decode a path and a watch flag. This is the slow path."""
     path, end = read_path(body, 0)
     if end >= len(body):
         raise RequestError(Code.MARSHALLING_ERROR)
@@ -69,7 +68,7 @@ def _path_and_number(body: bytes) -> tuple[str, int]:
 
 
 def _node(tree: DataTree, path: str) -> DataNode | None:
-    # the empty path is the root to Apache's tree
+    # In Apache's tree, the empty path is the root.
     return tree.nodes.get(path or "/")
 
 
@@ -197,7 +196,7 @@ def _get_all_children_number(tree: DataTree, body: bytes, client: ReadClient) ->
         return None
     nodes = tree.nodes
     if node is nodes["/"]:
-        # by the empty path Apache counts the root too
+        # For the empty path, Apache also counts the root.
         return _pack_int(len(nodes) - (1 if path else 0))
     count = 0
     inner: list[tuple[str, DataNode]] = [(path, node)]
@@ -257,7 +256,7 @@ def _remove_watches(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
 
 
 def _path_list(reader: Reader) -> list[str]:
-    """``vector<ustring>`` that, like its strings, may not be null."""
+    """Decode a ``vector<ustring>``. Neither the vector nor its strings may be null."""
     if reader.remaining() >= 4 and read_int(reader.data, reader.offset) == -1:
         raise RequestError(Code.MARSHALLING_ERROR)
     paths: list[str] = []
@@ -270,7 +269,7 @@ def _path_list(reader: Reader) -> list[str]:
 
 
 def _restore_watches(tree: DataTree, body: bytes, client: ReadClient, kinds: int) -> bytes:
-    """A client that reconnects names its watches and the zxid it has seen: what it missed is told at once."""
+    """Restore a reconnecting client's watches, and trigger those that it missed since its last zxid."""
     try:
         reader = Reader(body)
         seen = reader.int64()
@@ -316,7 +315,7 @@ def _set_watches2(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
     return _restore_watches(tree, body, client, 5)
 
 
-# ---- the rest
+# ---- other reads
 
 
 def _who_am_i(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
@@ -327,7 +326,7 @@ def _who_am_i(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
 
 
 def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
-    """Each read succeeds or fails by itself; none leaves a watch."""
+    """Execute a multiRead. Each read succeeds or fails independently, and none sets a watch."""
     try:
         reads = read_multi_read(body)
     except struct.error:
@@ -379,14 +378,14 @@ READS: Final[dict[int, Read]] = {
     int(Op.MULTI_READ): _multi_read,
 }
 SCANS: Final = frozenset((int(Op.GET_ALL_CHILDREN_NUMBER), int(Op.GET_EPHEMERALS), int(Op.MULTI_READ)))
-"""Reads that may take long and have short answers."""
+"""The reads that can take long although their replies are short."""
 QUICK: Final = {op: read for op, read in READS.items() if op not in SCANS}
 LISTS: Final = frozenset((*SCANS, int(Op.GET_CHILDREN), int(Op.GET_CHILDREN2)))
 _LONG_LIST: Final = 1000
 
 
 def may_take_long(tree: DataTree, op: int, body: bytes) -> bool:
-    """Of a request that is one of ``LISTS``."""
+    """Return whether a request in ``LISTS`` may be expensive."""
     if op in SCANS:
         return True
     size = read_int(body, 0) if len(body) >= 4 else 0

@@ -1,4 +1,4 @@
-"""A client's request on its way to the leader, and the error that refuses it."""
+"""A client's request on its way to the leader (Request.java)."""
 
 from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.protocol.acl import Id
@@ -6,11 +6,11 @@ from quorate.zookeeper.protocol.acl import Id
 
 @mypyc_attr(acyclic=True)
 class ServerRequest:
-    """One write (or sync): what a learner forwards to the leader and the leader prepares.
+    """A write or a sync, which a learner forwards and the leader prepares.
 
-    ``session`` and ``cxid`` name it to its client; ``op`` and ``body`` are the request type and its record without the
-    header; ``identities`` what the client is authenticated as; ``origin`` tells by which member (a link of the leader,
-    0 for itself) it came, for the session-moved check.
+    ``session`` and ``cxid`` identify it. ``op`` is its type, and ``body`` its record without the header. ``identities``
+    are the client's. ``origin`` is the leader's link on which it arrived, or 0 for the leader's own clients; the
+    session-moved check uses it.
     """
 
     __slots__ = ("body", "cxid", "identities", "op", "origin", "session")

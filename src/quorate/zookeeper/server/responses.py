@@ -1,7 +1,7 @@
-"""The bodies of replies to writes (FinalRequestProcessor.java, MultiResponse.java).
+"""The bodies of the replies to writes (FinalRequestProcessor.java, MultiResponse.java).
 
-A reply has a body only if its header has no error. A failed multi counts as no error there: its header says 0 and its
-results say what happened.
+A reply has a body only if its header has no error. The header of a failed multi has code 0, and its results carry the
+errors.
 """
 
 from struct import Struct
@@ -13,7 +13,7 @@ from quorate.zookeeper.protocol.requests import read_multi, read_path
 from quorate.zookeeper.protocol.txns import Check, Create, Delete, Multi, Record, SetData
 from quorate.zookeeper.tree.data_tree import TxnResult
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _CREATE: Final = int(Op.CREATE)
 _CREATE2: Final = int(Op.CREATE2)
 _CREATE_CONTAINER: Final = int(Op.CREATE_CONTAINER)
@@ -23,9 +23,9 @@ _SET_ACL: Final = int(Op.SET_ACL)
 _SET_DATA: Final = int(Op.SET_DATA)
 
 _RESULT: Final = Struct(">i?i")
-"""MultiHeader: type, done, error"""
+"""The MultiHeader: type, done, error."""
 _ERROR_RESULT: Final = Struct(">i?ii")
-"""MultiHeader and the ErrorResponse after it"""
+"""A MultiHeader followed by an ErrorResponse."""
 _END = _RESULT.pack(-1, True, -1)
 _OF_DELETE = _RESULT.pack(Op.DELETE, False, 0)
 _OF_CHECK = _RESULT.pack(Op.CHECK, False, 0)
@@ -33,11 +33,11 @@ _OF_SET_DATA = _RESULT.pack(Op.SET_DATA, False, 0)
 _OF_CREATE = _RESULT.pack(Op.CREATE, False, 0)
 _OF_CREATE2 = _RESULT.pack(Op.CREATE2, False, 0)
 _CREATE2_PART = INT.pack(Op.CREATE2) + b"\0"
-"""How the header of a create2 begins; a request without it has none."""
+"""The start of the MultiHeader of a create2. A request without these bytes has no create2."""
 
 
 def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> bytes:
-    """The body for a request of type ``op`` and body ``request`` whose transaction ``record`` was applied with ``result`` (of code 0)."""
+    """Return the reply body for a request of type ``op`` whose transaction ``record`` was applied successfully."""
     if op == _SET_DATA or op == _SET_ACL:
         assert result.stat is not None, "the tree packs the Stat of what changed"
         return result.stat
@@ -52,7 +52,7 @@ def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> by
 
 
 def sync_body(body: bytes) -> bytes:
-    """The reply to a sync with this body: its path, back. Raises RequestError(MARSHALLING_ERROR) if there is none."""
+    """Return the reply body of a sync, which echoes its path. Raises RequestError(MARSHALLING_ERROR)."""
     if body[:4] == b"\xff\xff\xff\xff":
         return body[:4]
     return pack_string(read_path(body, 0)[0])
@@ -72,7 +72,7 @@ def _results(result: TxnResult, multi: Multi, request: bytes) -> bytes:
         results.append(_END)
         return b"".join(results)
     results = []
-    # 3.8.2 and later answer create2 with the Stat; the transaction says create, as members before that need it
+    # Since 3.8.2, the result of create2 has the Stat. The transaction says create, which older members require.
     requested = read_multi(request) if _CREATE2_PART in request else None
     for index, (part, record) in enumerate(zip(parts, multi.parts, strict=True)):
         if isinstance(record, SetData):

@@ -1,13 +1,12 @@
-"""The server part of a member: it handles sessions and requests, and applies transactions.
+"""The server part of a member (ZooKeeperServer.java). It handles sessions and requests, and applies transactions.
 
 The server is the same on a leader, a learner and a standalone server; only the first step of a write differs. A leader
-or a standalone server prepares and proposes the write itself; a learner forwards it to the leader. Either way the write
-comes back as a committed entry. The server applies it to the tree and answers the waiting client.
+or a standalone server prepares and proposes the write itself, and a learner forwards it to the leader. Either way, the
+write comes back as a committed entry. The server applies it to the tree and replies to the client.
 
-``member`` drives the server: it reports roles and delivers committed entries, and flushes the connections once per
-batch.
+``member`` drives the server: it reports roles, delivers committed entries, and flushes the connections once per batch.
 
-Sources: ZooKeeperServer.java, PrepRequestProcessor.java, LearnerZooKeeperServer.java, CommitProcessor.java.
+Other sources: PrepRequestProcessor.java, LearnerZooKeeperServer.java, CommitProcessor.java.
 """
 
 from collections import deque
@@ -36,23 +35,23 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
 _CREATE_SESSION: Final = int(Op.CREATE_SESSION)
 _PING: Final = int(Op.PING)
 _SYNC: Final = int(Op.SYNC)
 
 _FORWARDED_HEAD: Final = 16
-"""Bytes of i64 session, i32 cxid and i32 type; the request's record follows."""
+"""The size of a forwarded request's header: i64 session, i32 cxid, i32 type. The request's record follows."""
 _VALIDATION: Final = Struct(">qi")
 _VALIDATED: Final = Struct(">q?")
 
 LOCAL: Final = 0
-"""The origin of requests that clients of this very member sent."""
+"""The origin of requests from this member's own clients."""
 
 
 class Replication(Protocol):
-    """What the server asks of its core (consensus.zab.peer.Peer or standalone.Standalone)."""
+    """The parts of the core (consensus.zab.peer.Peer or standalone.Standalone) that the server uses."""
 
     @property
     def leading(self) -> bool: ...
@@ -73,6 +72,8 @@ class Replication(Protocol):
 
 
 class Server(ConnectionServer):
+    """The client connections, sessions and tree of one member."""
+
     def __init__(
         self,
         env: Environment,
@@ -85,8 +86,13 @@ class Server(ConnectionServer):
         run_command: Callable[[bytes, bytes, bool], bytes | None],
         schedule: Callable[[], None],
     ) -> None:
-        """``session_timeouts``: least and greatest, ms. ``connections_per_address``: 0 for no limit. ``schedule`` asks the
-        member for a drain after the events at hand."""
+        """Create a server that does not serve yet.
+
+        Args:
+            session_timeouts: The minimum and maximum session timeout, in ms.
+            connections_per_address: maxClientCnxns; 0 means no limit.
+            schedule: Schedules a drain of the member.
+        """
         self.env = env
         self.now = env.now
         self.settings = settings
@@ -98,28 +104,30 @@ class Server(ConnectionServer):
         self.connections: dict[ClientConnection, None] = {}
         self.by_session: dict[int, ClientConnection] = {}
         self.batch_time = env.now()
-        """The time of the batch of commits being applied, for latencies."""
+        """The start time of the current batch, for latencies."""
         self._in_batch = False
         self._turn_ms = 0
-        """The wall clock's time for all that is proposed before the next drain; 0 until something is, and asks for that drain."""
+        """The wall-clock time of all proposals until the next drain. It is 0 until the first one schedules that
+        drain.
+        """
         self.applied_ms = 0
-        """When the last applied transaction was made, by the leader's wall clock."""
+        """The creation time of the last applied transaction, by the leader's wall clock."""
         self.serving = False
         self.accepts_clients = False
         self.tracker: SessionTracker | None = None
-        """All sessions and their deadlines, on the leader; None on a learner."""
+        """All sessions and their deadlines, on the leader. It is None on a learner."""
         self.outstanding = 0
-        """Writes submitted by our clients and not yet answered."""
+        """The number of writes from our clients that have no reply yet."""
         self.run_command = run_command
         self._dirty: list[ClientConnection] = []
-        """Connections with something to write at the end of the batch."""
+        """The connections to flush at the end of the batch."""
         self._core: Replication | None = None
         self._schedule = schedule
         self._ids = SessionIds(sid & 0xFF, env.wall_ms())
         self._tick_ms = tick_ms
         self._preparer: PrepRequestProcessor | None = None
         self._applied_zxid = 0
-        """The zxid up to which it was told what is applied."""
+        """The last zxid that was reported to the PrepRequestProcessor as applied."""
         self._touched = LearnerSessions()
         self._per_address: dict[str, int] = {}
         self._address_limit = connections_per_address
@@ -127,17 +135,22 @@ class Server(ConnectionServer):
         self._throttled: list[ClientConnection] = []
         self.arrivals = TimeSlicer(env)
         self._syncs: deque[tuple[int, int]] = deque()
-        """(session, xid) of the syncs forwarded to the leader, which answers them in order."""
+        """The (session, xid) of the syncs that were forwarded to the leader, which replies in order."""
         self._revalidating: dict[int, ClientConnection] = {}
         self._authinfo: tuple[tuple[str, str], ...] | None = None
-        """What was last forwarded, and the same as identities: a client's requests share one object."""
+        """The authinfo of the last forwarded request.
+
+        A client's requests share one object, so its conversion is cached.
+        """
         self._identities: tuple[Id, ...] = ()
 
     # ---- roles
 
     def lead(self, core: Replication, clients: bool) -> None:
-        """Serve as the leader, or standalone: every session starts afresh with its whole timeout. ``clients``: whether clients
-        of its own are taken (leaderServes)."""
+        """Start serving as the leader or a standalone server. Every session gets its full timeout again.
+
+        ``clients`` says whether this member accepts clients itself (leaderServes).
+        """
         self._core = core
         self.tree.watches.fired = self.stats.fired
         self.accepts_clients = clients
@@ -150,16 +163,14 @@ class Server(ConnectionServer):
         self.serving = True
 
     def follow(self, core: Replication) -> None:
+        """Start serving as a follower or an observer."""
         self._core = core
         self.tree.watches.fired = self.stats.fired
         self.accepts_clients = True
         self.serving = True
 
     def stop_serving(self) -> None:
-        """No leader is known: disconnect all clients, so that they look for a member that serves.
-
-        Their sessions live on.
-        """
+        """Disconnect all clients when no leader is known, so that they try other members. Their sessions stay valid."""
         self.serving = False
         self._core = None
         self._preparer = None
@@ -174,7 +185,7 @@ class Server(ConnectionServer):
         self._throttled.clear()
 
     def adopt(self, tree: DataTree) -> None:
-        """The leader sent its whole state."""
+        """Replace the tree with the snapshot from the leader."""
         assert not self.serving, "the state of a serving member is its own"
         self.tree = tree
 
@@ -187,7 +198,7 @@ class Server(ConnectionServer):
         return ClientConnection(self, secure=True)
 
     def admit(self, connection: ClientConnection) -> str:
-        """Take in a new connection; why not, if not."""
+        """Register a new connection. Return the reason to reject it, or an empty string."""
         host = connection.address[0]
         count = self._per_address.get(host, 0)
         self.connections[connection] = None
@@ -232,7 +243,7 @@ class Server(ConnectionServer):
         self._throttled.append(connection)
 
     def finished(self, count: int) -> None:
-        """Requests answered or given up."""
+        """Record that ``count`` outstanding requests have completed or were abandoned."""
         self.outstanding -= count
         if self._throttled:
             self._unthrottle()
@@ -252,11 +263,11 @@ class Server(ConnectionServer):
             self.tracker.touch(connection.session, connection.timeout, connection.last_heard)
 
     def take_touched(self) -> bytes:
-        """On a learner: the answer to the leader's ping."""
+        """Return the data of a learner's reply to the leader's ping."""
         return self._touched.take()
 
     def touched(self, data: bytes) -> None:
-        """On a leader: a learner's answer to a ping."""
+        """Touch the sessions in a learner's reply to a ping, on the leader."""
         tracker = self.tracker
         if tracker is not None:
             now = self.env.now()
@@ -265,7 +276,7 @@ class Server(ConnectionServer):
 
     def create_session(self, connection: ClientConnection) -> None:
         session = self._ids.next()
-        while session in self.tree.sessions:  # a member whose number ends in the same eight bits may have given it out
+        while session in self.tree.sessions:  # a member whose id has the same low eight bits may have used it
             session = self._ids.next()
         connection.session = session
         self.by_session[session] = connection
@@ -274,7 +285,7 @@ class Server(ConnectionServer):
         )
 
     def reopen_session(self, connection: ClientConnection) -> None:
-        """A client comes back to its session, perhaps from another member or a connection that we still hold."""
+        """Attach a reconnecting client to its session, and close any older connection of that session here."""
         session = connection.session
         old = self.by_session.get(session)
         if old is not None and old is not connection:
@@ -293,7 +304,7 @@ class Server(ConnectionServer):
             self._schedule()
 
     def expire(self, now: int) -> None:
-        """On a leader: close the sessions whose time is up."""
+        """Close the expired sessions, on the leader."""
         tracker = self.tracker
         if tracker is None:
             return
@@ -303,13 +314,16 @@ class Server(ConnectionServer):
             self._propose_close(ServerRequest(session, 0, _CLOSE_SESSION, b"", (), LOCAL))
 
     def age(self, duration: int, earliest: int) -> None:
-        """Let ``duration`` pass for sessions, but for those whose clients are connected. ``earliest``: by when all learners have named theirs (``touch_connected``)."""
+        """Age all sessions by ``duration``, except those with connected clients.
+
+        No session expires before ``earliest``, by which time all learners have reported theirs (``touch_connected``).
+        """
         if self.tracker is not None:
             self.tracker.age(duration, earliest)
         self.touch_connected()
 
     def touch_connected(self) -> None:
-        """The clients that are connected have gone on talking while time passed."""
+        """Touch the sessions of all connected clients, as if they had stayed active while the time was advanced."""
         for connection in self.by_session.values():
             self.touch(connection)
 
@@ -337,11 +351,11 @@ class Server(ConnectionServer):
             write_i32_be(out, request.op)
             out.write(request.body)
             self._core.send_to_leader(Service(REQUEST, out.getvalue(), request.identities))
-        # else the leader was lost just now: the coming drain hangs up on this client, who never had an answer
+        # Otherwise the leader was just lost, and the next drain disconnects this client without a reply.
         self._schedule()
 
     def received(self, link: int, message: Service) -> None:
-        """A service message from a learner (on the leader) or from the leader. Raises RemoteProtocolError."""
+        """Handle a service message from a learner or from the leader. Raises RemoteProtocolError."""
         data = message.data or b""
         if message.type == REQUEST:
             if len(data) < _FORWARDED_HEAD:
@@ -363,7 +377,7 @@ class Server(ConnectionServer):
             self._revalidated(data)
 
     def _process(self, request: ServerRequest) -> None:
-        """On the leader: the first step of every write of the ensemble."""
+        """Check, prepare and propose a request. Every write of the ensemble starts here, on the leader."""
         op = request.op
         session = request.session
         time = self._turn_ms or self._begin_turn()
@@ -372,9 +386,9 @@ class Server(ConnectionServer):
         assert core is not None
         assert preparer is not None
         if not core.leading:
-            return  # the coming drain hangs up on whoever sent it
+            return  # the next drain disconnects the sender
         if op == _SYNC and request.origin != LOCAL:
-            # the learner gives the answers that come to its syncs in order, so that each has to have one, whoever asked
+            # The learner matches replies to its syncs by order, so every sync needs one, even for an invalid session.
             core.sync(request.origin, (session, request.cxid))
             return
         if op == _PING:
@@ -413,7 +427,7 @@ class Server(ConnectionServer):
             self._propose_txn(preparer.prepare(request, core.next_zxid, time))
 
     def _propose_close(self, request: ServerRequest) -> None:
-        """A session may have any number of ephemerals, so that preparing its end is measured by itself."""
+        """Propose a closeSession, and time it separately, because a session can have any number of ephemerals."""
         began = self.env.now()
         self._propose(request)
         self.stats.close_session_prep_time.record(self.env.now() - began)
@@ -430,11 +444,11 @@ class Server(ConnectionServer):
         self._core.propose(payload, txn)
 
     def delete_container(self, path: str) -> None:
-        """On a leader: remove a container or TTL node that is no longer needed, if that is still so."""
+        """Propose the deletion of a container or TTL node, on the leader. It fails if the node is in use again."""
         self._propose(ServerRequest(0, 0, Op.DELETE_CONTAINER, INT.pack(len(path.encode())) + path.encode(), (), LOCAL))
 
     def _revalidate(self, link: int, data: bytes) -> None:
-        """On the leader: a client of a learner comes back to its session."""
+        """Validate the session that a learner's client resumes, on the leader."""
         if len(data) < _VALIDATION.size:
             raise RemoteProtocolError(f"REVALIDATE of {len(data)} bytes")
         session, timeout = _VALIDATION.unpack_from(data)
@@ -455,14 +469,14 @@ class Server(ConnectionServer):
         if connection is not None:
             connection.established(valid)
         elif valid and session not in self.by_session:
-            # The client gave us up, and may have been at another member for long, whose requests the leader refuses from now on. A ping
-            # that is forwarded says so: members never forward a client's, and Apache's leaders do nothing for it.
+            # The client has left, and may long since be at another member, whose requests the leader would now reject.
+            # A forwarded ping reports this: members never forward a client's ping, and Apache's leaders ignore it.
             self._route(ServerRequest(session, 0, _PING, b"", (), LOCAL))
 
     # ---- commits
 
     def apply(self, entry: ZabEntry) -> None:
-        """Apply a committed entry and answer its client."""
+        """Apply a committed entry, and reply to its client."""
         decoded = entry.decoded
         if type(decoded) is Txn:
             txn = decoded
@@ -503,7 +517,7 @@ class Server(ConnectionServer):
             connection.synced(xid)
 
     def begin_batch(self) -> None:
-        """What is queued for clients from now on is written by the ``flush`` that ends the batch."""
+        """Start a batch. Data that is queued for clients from now on is written by the next ``flush``."""
         self.batch_time = self.now()
         self._in_batch = True
         self._turn_ms = 0
@@ -514,7 +528,7 @@ class Server(ConnectionServer):
             self._schedule()
 
     def flush(self) -> None:
-        """The batch ends: write everything that it queued, once per connection."""
+        """End the batch, and write the queued data once per connection."""
         self._in_batch = False
         if self._preparer is not None and self._applied_zxid != self.tree.last_zxid:
             self._applied_zxid = self.tree.last_zxid
@@ -527,10 +541,10 @@ class Server(ConnectionServer):
             for connection in dirty:
                 connection.flush()
 
-    # ---- housekeeping of the leader
+    # ---- the leader's ContainerManager
 
     def reap_containers(self, wall_ms: int) -> None:
-        """Propose to delete childless containers that once had a child, and childless TTL nodes whose time is up."""
+        """Propose the deletion of empty containers that once had a child, and of expired TTL nodes without children."""
         tree = self.tree
         for path in sorted(tree.containers):
             node = tree.nodes.get(path)

@@ -1,11 +1,11 @@
-"""Session tracking: which sessions are alive, and which connection each belongs to (SessionTrackerImpl, ExpiryQueue).
+"""Tracks which sessions are alive, and which member each is connected to (SessionTrackerImpl, ExpiryQueue).
 
-The leader (and a standalone server) keeps a :class:`SessionTracker`. Sessions expire in buckets one tick apart. An
-expiry time is rounded up to the next tick, so that a touch mostly changes nothing, and thousands of sessions end in one
-pass. A learner keeps no clocks: :class:`LearnerSessions` collects the sessions that it has heard from, and the learner
-reports them to the leader with every PING (LearnerSessionTracker).
+The leader, or a standalone server, keeps a :class:`SessionTracker`. Sessions expire in buckets one tick apart. Expiry
+times are rounded up to the next tick, so most touches change nothing, and thousands of sessions expire in one pass. A
+learner keeps no deadlines: :class:`LearnerSessions` collects its active sessions, and the learner reports them to the
+leader with every PING (LearnerSessionTracker).
 
-Session ids and timeouts (ms) are the protocol's; ``now`` and deadlines are nanoseconds on the environment's clock.
+Timeouts are in milliseconds, as in the protocol. ``now`` and deadlines are in nanoseconds on the environment's clock.
 """
 
 from struct import Struct
@@ -18,19 +18,20 @@ from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code
 
 _TOUCH: Final = Struct(">qi")
 
-# plain integers: to look an enumeration's member up costs as much as the check
+# Plain ints, because looking up an enum member costs as much as the check.
 _OK: Final = int(Code.OK)
 _EXPIRED = int(Code.SESSION_EXPIRED)
 _MOVED = int(Code.SESSION_MOVED)
 
 MAX_TOUCHES = 1_000_000
-"""Sessions one PING may name: more than a server has connections, and bounds what a peer can make us keep."""
+"""The maximum number of sessions in one PING. It exceeds any server's connections, and bounds a peer's memory use."""
 
 
 class Session:
-    """A session as the tracker knows it. ``expires`` counts ticks; ``owner`` is the origin it last came by, 0 or a link.
+    """A tracked session. ``expires`` is in ticks.
 
-    ``owner`` is NO_OWNER until the first request or re-attachment tells; ``before`` is the one before it.
+    ``owner`` is the origin (0 or a link) through which it is connected, or NO_OWNER until the first request or
+    reconnect. ``before`` is the previous owner.
     """
 
     __slots__ = ("before", "closing", "expires", "id", "owner", "timeout")
@@ -44,25 +45,25 @@ class Session:
 
 
 NO_OWNER: Final = 1
-"""No origin: those are 0 (the leader itself) and the numbers of its links, which are negative (quorum_links)."""
+"""A value that is not an origin. Origins are 0 for the leader itself, and negative numbers for its links."""
 
 
 class SessionTracker:
     """All sessions of the ensemble, on the leader or a standalone server.
 
-    A session is in exactly one bucket, by its ``expires``, from ``add`` until it expires or is removed; an expired one
-    stays known, marked closing, until its closeSession transaction is applied and ``remove`` called.
+    From ``add`` until it expires or is removed, a session is in exactly one bucket, that of its ``expires``. An expired
+    session stays tracked as closing until its closeSession transaction is applied and ``remove`` is called.
     """
 
     __slots__ = ("_buckets", "_next", "_sessions", "_tick")
 
     def __init__(self, tick_ms: int) -> None:
-        assert tick_ms > 0, "a tick lasts"
+        assert tick_ms > 0, "the tick must be positive"
         self._tick = tick_ms * MILLISECOND
         self._sessions: dict[int, Session] = {}
         self._buckets: dict[int, dict[int, Session]] = {}
         self._next = NEVER
-        """No bucket is earlier, NEVER if there is none; the bucket itself may have emptied since."""
+        """The earliest bucket, which may have become empty, or NEVER."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -71,7 +72,7 @@ class SessionTracker:
         return session in self._sessions
 
     def add(self, session: int, timeout: int, now: int) -> bool:
-        """Track a session, or touch it if it is tracked already; True if it is new."""
+        """Track a session, or touch it if it is already tracked. Return whether it is new."""
         known = self._sessions.get(session)
         if known is not None:
             known.timeout = timeout
@@ -84,7 +85,7 @@ class SessionTracker:
         return True
 
     def touch(self, session: int, timeout: int, now: int) -> bool:
-        """The session was heard of. False if it is not tracked or is closing: its client must be told it expired."""
+        """Extend a session. Return False if it is unknown or closing; its client must then be told that it expired."""
         entry = self._sessions.get(session)
         if entry is None or entry.closing:
             return False
@@ -96,7 +97,7 @@ class SessionTracker:
         return True
 
     def expired(self, now: int) -> list[int]:
-        """The sessions whose time is up, in the order of their ids; each is told once, and is closing from here on."""
+        """Return the newly expired sessions, sorted by id, and mark them as closing."""
         due = now // self._tick
         if self._next == NEVER or self._next > due:
             return []
@@ -110,7 +111,7 @@ class SessionTracker:
         return ids
 
     def age(self, duration: int, earliest: int) -> None:
-        """All sessions have been silent for ``duration`` longer. None expires before ``earliest``."""
+        """Move all deadlines ``duration`` earlier, but not before ``earliest``."""
         first = earliest // self._tick + 1
         for entry in self._sessions.values():
             expires = max(entry.expires - duration // self._tick, first)
@@ -120,25 +121,25 @@ class SessionTracker:
                 self._put(entry, expires)
 
     def next_expiry(self) -> int:
-        """When ``expired`` must next be called, NEVER if there is nothing to wait for."""
+        """Return the time at which ``expired`` must next be called, or NEVER."""
         return NEVER if self._next == NEVER else self._next * self._tick
 
     def set_closing(self, session: int) -> None:
-        """A closeSession is on its way: requests that come after it are refused."""
+        """Mark a session as closing, so that its later requests are rejected."""
         entry = self._sessions.get(session)
         if entry is not None:
             entry.closing = True
 
     def remove(self, session: int) -> None:
-        """The session's closeSession transaction is applied."""
+        """Remove a session whose closeSession transaction was applied."""
         entry = self._sessions.pop(session, None)
         if entry is not None:
             self._take(entry)
 
     def check(self, session: int, origin: int) -> int:
-        """May a request of ``session`` that came by ``origin`` go ahead: OK, SESSION_EXPIRED or SESSION_MOVED.
+        """Check a request that arrived through ``origin``. Return OK, SESSION_EXPIRED or SESSION_MOVED.
 
-        The first origin that asks owns the session until another one attaches it (``set_owner``).
+        The first origin owns the session until the client reconnects through another one (``set_owner``).
         """
         entry = self._sessions.get(session)
         if entry is None or entry.closing:
@@ -151,7 +152,7 @@ class SessionTracker:
         return _MOVED
 
     def set_owner(self, session: int, origin: int) -> int:
-        """The session's client has connected by ``origin``: OK, or SESSION_EXPIRED if it is gone or closing."""
+        """Record that the client has connected through ``origin``. Return OK, or SESSION_EXPIRED if it is too late."""
         entry = self._sessions.get(session)
         if entry is None or entry.closing:
             return _EXPIRED
@@ -160,17 +161,17 @@ class SessionTracker:
         return _OK
 
     def left(self, session: int, origin: int) -> None:
-        """The client did not wait at ``origin`` until it was attached: the session is whose it was."""
+        """Restore the previous owner, because the client left ``origin`` before its reconnect completed."""
         entry = self._sessions.get(session)
         if entry is not None and entry.owner == origin:
             entry.owner = entry.before
 
     def timeouts(self) -> dict[int, int]:
-        """Session to timeout in ms."""
+        """Return the timeout of each session, in ms."""
         return {session: entry.timeout for session, entry in self._sessions.items()}
 
     def expiries(self) -> dict[int, list[int]]:
-        """Expiry time to the sessions that expire then, both ascending."""
+        """Return the sessions by expiry time, with both sorted."""
         return {bucket * self._tick: sorted(self._buckets[bucket]) for bucket in sorted(self._buckets)}
 
     def _put(self, entry: Session, expires: int) -> None:
@@ -183,14 +184,14 @@ class SessionTracker:
             bucket[entry.id] = entry
 
     def _take(self, entry: Session) -> None:
-        # a bucket that empties stays until its time: dropping it now would make every touch look for the next one
+        # An empty bucket stays until its time. Dropping it now would make every touch search for the next bucket.
         bucket = self._buckets.get(entry.expires)
         if bucket is not None:
             bucket.pop(entry.id, None)
 
 
 class LearnerSessions:
-    """The sessions a learner has heard of since its last PING: {i64 session, i32 timeout}* in the reply's data."""
+    """The sessions that were active on a learner since its last PING reply: {i64 session, i32 timeout}*."""
 
     __slots__ = ("_touched",)
 
@@ -201,11 +202,11 @@ class LearnerSessions:
         self._touched[session] = timeout
 
     def forget(self, session: int) -> None:
-        """The session has ended or left for another server; to touch it from here would keep it alive."""
+        """Drop a session that has ended or moved to another server. A touch from here would keep it alive."""
         self._touched.pop(session, None)
 
     def take(self) -> bytes:
-        """The data of the PING reply; the table is empty after."""
+        """Return the data of the PING reply, and clear the table."""
         touched = self._touched
         if not touched:
             return b""
@@ -215,7 +216,7 @@ class LearnerSessions:
 
 
 def parse_touches(data: bytes) -> list[tuple[int, int]]:
-    """The (session, timeout) pairs in a learner's PING. Raises RemoteProtocolError."""
+    """Decode the (session, timeout) pairs in a learner's PING. Raises RemoteProtocolError."""
     if len(data) % _TOUCH.size:
         raise RemoteProtocolError(f"ping data of {len(data)} bytes, expected a multiple of {_TOUCH.size}")
     if len(data) > MAX_TOUCHES * _TOUCH.size:
@@ -224,9 +225,9 @@ def parse_touches(data: bytes) -> list[tuple[int, int]]:
 
 
 class SessionIds:
-    """Ids for new sessions: the server's id in the first byte, then 40 bits of ms since the epoch, then a count.
+    """Generates signed 64-bit session ids: 8 bits of server id, 40 bits of ms since the epoch, and a counter.
 
-    Starting from the time, a server that restarts does not give out an id again. Ids are signed 64-bit.
+    Because the ids start from the time, a restarted server does not reuse one.
     """
 
     __slots__ = ("_next",)
@@ -239,5 +240,5 @@ class SessionIds:
         unsigned = self._next & 0xFFFFFFFFFFFFFFFF
         session = unsigned - (1 << 64) if unsigned >> 63 else unsigned
         self._next += 1
-        # 0 asks for a new session, and a container's nodes are told by their owner
+        # Skip 0, which requests a new session, and the owner that marks container nodes.
         return self.next() if session in (0, CONTAINER_OWNER) else session

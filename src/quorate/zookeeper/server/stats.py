@@ -1,13 +1,13 @@
-"""The counters of a member: packets, latencies and the counters that Apache names in ServerMetrics.java.
+"""The statistics of a member: packets, latencies, and the metrics of Apache's ServerMetrics.java.
 
-The server changes plain attributes on its hot path (``stats.packets_received += n``) and records a latency once per
-batch of requests that came together. Means, quantiles and names are computed when a report asks for them. Attribute
-names are Apache's metric names, so that mntr, the admin server and Prometheus need no table of their own.
+On its hot path, the server only updates plain attributes (``stats.packets_received += n``), and records one latency per
+batch of requests. Means, quantiles and names are computed on demand. The attributes have Apache's metric names, so
+mntr, the admin server and Prometheus need no mapping.
 
-Every value shown is true. Apache's metrics of parts that a member does not have (a cache of replies, a throttle) are
-zero, because nothing happens there. Metrics that would cost work for each request are left out (docs/operations.md).
+Every reported value is accurate. The metrics of components that Quorate lacks (the response cache, the throttler) are
+zero. Metrics that would add work to each request are omitted (docs/operations.md).
 
-Latencies are recorded in nanoseconds and shown in milliseconds, Apache's unit.
+Latencies are recorded in nanoseconds and reported in milliseconds, as in Apache.
 """
 
 from typing import NamedTuple
@@ -16,19 +16,19 @@ from quorate.common.histogram import Histogram
 from quorate.zookeeper.protocol.constants import Event, Op
 
 MILLISECONDS = 1e-6
-"""Milliseconds in a nanosecond."""
+"""The number of milliseconds in a nanosecond."""
 
 QUANTILES = (0.5, 0.95, 0.99, 0.999)
 
 OPS = 128
-"""Length of the table of operation counts: types 0 to 107 count up from its start, -11 to -1 back from its end."""
+"""The length of the table of operation counts. Types 0 to 107 index from its start, and -11 to -1 from its end."""
 
 
 _EMPTY = Histogram()
 
 
 class BufferStats:
-    """Last, least and greatest size in bytes, -1 before the first (BufferStats.java)."""
+    """The last, minimum and maximum size in bytes, each -1 before the first (BufferStats.java)."""
 
     __slots__ = ("last", "maximum", "minimum")
 
@@ -52,7 +52,7 @@ class BufferStats:
 
 
 class Summary(NamedTuple):
-    """A histogram under its metric name. ``scale`` turns a recorded value into what is shown; 1 for plain numbers."""
+    """A histogram and its metric name. ``scale`` converts recorded values to reported ones."""
 
     name: str
     histogram: Histogram
@@ -108,7 +108,7 @@ UNUSED_COUNTERS = (
     "tls_handshake_exceeded",
     "unrecoverable_error_count",
 )
-"""Apache's counters of what never happens here."""
+"""Apache's counters of events that never happen in Quorate."""
 
 LATENCIES = (
     "close_session_prep_time",
@@ -132,11 +132,14 @@ LATENCIES = (
     "unavailable_time",
     "updatelatency",
 )
-"""Histograms of nanoseconds. jvm_pause_time_ms are the pauses of the event loop. A read is in read_commitproc_time_ms if it
-waited for a write of its client, and in read_final_proc_time_ms if it was answered at once."""
+"""The histograms of nanoseconds.
+
+jvm_pause_time_ms has the pauses of the event loop. A read counts in read_commitproc_time_ms if it waited for a write of
+its client, and otherwise in read_final_proc_time_ms.
+"""
 
 COMBINED = ("propagation_latency", "readlatency")
-"""The same, but put together from others when somebody asks."""
+"""The latency histograms that are merged from others on demand."""
 
 AMOUNTS = (
     "commit_commit_proc_req_queued",
@@ -147,7 +150,7 @@ AMOUNTS = (
     "startup_txns_loaded",
     "sync_processor_batch_size",
 )
-"""Histograms of plain numbers. sync_processor_batch_size is how many transactions one fsync covered."""
+"""The histograms of plain numbers. sync_processor_batch_size is the number of transactions per fsync."""
 
 ALIASES = {
     "startup_snap_load_time": "dbinittime",
@@ -156,7 +159,7 @@ ALIASES = {
     "write_batch_time_in_commit_processor": "commit_process_time",
     "write_commitproc_time_ms": "updatelatency",
 }
-"""Summaries of Apache's that tell two things apart which are one here: whatever queued up goes into the next batch."""
+"""Apache's summaries that equal another one here, because everything that is queued goes into the next batch."""
 
 UNUSED_SUMMARIES = (
     "connection_token_deficit",
@@ -171,11 +174,11 @@ UNUSED_SUMMARIES = (
     "socket_closing_time",
     "time_waiting_empty_pool_in_commit_processor_read_ms",
 )
-"""Apache's summaries of queues and parts that a member does not have."""
+"""Apache's summaries of queues and components that Quorate does not have."""
 
 
 class ServerStats:
-    """All counts of one member, since it started or since ``reset``."""
+    """All statistics of one member, since its start or the last ``reset``."""
 
     __slots__ = (
         *COUNTERS,
@@ -196,9 +199,9 @@ class ServerStats:
         self.packets_sent = 0
         self.auth_failed_count = 0
         self.fsync_threshold_exceed_count = 0
-        """Syncs that took longer than fsync.warningthresholdms."""
+        """The number of fsyncs that took longer than fsync.warningthresholdms."""
         self.ops = [0] * OPS
-        """Requests by type: ``ops[op] += 1`` for a type that is in ``zookeeper.protocol.constants.Op``."""
+        """The number of requests of each type, indexed by ``zookeeper.protocol.constants.Op``."""
         self.client_response_size = BufferStats()
         self.proposal_size = BufferStats()
 
@@ -225,7 +228,7 @@ class ServerStats:
         self.stale_replies = 0
         self.stale_sessions_expired = 0
         self.unsuccessful_handshake = 0
-        """TLS handshakes by which a client was refused."""
+        """The number of TLS handshakes in which a client was rejected."""
         self.watch_bytes = 0
 
         self.close_session_prep_time = Histogram()
@@ -263,17 +266,17 @@ class ServerStats:
             Event.DATA_CHANGED: self.node_changed_watch_count,
             Event.CHILDREN_CHANGED: self.node_children_watch_count,
         }
-        """By the event: how many watchers each one was told to."""
+        """The histograms of the number of watchers per event, by event type."""
 
     def record(self, latency_ns: int, update: bool, count: int = 1) -> None:
-        """``count`` requests of local clients were answered ``latency_ns`` after they came."""
+        """Record ``count`` requests from local clients, each with this latency."""
         if update:
             self.updatelatency.record(latency_ns, count)
         else:
             self.read_final_proc_time_ms.record(latency_ns, count)
 
     def reset(self) -> None:
-        """As srst does: everything from zero, sizes of proposals included."""
+        """Reset all statistics, including the proposal sizes, as srst does."""
         for name in COUNTERS:
             setattr(self, name, 0)
         for name in LATENCIES + AMOUNTS:
@@ -282,7 +285,7 @@ class ServerStats:
         self.packets_sent = 0
         self.auth_failed_count = 0
         self.fsync_threshold_exceed_count = 0
-        # in place: the server may hold on to the list
+        # Reset in place, because the server may hold a reference to the list.
         self.ops[:] = [0] * OPS
         self.client_response_size.reset()
         self.proposal_size.reset()
@@ -291,12 +294,12 @@ class ServerStats:
 
     @property
     def readlatency(self) -> Histogram:
-        """Of all reads."""
+        """The latencies of all reads."""
         return self.read_commitproc_time_ms.merged(self.read_final_proc_time_ms)
 
     @property
     def propagation_latency(self) -> Histogram:
-        """Until a transaction was committed here, whether this member led or followed."""
+        """The latencies until a transaction was committed on this member, as leader or learner."""
         return self.quorum_ack_latency.merged(self.commit_propagation_latency)
 
     def counters(self) -> list[tuple[str, int]]:
@@ -316,13 +319,13 @@ class ServerStats:
         return measured + [Summary(name, _EMPTY, MILLISECONDS) for name in UNUSED_SUMMARIES]
 
     def op_counts(self) -> list[tuple[str, int]]:
-        """Requests by the names of Apache's op_count metrics, then all of them."""
+        """Return Apache's op_count metrics, followed by the total."""
         ops = self.ops
         counts = [(f"op_count_{name}", sum([ops[op] for op in types])) for name, types in OP_COUNTS.items()]
         return [*counts, ("op_count_total", sum(ops))]
 
     def min_latency_ms(self) -> int:
-        """The shortest of all requests, whole ms."""
+        """Return the minimum latency of all requests, in whole ms."""
         return int(
             min([latencies.minimum for latencies in self._requests() if latencies.count], default=0) * MILLISECONDS
         )
@@ -331,7 +334,7 @@ class ServerStats:
         return int(max([latencies.maximum for latencies in self._requests()]) * MILLISECONDS)
 
     def avg_latency_ms(self) -> float:
-        """Over all requests, ms with four decimals."""
+        """Return the mean latency of all requests, in ms with four decimals."""
         count = sum([latencies.count for latencies in self._requests()])
         total = sum([latencies.total for latencies in self._requests()])
         return round(total * MILLISECONDS / count, 4) if count else 0.0
@@ -368,10 +371,10 @@ OP_COUNTS: dict[str, tuple[Op, ...]] = {
 
 
 class ConnectionStats:
-    """What one connection's server counts of it; ``record`` once per batch of requests that came together.
+    """The statistics of one connection. Call ``record`` once per batch of requests.
 
-    Times are nanoseconds on the environment's clock; ``last_cxid`` and ``last_zxid`` are -1 before the first request,
-    ``last_op`` 0.
+    Times are in nanoseconds on the environment's clock. Before the first request, ``last_cxid`` and ``last_zxid`` are
+    -1, and ``last_op`` is 0.
     """
 
     __slots__ = (
@@ -392,7 +395,7 @@ class ConnectionStats:
         self.reset()
 
     def reset(self) -> None:
-        """As crst does."""
+        """Reset the statistics, as crst does."""
         self.received = 0
         self.sent = 0
         self.last_op = 0
@@ -406,9 +409,9 @@ class ConnectionStats:
         self.latency_count = 0
 
     def record(self, op: int, cxid: int, zxid: int, now: int, latency_ns: int, count: int = 1) -> None:
-        """``count`` requests were answered at ``now``, the last of them ``op`` with ``cxid``; ``zxid`` is the reply's."""
+        """Record ``count`` replies at ``now``. ``op``, ``cxid`` and ``zxid`` are those of the last one."""
         if cxid >= 0:
-            # pings and the like have negative ones: the last real request is of interest
+            # Pings and other internal requests have negative cxids, and are not reported.
             self.last_cxid = cxid
         self.last_op = op
         self.last_zxid = zxid
@@ -453,4 +456,4 @@ OPERATIONS: dict[int, str] = {
     Op.WHO_AM_I: "HOMI",
     Op.GET_EPHEMERALS: "GETE",
 }
-"""How the cons command calls a connection's last operation; "NA" for the rest and before the first."""
+"""The names that cons prints for a connection's last operation. It prints "NA" for others, and before the first."""

@@ -1,10 +1,10 @@
-"""The interface between a member and everything that reports on it.
+"""The interface through which the four-letter words, the admin server and the metrics read a member's state.
 
-The server implements :class:`MemberView`. The four-letter words, the admin server's commands and the metrics read it.
-The server computes the values only when a report asks for them, so a method may take time in proportion to what it
-returns. Of a member that is not ``serving``, callers may ask only what the protocol says.
+``admin.member_status`` implements :class:`MemberView`. Values are computed on demand, so a method may take time
+proportional to the size of its result. While a member is not ``serving``, callers may use only the first group of
+methods.
 
-Times are milliseconds: ``elapsed`` ones on the environment's clock, ``wall`` ones since the Unix epoch.
+Times are in milliseconds: ``elapsed`` times on the environment's clock, and ``wall`` times since the Unix epoch.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -15,13 +15,13 @@ from quorate import __version__
 from quorate.common.process_usage import ProcessUsage
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 
-# Clients read this: kazoo the digits, go-zookeeper the whole line, with a date in the order of ZooKeeper 3.4 to 3.6.
+# Clients parse this: kazoo reads the digits, and go-zookeeper the whole line, in the date format of 3.4 to 3.6.
 VERSION = f"3.8.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
-"""The version we answer with: the ZooKeeper release we stand in for, then our own."""
+"""The reported version: the ZooKeeper release that we are compatible with, followed by our own version."""
 
 
 class Role(StrEnum):
-    """What a member is, by the names the Mode line shows."""
+    """A member's role, spelled as in the Mode line."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -32,7 +32,7 @@ class Role(StrEnum):
 
 
 class Phase(StrEnum):
-    """How far a member of an ensemble is in Zab (QuorumPeer.ZabState)."""
+    """A member's phase in Zab (QuorumPeer.ZabState)."""
 
     ELECTION = "election"
     DISCOVERY = "discovery"
@@ -45,20 +45,20 @@ class ConnectionInfo(NamedTuple):
 
     address: tuple[str, int]
     session: int
-    """0 before the handshake, and for the connection of a four-letter word."""
+    """The session id. It is 0 before the handshake, and for a four-letter word."""
     timeout: int
-    """Of the session, ms."""
+    """The session timeout."""
     established: int
-    """Wall ms."""
+    """The wall time at which the connection was established."""
     expires: int
-    """Elapsed ms: when it is dropped if nothing more comes."""
+    """The elapsed time at which the connection expires without further activity."""
     queued: int
-    """Requests received and not answered."""
+    """The number of requests that have no reply yet."""
     reading: bool
     """False while reading is paused."""
     stats: ConnectionStats
     secure: bool = False
-    """It came by the port with TLS."""
+    """True for a connection to the TLS port."""
 
 
 class LearnerInfo(NamedTuple):
@@ -68,20 +68,20 @@ class LearnerInfo(NamedTuple):
     address: tuple[str, int]
     observer: bool
     synced: bool
-    """It has acknowledged NEWLEADER, and is told what is committed."""
+    """True once it has acknowledged NEWLEADER."""
     established: int
-    """Wall ms."""
+    """The wall time at which the connection was established."""
     queued_packets: int
     queued_bytes: int
     packets_received: int
     packets_sent: int
     requests: int
-    """Requests it has forwarded."""
+    """The number of requests that it has forwarded."""
     last_zxid: int
 
 
 class EnsembleMember(NamedTuple):
-    """One server of the configuration; addresses are (host, port), ``client`` is None if the configuration has none."""
+    """One configured server. Addresses are (host, port), and ``client`` is None if none is configured."""
 
     sid: int
     quorum: tuple[str, int]
@@ -91,13 +91,13 @@ class EnsembleMember(NamedTuple):
 
 
 class ConfigSummary(NamedTuple):
-    """The settings in force, as the conf command shows them. Ports are -1 for none, times ms, limits ticks."""
+    """The effective settings, as conf prints them. An absent port is -1, times are in ms, and limits in ticks."""
 
     server_id: int
     client_port: int
     secure_client_port: int
     data_dir: str
-    """Where snapshots are: dataDir/version-2."""
+    """The folder of the snapshots: dataDir/version-2."""
     data_log_dir: str
     tick_time: int
     max_client_cnxns: int
@@ -112,6 +112,8 @@ class ConfigSummary(NamedTuple):
 
 
 class WatchSummary(NamedTuple):
+    """The numbers that wchs prints."""
+
     connections: int
     paths: int
     watches: int
@@ -126,20 +128,20 @@ class ZxidDigest(NamedTuple):
 
 
 class MemberView(Protocol):
-    """One member, read only but for the resets and the trace mask."""
+    """A view of one member. It is read-only, except for the resets and the trace mask."""
 
-    # ---- always answered
+    # ---- available while not serving
 
     @property
     def serving(self) -> bool:
-        """Whether clients are served now; False while looking for a leader."""
+        """Whether clients are being served. It is False during an election."""
 
     @property
     def role(self) -> Role: ...
 
     @property
     def phase(self) -> Phase | None:
-        """None for a standalone server."""
+        """The phase in Zab, or None for a standalone server."""
 
     @property
     def config(self) -> ConfigSummary: ...
@@ -148,71 +150,71 @@ class MemberView(Protocol):
     def stats(self) -> ServerStats: ...
 
     trace_mask: int
-    """Set and told for the sake of gtmk and stmk (306 at first, as Apache); it changes nothing."""
+    """The value for gtmk and stmk, initially 306 as in Apache. It has no effect."""
 
     def elapsed_ms(self) -> int: ...
 
     def wall_ms(self) -> int: ...
 
     def uptime_ms(self) -> int:
-        """Since the process began to serve."""
+        """Return the time since the member started."""
 
     def environment(self) -> Sequence[tuple[str, str]]:
-        """Names and values for envi, without zookeeper.version."""
+        """Return the names and values for envi, without zookeeper.version."""
 
     def system_properties(self) -> Mapping[str, str]:
-        """The settings as Java properties would have them: zookeeper.<key> from the configuration file."""
+        """Return the settings of the configuration file as Java properties: zookeeper.<key>."""
 
     def process(self) -> ProcessUsage: ...
 
     # ---- the tree
 
     def last_zxid(self) -> int:
-        """Of the last transaction applied."""
+        """Return the zxid of the last applied transaction."""
 
     def node_count(self) -> int: ...
 
     def ephemerals_count(self) -> int: ...
 
     def data_size(self) -> int:
-        """Approximate bytes of paths and data."""
+        """Return the approximate bytes of all paths and data."""
 
     def ephemerals(self) -> Mapping[int, Collection[str]]:
-        """Session to its nodes, for sessions that have any."""
+        """Return the ephemeral nodes of each session that has any."""
 
     def digests(self) -> Sequence[ZxidDigest]:
-        """The digest log, oldest first."""
+        """Return the digest log, oldest first."""
 
     def last_snapshot(self) -> tuple[int, int] | None:
-        """Its zxid and when it was written (seconds since the epoch); None if there is none."""
+        """Return the last snapshot's zxid and its time in seconds since the epoch, or None."""
 
     def data_dir_size(self) -> int:
-        """Bytes of all snapshots."""
+        """Return the bytes of all snapshots."""
 
     def log_dir_size(self) -> int:
-        """Bytes of all transaction logs."""
+        """Return the bytes of all transaction logs."""
 
     # ---- watches
 
     def watch_count(self) -> int:
-        """All watches of all kinds."""
+        """Return the number of watches of all kinds."""
 
     def watch_summary(self) -> WatchSummary:
-        """Of data watches (getData, exists and persistent ones), as Apache's reports are."""
+        """Return the summary of the data watches (getData, exists and persistent ones), as Apache does."""
 
     def watches_by_session(self) -> Mapping[int, Collection[str]]:
-        """Data watches: session to paths."""
+        """Return the paths with data watches, by session."""
 
     def watches_by_path(self) -> Mapping[str, Collection[int]]:
-        """Data watches: path to sessions."""
+        """Return the sessions with data watches, by path."""
 
     # ---- sessions and connections
 
     def sessions(self) -> Mapping[int, int]:
-        """All sessions of the ensemble: id to timeout in ms."""
+        """Return the timeout of every session in the ensemble, by id."""
 
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
-        """Elapsed ms to the sessions that expire then; None on a learner, whose leader keeps them."""
+        """Return the sessions by their elapsed expiry time, or None on a learner, which does not track it."""
 
     def connections(self) -> Sequence[ConnectionInfo]: ...
 
@@ -225,18 +227,18 @@ class MemberView(Protocol):
     # ---- the ensemble
 
     def ensemble(self) -> Sequence[EnsembleMember]:
-        """Ascending by sid; empty for a standalone server."""
+        """Return the configured servers, sorted by sid. It is empty for a standalone server."""
 
     def membership(self) -> str:
-        """The configuration as it is exchanged between servers: server.N=... lines and version=<hex>, no final newline."""
+        """Return the member list as servers exchange it: server.N lines and version=<hex>, without a final newline."""
 
     def leader(self) -> tuple[int, str] | None:
-        """The leader's sid and host; None if there is none or the server is standalone."""
+        """Return the leader's sid and host, or None if there is no leader or the server is standalone."""
 
-    # ---- asked of a leader only
+    # ---- leader only
 
     def learners(self) -> Sequence[LearnerInfo]:
-        """Ascending by sid."""
+        """Return the connected learners, sorted by sid."""
 
     def leader_uptime_ms(self) -> int: ...
 

@@ -1,8 +1,8 @@
-"""Measures how long the steps of a member take, for the metrics that Apache ZooKeeper's ServerMetrics.java names.
+"""Measures the stages of request processing, for the metrics of Apache ZooKeeper's ServerMetrics.java.
 
-The clock is read once for a batch, never for a request: all requests of a batch share its time. Latencies count from a
-transaction's time, which is the leader's wall clock, so they include the difference of the clocks. A negative latency
-is dropped, as in Apache.
+The clock is read once per batch, never per request, and all requests of a batch share its time. Latencies start at a
+transaction's timestamp, which comes from the leader's wall clock, so they include clock skew. As in Apache, a negative
+latency is dropped.
 """
 
 from collections.abc import Callable
@@ -18,22 +18,27 @@ Done = Callable[[StorageError | None], None]
 
 
 class Timings:
+    """Records the durations of prepare, log and commit in a member's statistics."""
+
     __slots__ = ("_env", "_stats", "preparing", "standalone")
 
     def __init__(self, env: Environment, stats: ServerStats) -> None:
         self._env = env
         self._stats = stats
         self.standalone = False
-        """There are no other members, so that, as in Apache, no acknowledgement is measured."""
+        """True on a standalone server, where, as in Apache, no acknowledgement latency is measured."""
         self.preparing = 0
-        """Nanoseconds that the proposals took which are not handed to the log yet."""
+        """The nanoseconds spent preparing the proposals that are not submitted to the log yet."""
 
     def prepared(self, began: int, requests: int, proposals: int) -> None:
-        """``requests`` that came together at ``began`` have been looked at; ``proposals`` of them were proposed."""
+        """Record a batch of ``requests`` that started at ``began``, of which ``proposals`` were proposed."""
         self.preparing += (self._env.now() - began) * proposals // requests
 
     def committed(self, began: int, events: int, commits: int, created: int, leading: bool) -> None:
-        """Of the ``events`` handled since ``began``, ``commits`` were transactions, the last one ``created`` (wall ms)."""
+        """Record a batch of ``events`` that started at ``began``, of which ``commits`` were transactions.
+
+        ``created`` is the last transaction's wall-clock time in ms.
+        """
         stats = self._stats
         stats.commit_process_time.record((self._env.now() - began) * commits // events)
         stats.commit_commit_proc_req_queued.record(commits)
@@ -45,7 +50,9 @@ class Timings:
             self._since(created, commits, stats.commit_propagation_latency)
 
     def logging(self, began: int, entries: list[ZabEntry], leading: bool, done: Done) -> Done:
-        """``entries`` are handed to the log at ``began``; what it must call when they are durable, which calls ``done``."""
+        """Record that ``entries`` were submitted to the log at ``began``. Return ``done``, wrapped to time the
+        write.
+        """
         stats = self._stats
         count = len(entries)
         created = 0 if self.standalone else created_ms(entries[-1].payload)

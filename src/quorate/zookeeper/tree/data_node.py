@@ -1,4 +1,4 @@
-"""One znode in memory, and its Stat."""
+"""One znode in memory, and its Stat (DataNode.java)."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ _INT_MAX: Final = 0x7FFFFFFF
 
 @mypyc_attr(acyclic=True)
 class DataNode:
-    """A znode. Times are milliseconds since the epoch; versions are signed 32-bit and wrap as Java's do."""
+    """A znode. Times are in milliseconds since the epoch. Versions are signed 32-bit integers that wrap as in Java."""
 
     __slots__ = (
         "acl",
@@ -31,14 +31,14 @@ class DataNode:
         "version",
     )
 
-    # the defaults are for ``DataNode.__new__(Node)``: where this module is compiled, that calls __init__
+    # The defaults are for ``DataNode.__new__(DataNode)``, which calls __init__ when this module is compiled.
     def __init__(
         self, data: bytes | None = None, acl: Acl = OPEN_ACL, owner: int = 0, zxid: int = 0, time: int = 0
     ) -> None:
         self.data = data
         self.acl = acl
         self.owner = owner
-        """ephemeralOwner: 0, a session id, or the marks of container and TTL nodes in ``zookeeper.protocol.constants``."""
+        """The ephemeralOwner: 0, a session id, or a container or TTL mark from ``zookeeper.protocol.constants``."""
         self.czxid = zxid
         self.mzxid = zxid
         self.pzxid = zxid
@@ -48,21 +48,24 @@ class DataNode:
         self.cversion = 0
         self.aversion = 0
         self.children: set[str] | None = None
-        """Names (not paths) of the children; None for none, because most nodes are leaves."""
+        """The names (not paths) of the children. It is None if there are none, because most nodes are leaves."""
         self.packed_stat: bytes | None = None
-        """The client's Stat, packed when first asked for; None after any change of a field in it."""
+        """The cached encoding of the Stat. Any change of one of its fields must reset it to None."""
         self.digest = 0
-        """This node's share of the tree's digest (digest.py)."""
+        """This node's contribution to the tree's digest (digest.py)."""
 
     def stat(self) -> bytes:
-        """The client's Stat record, 68 bytes. It shows two fields otherwise than they are stored (DataNode.copyStat): cversion
-        counts deletions too, and only ephemeral nodes have an owner."""
+        """Return the encoded Stat for clients, which has 68 bytes.
+
+        Two fields differ from the stored ones (DataNode.copyStat): cversion also counts deletions, and only ephemeral
+        nodes have an owner.
+        """
         packed = self.packed_stat
         if packed is None:
             data = self.data
             children = self.children
             count = 0 if children is None else len(children)
-            # stored is how many children were ever created; shown is how many were created or deleted
+            # The stored value counts the children ever created. Clients see the count of creations and deletions.
             cversion = 2 * self.cversion - count
             if not -_INT_MAX <= cversion <= _INT_MAX:
                 cversion = (cversion + _INT_MAX + 1 & 0xFFFFFFFF) - _INT_MAX - 1
@@ -86,5 +89,5 @@ class DataNode:
 
 
 def new_root() -> DataNode:
-    """The root (and the /zookeeper nodes) as every fresh Apache tree has them: all zero."""
+    """Return a node with all fields zero, like the root and the /zookeeper nodes of a new Apache tree."""
     return DataNode(b"", OPEN_ACL, 0, 0, 0)

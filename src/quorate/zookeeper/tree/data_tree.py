@@ -1,18 +1,18 @@
-"""The replicated tree: the result of all committed transactions (DataTree, and ZKDatabase's session table).
+"""The replicated tree, which results from all committed transactions (DataTree, and ZKDatabase's session table).
 
-The leader has checked every transaction, so applying one cannot fail in a way that matters.
+The leader has validated every transaction, so applying one cannot fail in a way that matters.
 
-Recovery applies transactions again, over a snapshot that was written while they were applied the first time. So a
-transaction may find its work already done, or undone by a later one:
+Recovery replays transactions over a fuzzy snapshot, which was written while they were first applied. So a transaction
+may find that its change is already present, or was undone by a later one:
 
-- A create whose node exists sets the node's access list, and lifts the parent's cversion and pzxid.
-- A delete that finds no node still lifts the parent's pzxid.
-- A change of a missing node does nothing.
-- cversion and pzxid never go back.
+- A create of an existing node sets the node's ACL, and raises the parent's cversion and pzxid.
+- A delete of a missing node still raises the parent's pzxid.
+- Any other change of a missing node does nothing.
+- cversion and pzxid never decrease.
 
-When all transactions have been applied, the tree is exact again.
+After all transactions are replayed, the tree is exact again.
 
-Watches fire while a transaction is applied, before :meth:`DataTree.apply` returns; in a multi, part by part.
+Watches fire before :meth:`DataTree.apply` returns; in a multi, they fire after each part.
 """
 
 from collections import deque
@@ -56,7 +56,7 @@ from quorate.zookeeper.tree.quota import (
 )
 from quorate.zookeeper.tree.watches import WatchManager
 
-# plain numbers: looking up a member of an enumeration costs more than comparing with it
+# Plain ints, because looking up an enum member costs more than the comparison.
 _NO_NODE: Final = int(Code.NO_NODE)
 _NODE_EXISTS: Final = int(Code.NODE_EXISTS)
 _RUNTIME_INCONSISTENCY: Final = int(Code.RUNTIME_INCONSISTENCY)
@@ -70,7 +70,11 @@ _CHILDREN_CHANGED: Final = int(Event.CHILDREN_CHANGED)
 
 _EPOCHS_SKIPPED: Final = 1 << 16
 VERSIONS_SKIPPED: Final = 1 << 24
-"""More writes to one node, or children of it, than an ensemble sees between a backup and its end. Versions have 31 bits, so that a tree can be restored 60 times over."""
+"""The amount by which a restore advances versions.
+
+It exceeds the writes to one node, or its children, between a backup and the end of its ensemble. Versions have 31 bits,
+so a tree can be restored 60 times.
+"""
 
 DIGEST_LOG_INTERVAL: Final = 128
 DIGEST_LOG_LIMIT: Final = 1024
@@ -78,12 +82,15 @@ DIGEST_LOG_LIMIT: Final = 1024
 
 @mypyc_attr(acyclic=True)
 class TxnResult:
-    """What became of a transaction, for the reply to its client.
+    """The result of a transaction, for the reply to its client (ProcessTxnResult).
 
-    ``code`` is a ``zookeeper.protocol.constants.Code``. ``path`` is that of the node; ``stat`` its packed Stat after the change where the
-    reply has one (None after CREATE, DELETE and failures, and if it was not asked for). ``parts`` are the results of a
-    multi's parts: if it failed, those before the culprit have code 0, the culprit its code, those behind it
-    RUNTIME_INCONSISTENCY, and ``code`` is 0 all the same, because Apache's reply to a failed multi says so in its header.
+    Attributes:
+        code: A ``zookeeper.protocol.constants.Code``. It is 0 for a failed multi, as in the header of Apache's reply.
+        path: The node's path.
+        stat: The node's encoded Stat after the change. It is None after CREATE, DELETE and failures, and if no reply is
+            needed.
+        parts: The results of a multi's parts. If one failed, it has its own code, earlier parts have 0, and later parts
+            have RUNTIME_INCONSISTENCY.
     """
 
     __slots__ = ("code", "parts", "path", "stat")
@@ -102,12 +109,12 @@ class TxnResult:
 
 
 def is_ttl_owner(owner: int) -> bool:
-    """Whether this ephemeralOwner marks a node with a time to live (its low 40 bits, in ms) and is no session."""
+    """Return whether this ephemeralOwner marks a TTL node. Its low 40 bits are then the time to live in ms."""
     return TTL_OWNER_MASK <= owner <= TTL_OWNER_MASK + MAX_TTL
 
 
 class DataTree:
-    """``nodes``, by path, hold each parent before its children; the root ``/`` is first."""
+    """The znodes and sessions. ``nodes`` is keyed by path, starts with ``/``, and has parents before children."""
 
     __slots__ = (
         "acls",
@@ -126,27 +133,27 @@ class DataTree:
     )
 
     def __init__(self) -> None:
-        """A fresh tree: the root and the system nodes."""
+        """Create a tree with the root and the system nodes."""
         self.nodes: dict[str, DataNode] = {}
         self.sessions: dict[int, int] = {}
-        """Session id to timeout in ms."""
+        """The timeout of each session, in ms."""
         self.ephemerals: dict[int, set[str]] = {}
-        """Session id to the paths it owns; no empty sets."""
+        """The ephemeral paths of each session that has any."""
         self.containers: set[str] = set()
         self.ttl_nodes: set[str] = set()
         self.last_zxid = 0
         self.digest = 0
         self.digest_log: deque[tuple[int, int]] = deque(maxlen=DIGEST_LOG_LIMIT)
-        """(zxid, digest) of every 128th zxid, oldest first."""
+        """The (zxid, digest) of every 128th zxid, oldest first."""
         self.snapshot_digest: tuple[int, int] | None = None
-        """Of the snapshot file this was loaded from: a zxid and the digest that the tree has once it is applied."""
+        """The (zxid, digest) in the snapshot file that this tree came from. The tree has that digest at that zxid."""
         self.watches = WatchManager()
         self.limited: set[str] = set()
-        """Paths with a quota."""
+        """The paths that have a quota."""
         self.acls: dict[Acl, int] = {}
-        """How many nodes have each access list; the open one is not counted."""
+        """The number of nodes that use each ACL, except the open one."""
         self.data_size = 0
-        """Lengths of all paths and data."""
+        """The total length of all paths and data."""
         for path in ("/", "/zookeeper", QUOTA_ROOT):
             self._put(path, new_root())
         self.nodes["/"].children = {"zookeeper"}
@@ -154,14 +161,14 @@ class DataTree:
         self.add_config()
 
     def add_config(self) -> DataNode:
-        """Add the node of the membership, which trees from before 3.5 lack. No transaction does that."""
+        """Add /zookeeper/config, which trees from before 3.5 lack. No transaction creates it."""
         parent, _, name = CONFIG_NODE.rpartition("/")
         above = self.nodes[parent]
         above.children = {*(above.children or ()), name}
         above.packed_stat = None
         node = new_root()
         node.acl = READ_ACL
-        # as Apache's tree, which sets this list in place of the open one
+        # Apache's tree has this aversion, because it replaces the open ACL with this one.
         node.aversion = -1
         self.acls[READ_ACL] = self.acls.get(READ_ACL, 0) + 1
         self._put(CONFIG_NODE, node)
@@ -176,9 +183,9 @@ class DataTree:
     # ---- applying
 
     def apply(self, txn: Txn, reply: bool = True) -> TxnResult:
-        """Apply a committed transaction and fire the watches it concerns.
+        """Apply a committed transaction, and fire its watches.
 
-        With ``reply`` False nobody asks for the stat in the result, and none is packed.
+        If ``reply`` is False, the result has no Stat, which saves encoding it.
         """
         zxid = txn.zxid
         record = txn.record
@@ -199,7 +206,7 @@ class DataTree:
         else:
             result = self._apply(record, txn.session, zxid, txn.time, reply)
         if zxid > self.last_zxid:
-            # only now: a snapshot begun between the parts of a multi would else claim to hold all of it
+            # Update it last, or a snapshot that starts between the parts of a multi would claim to contain all of them.
             self.last_zxid = zxid
         if not zxid % DIGEST_LOG_INTERVAL:
             self.digest_log.append((zxid, self.digest))
@@ -216,7 +223,7 @@ class DataTree:
             return self._set_acl(record, reply)
         if isinstance(record, Check):
             return TxnResult(0, record.path)
-        assert isinstance(record, Error), f"transaction {zxid:#x} holds a {type(record).__name__} where none can be"
+        assert isinstance(record, Error), f"transaction {zxid:#x} holds a {type(record).__name__} where none is allowed"
         return TxnResult(record.code)
 
     def _multi(self, multi: Multi, txn: Txn, reply: bool) -> TxnResult:
@@ -229,7 +236,8 @@ class DataTree:
         for part in parts:
             result = self._apply(part, session, zxid, time, reply)
             if reply and isinstance(part, Create) and result.stat is None and not result.code:
-                # the client may have asked by create2, which the transaction does not tell; later parts may change it
+                # The client may have used create2, which the transaction does not show. Later parts may change the
+                # Stat.
                 result.stat = self.nodes[part.path].stat()
             results.append(result)
         return TxnResult(parts=results)
@@ -313,10 +321,10 @@ class DataTree:
         return TxnResult(0, path, node.stat() if reply and op != _CREATE else None)
 
     def _replay_create(self, record: Create, parent_path: str, parent: DataNode, zxid: int) -> None:
-        """A replayed create whose node is there already.
+        """Replay a create whose node already exists.
 
-        Apache lifts the parent's numbers for the oldest kind of create only; the member that did not restart has them
-        lifted by every kind, so here they are too.
+        Apache raises the parent's cversion and pzxid only for the oldest kind of create. A member that did not restart
+        has raised them for every kind, so this does too.
         """
         self._change_acl(self.nodes[record.path], record.acl)
         cversion = parent.cversion + 1 if record.parent_cversion == -1 else record.parent_cversion
@@ -326,7 +334,7 @@ class DataTree:
             self._changed(parent_path, parent)
 
     def _delete(self, path: str, zxid: int) -> int:
-        """The result's code."""
+        """Delete a node, and return the result code."""
         parent_path, slash, name = path.rpartition("/")
         if not parent_path:
             parent_path = "/"
@@ -372,10 +380,10 @@ class DataTree:
         return 0
 
     def _drop_newer_children(self, path: str, node: DataNode, names: set[str], zxid: int) -> None:
-        """The children of a node that is being deleted: it had none when that was decided.
+        """Delete the children of a node that had none when its deletion was prepared.
 
-        They belong to a later node of the same path, which the snapshot had already; replay will make them again. (Apache
-        keeps them, out of reach of their parent.)
+        They belong to a later node with the same path, which the fuzzy snapshot already had, and replay creates them
+        again. (Apache keeps them as orphans.)
         """
         self.nodes[path] = node
         for name in sorted(names):
@@ -393,7 +401,7 @@ class DataTree:
         return TxnResult(0, path, node.stat() if reply else None)
 
     def _close_session(self, record: CloseSession, session: int, zxid: int) -> None:
-        """Delete what the transaction names, then what else the session owns here (all of it, if that is an old log's)."""
+        """Delete the paths in the transaction, then the session's other ephemerals. Old logs list no paths."""
         left = self.ephemerals.pop(session, None)
         if record.paths is not None:
             for path in record.paths:
@@ -406,9 +414,10 @@ class DataTree:
         self.sessions.pop(session, None)
 
     def renew(self) -> None:
-        """Make the tree of a backup that of an ensemble that begins with it: no number that a client saw in the old one may come again with another meaning.
+        """Prepare a restored tree for a new ensemble, so that no number that clients have seen is reused (decision 22).
 
-        All sessions end, with their ephemerals. Zxids go on in a much later epoch, and versions far beyond those that the old ensemble can have given since (decision 22).
+        All sessions end, and their ephemerals are deleted. Zxids continue in a much later epoch, and versions far above
+        any that the old ensemble can have reached.
         """
         zxid = (self.last_zxid >> 32) + _EPOCHS_SKIPPED << 32
         for session in {**self.sessions, **dict.fromkeys(self.ephemerals)}:
@@ -416,23 +425,23 @@ class DataTree:
         for path, node in self.nodes.items():
             if path != "/zookeeper" and not path.startswith("/zookeeper/"):
                 node.version = _skipped(node.version)
-                # an empty container is removed as soon as its cversion is above 0
+                # An empty container would be removed as soon as its cversion is above 0.
                 if node.cversion or path not in self.containers:
                     node.cversion = min(node.cversion + VERSIONS_SKIPPED, 0x7FFFFFFF)
                 node.aversion = _skipped(node.aversion)
                 self._changed(path, node)
         if CONFIG_NODE in self.nodes:
-            # the new ensemble has its own members, and a list from a reconfig would keep them from starting
+            # The new ensemble has its own members, and a list from a reconfig would prevent them from starting.
             self.nodes[CONFIG_NODE].data = b""
             self.nodes[CONFIG_NODE].packed_stat = None
         self.last_zxid = zxid
         self.snapshot_digest = None
         self.digest_log.clear()
 
-    # ---- what hangs on a node
+    # ---- digests, ACL counts and owners
 
     def _changed(self, path: str, node: DataNode) -> None:
-        """The Stat has changed."""
+        """Update the digest and drop the cached Stat after a change of the node."""
         node.packed_stat = None
         digest = node_digest(path, node)
         self.digest += digest - node.digest
@@ -453,7 +462,7 @@ class DataTree:
             self.acls[acl] = count - 1
 
     def own(self, path: str, owner: int) -> None:
-        """Enter a node, by its ephemeralOwner, among the containers, the TTL nodes or a session's ephemerals."""
+        """Register a node as a container, a TTL node or an ephemeral, depending on its ephemeralOwner."""
         if owner == CONTAINER_OWNER:
             self.containers.add(path)
         elif TTL_OWNER_MASK <= owner <= TTL_OWNER_MASK + MAX_TTL:
@@ -489,7 +498,7 @@ class DataTree:
         self._count_quota(path, size, 1)
 
     def measure_quota(self, subject: str) -> None:
-        """Count afresh what is used of the quota on ``subject``."""
+        """Recompute the usage of the quota on ``subject``."""
         self._set_quota_stats(stats_path(subject), measure(self.nodes, subject))
 
     def _count_quota(self, path: str, bytes_diff: int, count_diff: int) -> None:
@@ -504,7 +513,7 @@ class DataTree:
             self._set_quota_stats(stats_path(subject), stats)
 
     def _set_quota_stats(self, path: str, stats: dict[str, int]) -> None:
-        # no transaction's doing: neither the Stat's zxids and versions nor the digest change, and no watch fires
+        # This is not a transaction: the zxids, versions and digest do not change, and no watch fires.
         node = self.nodes.get(path)
         if node is not None:
             data = format_stats(stats)
@@ -512,11 +521,11 @@ class DataTree:
             node.data = data
             node.packed_stat = None
 
-    # ---- what reports ask
+    # ---- statistics
 
     @property
     def node_count(self) -> int:
-        """As Apache counts: its root has two names."""
+        """The number of nodes as Apache reports it, which counts the root twice."""
         return len(self.nodes) + 1
 
     @property
@@ -524,23 +533,23 @@ class DataTree:
         return sum(map(len, self.ephemerals.values()))
 
     def approximate_data_size(self) -> int:
-        """Characters of all paths and bytes of all data."""
+        """Return the characters of all paths plus the bytes of all data."""
         return self.data_size
 
     def descendant_count(self, path: str) -> int:
-        """Nodes below ``path``, for getAllChildrenNumber. Takes time in proportion to the tree."""
+        """Return the number of nodes below ``path``. It takes time proportional to the size of the tree."""
         if path == "/":
             return len(self.nodes) - 1
         prefix = path + "/"
         return sum([other.startswith(prefix) for other in self.nodes])
 
     def ephemerals_by_session(self) -> dict[int, list[str]]:
-        """Session to the paths it owns, both ascending."""
+        """Return the ephemeral paths by session, with both sorted."""
         return {session: sorted(self.ephemerals[session]) for session in sorted(self.ephemerals)}
 
 
 def _failed_parts(parts: list[Record]) -> list[TxnResult]:
-    """The results of a failed multi's parts, none of which is applied. Some old logs keep parts that are no errors."""
+    """Return the results of a failed multi, which applies no part. In some old logs, not all parts are errors."""
     results: list[TxnResult] = []
     failed = False
     for part in parts:
@@ -553,6 +562,6 @@ def _failed_parts(parts: list[Record]) -> list[TxnResult]:
 
 
 def _skipped(version: int) -> int:
-    """Versions go round in 32 bits, and leave out -1."""
+    """Advance a version by VERSIONS_SKIPPED. It wraps at 32 bits, and skips -1."""
     skipped = (version + VERSIONS_SKIPPED + (1 << 31)) % (1 << 32) - (1 << 31)
     return skipped if skipped != -1 else 0

@@ -1,9 +1,11 @@
-"""The digest of a tree, version 2, by which members notice that their trees differ (DigestCalculator, AdHash).
+"""The tree digest, version 2, with which members detect that their trees differ (DigestCalculator, AdHash).
 
-A node's digest is the CRC-32 of its path, data and persisted Stat. A tree's is the sum of its nodes', so that a change
-costs the nodes it touches and the order of changes does not matter. Apache's sum goes round at 2**64, which no tree of
-fewer than 2**32 nodes reaches. The leader puts the digest that the tree will have into every transaction. Nodes below
-``/zookeeper/`` count nothing, because members keep quota statistics each for itself; the access list is not part of it either.
+A node's digest is the CRC-32 of its path, data and persisted Stat. The tree's digest is the sum over its nodes, so an
+update costs only the changed nodes, and their order does not matter. Apache's sum wraps at 2**64, which a tree of fewer
+than 2**32 nodes cannot reach.
+
+The leader puts the digest of the resulting tree into every transaction. ACLs are not part of the digest. Neither are
+the nodes below ``/zookeeper/``, because each member keeps its own quota statistics.
 """
 
 import zlib
@@ -15,14 +17,14 @@ from quorate.zookeeper.tree.outstanding_changes import ChangeRecord
 
 DIGEST_VERSION: Final = 2
 crc32: Final = zlib.crc32
-"""Compiled code looks up an imported name at each call, but not a Final one."""
+"""A Final alias, because compiled code looks up an imported name on every call."""
 
 _COPIED: Final = 4096
-"""Data up to here is copied to one piece, for a second call costs more."""
+"""Data below this size is copied into one buffer, which is cheaper than a second call of crc32."""
 
 
 def node_digest(path: str, node: DataNode | ChangeRecord) -> int:
-    """The digest of ``node`` as it is now, or as it will be: 0 to 2**32 - 1."""
+    """Return the digest of a node or a change record, from 0 to 2**32 - 1."""
     if path.startswith("/zookeeper/"):
         return 0
     out = BytesWriter()

@@ -1,4 +1,4 @@
-"""A node as it will be once all proposed transactions are applied (ZooKeeperServer.ChangeRecord)."""
+"""The state of a node after all proposed transactions (ZooKeeperServer.ChangeRecord)."""
 
 from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.protocol.acl import Acl
@@ -7,7 +7,7 @@ from quorate.zookeeper.tree.data_node import DataNode
 
 @mypyc_attr(acyclic=True)
 class ChangeRecord:
-    """A node as it will be once the transactions up to ``zxid`` are applied; ``alive`` is False if it is gone then."""
+    """The state of a node after the transactions up to ``zxid``. ``alive`` is False if they delete it."""
 
     __slots__ = (
         "acl",
@@ -40,13 +40,14 @@ class ChangeRecord:
         self.cversion = 0
         self.aversion = 0
         self.children = 0
-        """How many."""
+        """The number of children."""
         self.digest = 0
         self.zxid = zxid
         self.alive = True
 
 
 def change_of(node: DataNode) -> ChangeRecord:
+    """Return a change record with the node's current state."""
     change = ChangeRecord(node.data, node.acl, node.owner, node.czxid, node.ctime)
     change.mzxid = node.mzxid
     change.pzxid = node.pzxid

@@ -9,12 +9,12 @@ from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, Id
 
 _JAVA_INT = re.compile(r"[+-]?[0-9]{1,10}\Z")
 _LONGEST_RANGE: Final = 64
-"""Longer texts are no address range; the bound keeps what the caches hold small."""
+"""The maximum length of an address range. It also keeps the caches small."""
 _HEX_GROUP = re.compile(r"[0-9a-fA-F]{1,4}\Z")
 
 
 def permitted(acl: Acl, perm: int, identities: tuple[Id, ...]) -> bool:
-    """Whether ``acl`` grants any of the bits ``perm`` to a client with these identities. An empty list binds nobody."""
+    """Return whether ``acl`` grants any bit of ``perm`` to these identities. An empty ACL grants everything."""
     if acl is OPEN_ACL or not acl:
         return True
     for identity in identities:
@@ -39,12 +39,13 @@ def permitted(acl: Acl, perm: int, identities: tuple[Id, ...]) -> bool:
 
 
 def is_ip_range(id_: str) -> bool:
+    """Return whether ``id_`` is a valid id of the ip scheme: ``address[/bits]``."""
     return len(id_) <= _LONGEST_RANGE and _range(id_) is not None
 
 
 @lru_cache(maxsize=4096)
 def _range(text: str) -> tuple[int, int, int] | None:
-    """``address[/bits]`` as (width of the family in bits, address shifted right, shift); None if it is none."""
+    """Parse ``address[/bits]`` into (address width in bits, address shifted right, shift), or None if invalid."""
     address, slash, bits = text.partition("/")
     parsed = _address(address)
     if parsed is None:
@@ -62,9 +63,9 @@ def _range(text: str) -> tuple[int, int, int] | None:
 
 @lru_cache(maxsize=4096)
 def _address(text: str) -> tuple[int, int] | None:
-    """An address as (width of the family in bits, value)."""
+    """Parse an address into (width in bits, value), or None if invalid."""
     if ":" in text:
-        # IPv6Address also takes a zone and a dotted tail, which Apache's parser does not
+        # IPv6Address also accepts a zone and a dotted suffix, which Apache's parser does not.
         groups = [group for part in text.split("::") if part for group in part.split(":")]
         if not all(_HEX_GROUP.match(group) for group in groups):
             return None
@@ -91,5 +92,5 @@ def _address_matches(own: str, expression: str) -> bool:
 
 
 def _java_int(text: str) -> int | None:
-    """Integer.parseInt: an optional sign and ASCII digits."""
+    """Parse an optional sign and ASCII digits, as Integer.parseInt does."""
     return int(text) if _JAVA_INT.match(text) else None

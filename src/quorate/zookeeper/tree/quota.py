@@ -1,12 +1,12 @@
 """Quotas: limits on the nodes and bytes below a path (StatsTrack, Quotas, PathTrie, ZooKeeperServer.checkQuota).
 
-The node ``/zookeeper/quota/a/b/zookeeper_limits`` holds the limit on ``/a/b``. The node ``zookeeper_stats`` beside it
-holds the current use; every member updates its own copy as it applies transactions. For a given node, the limit of its
-deepest limited ancestor counts, or its own.
+The node ``/zookeeper/quota/a/b/zookeeper_limits`` holds the limit on ``/a/b``. Its sibling ``zookeeper_stats`` holds
+the current usage, which every member updates locally as it applies transactions. A node is subject to its own limit, or
+else to that of its deepest ancestor that has one.
 
-Text of both nodes: ``count=1,bytes=2`` and, for hard limits, ``count=-1,bytes=-1=;byteHardLimit=2;countHardLimit=1``;
--1 is no limit. Only hard limits are enforced, and only if the server is told to (``enforceQuota``). Any client with the
-permission can write these nodes; a malformed text counts as no limit.
+Both nodes hold text such as ``count=1,bytes=2``, or with hard limits
+``count=-1,bytes=-1=;byteHardLimit=2;countHardLimit=1``; -1 means no limit. Only hard limits are enforced, and only with
+``enforceQuota``. Any client with write permission can change these nodes, and malformed text means no limit.
 """
 
 import re
@@ -24,7 +24,7 @@ _SEPARATORS = re.compile(r"[,;]+")
 
 
 def parse_stats(data: bytes | None) -> dict[str, int]:
-    """The text of a limits or stats node. An empty value reads as -1; pairs that are none are left out."""
+    """Parse the text of a limits or stats node. An empty value becomes -1, and malformed pairs are skipped."""
     if not data:
         return {}
     stats: dict[str, int] = {}
@@ -36,7 +36,7 @@ def parse_stats(data: bytes | None) -> dict[str, int]:
 
 
 def format_stats(stats: dict[str, int]) -> bytes:
-    """The text as Java writes it: count, bytes, then the other keys in order behind a ``=`` that stops old parsers."""
+    """Format the text as Java does: count, bytes, a ``=`` that stops old parsers, and the other keys in order."""
     text = f"count={stats.get('count', -1)},bytes={stats.get('bytes', -1)}"
     others = [f";{key}={stats[key]}" for key in sorted(stats) if key != "count" and key != "bytes"]
     return (text + "=" + "".join(others) if others else text).encode()
@@ -51,24 +51,24 @@ def stats_path(path: str) -> str:
 
 
 def limited_by(path: str) -> str | None:
-    """The path that the limits node ``path`` limits; None if ``path`` is no limits node."""
+    """Return the path that the limits node ``path`` applies to, or None if it is not a limits node."""
     return _subject(path, LIMITS)
 
 
 def measured_by(path: str) -> str | None:
-    """The path that the stats node ``path`` measures; None if ``path`` is no stats node."""
+    """Return the path that the stats node ``path`` measures, or None if it is not a stats node."""
     return _subject(path, STATS)
 
 
 def _subject(path: str, name: str) -> str | None:
     if not path.startswith(_PREFIX) or not path.endswith("/" + name):
         return None
-    # a limit on the root has nothing between: Apache keeps none there
+    # A quota on the root would have an empty path here, and Apache ignores it.
     return path[len(QUOTA_ROOT) : -len(name) - 1] or None
 
 
 def covering(limited: set[str], path: str) -> str | None:
-    """The deepest of the ``limited`` paths that ``path`` is or lies below."""
+    """Return the deepest path in ``limited`` that is ``path`` or one of its ancestors."""
     while path not in limited:
         slash = path.rfind("/")
         if slash <= 0:
@@ -78,7 +78,7 @@ def covering(limited: set[str], path: str) -> str | None:
 
 
 def measure(nodes: dict[str, DataNode], path: str) -> dict[str, int]:
-    """Count and bytes of data of the subtree at ``path``, itself included; zeros if there is none."""
+    """Return the node count and data bytes of the subtree at ``path``, including its root; zeros if it is absent."""
     count = size = 0
     waiting = [path]
     while waiting:
@@ -94,9 +94,9 @@ def measure(nodes: dict[str, DataNode], path: str) -> dict[str, int]:
 
 
 def exceeds(nodes: dict[str, DataNode], limited: set[str], path: str, bytes_diff: int, count_diff: int) -> bool:
-    """Whether a change of so many bytes and nodes at ``path`` breaks a hard limit, going by what ``tree`` has applied.
+    """Return whether a change at ``path`` would exceed a hard limit, based on the applied ``nodes``.
 
-    A create counts 1 and the bytes of its data, a setData 0 and the difference.
+    A create adds one node and the bytes of its data. A setData adds no node, and the difference in bytes.
     """
     if not limited:
         return False

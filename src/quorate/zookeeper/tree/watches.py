@@ -1,14 +1,15 @@
-"""Watches: which clients hear of which change, once or again and again (WatchManager, DataTree).
+"""The server's one-time and persistent watches (WatchManager, DataTree).
 
-Data watches (getData, exists) fire on the creation, change and deletion of a node. Child watches (getChildren) fire on
-its deletion and on changes of its children. Both fire once. Persistent watches fire on all of these and stay. Recursive
-watches also fire for everything below their node, but never for changes of children.
+Data watches (getData, exists) fire when a node is created, changed or deleted. Child watches (getChildren) fire when a
+node is deleted or its list of children changes. Both fire once. Persistent watches fire on all these events, and stay.
+Recursive watches also fire for all descendants, but never for changes of a child list.
 
-A watcher that an event reaches in several ways gets it once. A watcher that may not read the node does not get the
-event (CVE-2024-23944); its watch is spent all the same.
+A watcher gets an event once, even if several of its watches match. A watcher without read permission on the node does
+not get the event (CVE-2024-23944), but its one-time watch is still consumed.
 
-One event is one frame, built once and handed to all its watchers. The frame's header carries the zxid of the change, as
-ZooKeeper 3.9's does. Watchers are told in the order in which they set their watches on the node, then those above it.
+Each event is encoded once, and the frame is shared by all its watchers. As in ZooKeeper 3.9, its header carries the
+zxid of the change. The node's own watchers are notified in the order in which they set their watches, followed by those
+of its ancestors.
 """
 
 from collections.abc import Mapping
@@ -21,15 +22,15 @@ from quorate.zookeeper.protocol.constants import NOTIFICATION_XID, READ, Event, 
 from quorate.zookeeper.tree.permissions import permitted
 
 _FRAME: Final = Struct(">iiqiiii")
-"""frame length; xid, zxid, error; event type, state, length of the path"""
+"""The frame length, the ReplyHeader (xid, zxid, error), the event type, the state, and the length of the path."""
 _SYNC_CONNECTED: Final = int(KeeperState.SYNC_CONNECTED)
 _DELETED: Final = int(Event.DELETED)
 _CHILDREN_CHANGED: Final = int(Event.CHILDREN_CHANGED)
 
 NO_ZXID: Final = -1
-"""In the header of events that tell of the past: those that setWatches makes."""
+"""The zxid in the header of the events that setWatches triggers for past changes."""
 
-# how a watcher watches a path, as bits of one number
+# The modes in which a watcher watches a path, as a bit mask.
 _ONCE: Final = 1
 _PERSISTENT: Final = 2
 _RECURSIVE: Final = 4
@@ -44,26 +45,26 @@ _MODES: Final = {
 
 
 class Watcher(Protocol):
-    """A client's connection, told apart from others by identity."""
+    """A client connection. Watchers are compared by identity."""
 
     session: int
     identities: tuple[Id, ...]
 
     def notify(self, frame: bytes) -> None:
-        """Queue the frame for the client. It is shared; the call may remove watches but must not change the tree."""
+        """Queue a shared frame for the client. The call may remove watches, but must not change the tree."""
 
     def __hash__(self) -> int: ...
 
 
 def event_frame(path: str, event: int, zxid: int) -> bytes:
-    """A notification as it goes to the client: ReplyHeader and WatcherEvent, with the frame's length before them."""
+    """Encode a notification: the frame length, the ReplyHeader and the WatcherEvent."""
     raw = path.encode()
     size = len(raw)
     return _FRAME.pack(28 + size, NOTIFICATION_XID, zxid, 0, event, _SYNC_CONNECTED, size) + raw
 
 
 class WatchTable:
-    """Watches of one kind: by path (watcher to mode, in the order they were set) and, for each watcher, its paths."""
+    """The watches of one kind, indexed by path (watcher to mode, in insertion order) and by watcher."""
 
     __slots__ = ("paths", "watchers")
 
@@ -72,7 +73,7 @@ class WatchTable:
         self.paths: dict[Watcher, dict[str, None]] = {}
 
     def add(self, path: str, watcher: Watcher, mode: int) -> int:
-        """The mode before: 0 if the watcher did not watch the path."""
+        """Add a watch. Return the previous mode, which is 0 if the watcher did not watch the path."""
         watchers = self.watchers.get(path)
         if watchers is None:
             self.watchers[path] = {watcher: mode}
@@ -93,7 +94,7 @@ class WatchTable:
         return 0 if watchers is None else watchers.get(watcher, 0)
 
     def drop(self, path: str, watcher: Watcher, mode: int) -> int:
-        """Take the bits of ``mode`` from a watch; the bits that were there."""
+        """Clear the bits of ``mode`` in a watch. Return those of them that were set."""
         before = self.mode(path, watcher)
         if before & mode:
             after = before & ~mode
@@ -108,7 +109,7 @@ class WatchTable:
         return before & mode
 
     def fire(self, path: str) -> dict[Watcher, int]:
-        """The watchers of a path; those that watch once no longer do. The caller may change the dict."""
+        """Return the watchers of a path, and remove its one-time watches. The caller may modify the dict."""
         watchers = self.watchers.pop(path, None)
         if watchers is None:
             return {}
@@ -123,7 +124,7 @@ class WatchTable:
         return watchers
 
     def remove_watcher(self, watcher: Watcher) -> int:
-        """Drop all watches of a watcher; how many of them were recursive."""
+        """Remove all watches of a watcher. Return the number of recursive ones."""
         recursive = 0
         for path in self.paths.pop(watcher, ()):
             watchers = self.watchers[path]
@@ -146,8 +147,8 @@ class WatchTable:
 class WatchManager:
     """All watches on one member's tree.
 
-    ``data_watchers`` and ``child_watchers`` (path to watchers) and ``recursive`` (how many recursive watches there are)
-    are for whoever wants to know without a call that a change interests nobody.
+    ``data_watchers`` and ``child_watchers`` (the watchers by path) and ``recursive`` (the number of recursive watches)
+    let the tree skip an unwatched change without a call.
     """
 
     __slots__ = ("_child", "_data", "child_watchers", "data_watchers", "fired", "recursive")
@@ -159,16 +160,16 @@ class WatchManager:
         self.child_watchers = self._child.watchers
         self.recursive = 0
         self.fired: Mapping[int, Histogram] = {}
-        """By the event: where to record how many watchers are told of it."""
+        """The histograms that record the number of watchers per event, by event type."""
 
     # ---- setting and removing
 
     def add_data(self, path: str, watcher: Watcher) -> None:
-        """For getData and exists; the node need not exist."""
+        """Add a data watch, for getData and exists. The node need not exist."""
         self._data.add(path, watcher, _ONCE)
 
     def add_child(self, path: str, watcher: Watcher) -> None:
-        """For getChildren."""
+        """Add a child watch, for getChildren."""
         self._child.add(path, watcher, _ONCE)
 
     def add_persistent(self, path: str, watcher: Watcher) -> None:
@@ -180,14 +181,14 @@ class WatchManager:
             self.recursive += 1
 
     def contains(self, path: str, type_: int, watcher: Watcher) -> bool:
-        """Whether the watcher has a watch of ``type_`` (a WatcherType) on the path."""
+        """Return whether the watcher has a watch of ``type_`` (a WatcherType) on the path."""
         mode = _MODES.get(type_, 0)
         return (type_ != WatcherType.CHILDREN and self._data.mode(path, watcher) & mode != 0) or (
             type_ in (WatcherType.CHILDREN, WatcherType.ANY) and self._child.mode(path, watcher) & mode != 0
         )
 
     def remove(self, path: str, type_: int, watcher: Watcher) -> bool:
-        """Remove the watcher's watches of ``type_`` (a WatcherType) on the path; False if it has none."""
+        """Remove the watcher's watches of ``type_`` (a WatcherType) on the path. Return False if it has none."""
         mode = _MODES.get(type_, 0)
         removed = 0
         if type_ != WatcherType.CHILDREN:
@@ -199,17 +200,14 @@ class WatchManager:
         return removed != 0
 
     def remove_watcher(self, watcher: Watcher) -> None:
-        """The watcher is gone, and all its watches with it. Takes time in proportion to their number."""
+        """Remove all watches of a watcher, in time proportional to their number."""
         self.recursive -= self._data.remove_watcher(watcher)
         self._child.remove_watcher(watcher)
 
     # ---- firing
 
     def trigger(self, path: str, event: int, zxid: int, acl: Acl) -> None:
-        """Send ``event`` at ``path`` to the watchers that it concerns.
-
-        ``acl`` is the node's access list; for a deleted node, the last one.
-        """
+        """Send ``event`` at ``path`` to its watchers. ``acl`` is the node's ACL, or its last ACL if it was deleted."""
         if event == _CHILDREN_CHANGED:
             recipients = self._child.fire(path)
         else:
@@ -244,21 +242,21 @@ class WatchManager:
     # ---- reports
 
     def count(self) -> int:
-        """All watches; a persistent one counts as a data and a child watch, as in Apache."""
+        """Return the number of watches. As in Apache, a persistent watch counts as both a data and a child watch."""
         return self._data.count() + self._child.count()
 
     def summary(self) -> tuple[int, int, int]:
-        """Of the data watches: watchers, paths, watches."""
+        """Return the numbers of watchers, paths and watches, counting only data watches."""
         return len(self._data.paths), len(self.data_watchers), self._data.count()
 
     def by_session(self) -> dict[int, list[str]]:
-        """Data watches: session to paths, both ascending."""
+        """Return the paths with data watches by session, with both sorted."""
         sessions: dict[int, list[str]] = {}
         for watcher, paths in self._data.paths.items():
             sessions.setdefault(watcher.session, []).extend(paths)
         return {session: sorted(sessions[session]) for session in sorted(sessions)}
 
     def by_path(self) -> dict[str, list[int]]:
-        """Data watches: path to sessions, both ascending."""
+        """Return the sessions with data watches by path, with both sorted."""
         data = self.data_watchers
         return {path: sorted([watcher.session for watcher in data[path]]) for path in sorted(data)}

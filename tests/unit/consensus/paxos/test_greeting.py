@@ -63,9 +63,9 @@ def test_while_the_key_is_changed_members_take_both(mine: Sequence[bytes], their
 @pytest.mark.parametrize(
     ("mine", "theirs", "says", "hears"),
     [
-        (KEY, OTHER, "member 1 does not have this member's cluster key", "another cluster key than this member"),
+        (KEY, OTHER, "member 1 does not have this member's cluster key", "a different cluster key"),
         (KEY, b"", "member 1 does not have this member's cluster key", "a cluster key, and this member has none"),
-        (b"", KEY, "member 1 has a cluster key, and this one has none", "another cluster key than this member"),
+        (b"", KEY, "member 1 has a cluster key, and this one has none", "a different cluster key"),
     ],
 )
 def test_with_different_keys_both_are_told_and_neither_is_satisfied(
@@ -84,7 +84,7 @@ def test_the_one_that_is_dialled_takes_no_wrong_proof() -> None:
     one, two = dialling(keys=(OTHER, KEY)), dialled()
     with pytest.raises(HandshakeError, match="member 2 does not have") as refused:
         two.feed(one.feed(two.feed(one.begin())))
-    with pytest.raises(HandshakeError, match="member 1 refuses this member"):
+    with pytest.raises(HandshakeError, match="member 1 rejects this member"):
         one.feed(refused.value.response)
     assert not one.done
 
@@ -111,7 +111,7 @@ def test_a_proof_is_worth_nothing_from_the_other_end_or_on_another_connection() 
 def test_a_proof_is_worth_nothing_to_another_member() -> None:
     """Somebody between member 2, which dials member 1, and member 3."""
     one, three = dialling(sid=2, to=1), dialled(sid=3)
-    with pytest.raises(HandshakeError, match="looks for member 1; this is 3"):
+    with pytest.raises(HandshakeError, match="wants to reach member 1, but this is member 3"):
         three.feed(one.begin())
 
 
@@ -119,10 +119,10 @@ def test_a_proof_is_worth_nothing_to_another_member() -> None:
     ("greeting", "why"),
     [
         (dialling(cluster=8).begin(), "member 2 belongs to cluster 0x8, this one to 0x7"),
-        (dialling(to=4).begin(), "looks for member 4"),
-        (dialling(sid=1).begin(), "member 1 looks for member 1; this is 1"),
+        (dialling(to=4).begin(), "wants to reach member 4"),
+        (dialling(sid=1).begin(), "member 1 wants to reach member 1, but this is member 1"),
         (b"GET / HTTP/1.1\r\n", "greets with b'GET '"),
-        (b"QPAX\0\1" + bytes(12), "speaks version 1 of the members' protocol; this member speaks 2"),
+        (b"QPAX\0\1" + bytes(12), "uses version 1 of the member protocol, expected 2"),
     ],
 )
 def test_strangers_are_told_apart(greeting: bytes, why: str) -> None:

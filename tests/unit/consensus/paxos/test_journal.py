@@ -211,7 +211,7 @@ def test_a_bit_that_flips_in_an_acknowledged_record_is_corruption_and_named() ->
         byte = files.disk.read(path_of(1), offset, 1)[0]
         files.change(offset, bytes([byte ^ 0x10]))
         with pytest.raises(
-            CorruptionError, match=r"^data/journal/00000001: offset \d+: a record that does not check out"
+            CorruptionError, match=r"^data/journal/00000001: offset \d+: the record is invalid"
         ):
             files.recover()
         files.change(offset, bytes([byte]))
@@ -245,7 +245,7 @@ def test_what_is_no_journal_and_what_is_missing_is_told() -> None:
     files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
     assert len(files.disk.list(FOLDER)) == 5
     files.files.file(path_of(1)).write(0, b"something")
-    with pytest.raises(UsageError, match="data/journal/00000001 is no journal"):
+    with pytest.raises(UsageError, match="data/journal/00000001 is not a journal"):
         files.recover()
     files = Files()
     files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
@@ -253,7 +253,7 @@ def test_what_is_no_journal_and_what_is_missing_is_told() -> None:
     files.disk.submit([Remove(path_of(2))], told.append)
     while not told:
         files.scheduler.step()
-    with pytest.raises(CorruptionError, match=r"data/journal/00000003: offset 0: segment 2 before it is missing"):
+    with pytest.raises(CorruptionError, match=r"data/journal/00000003: offset 0: the preceding segment 2 is missing"):
         files.recover()
 
 

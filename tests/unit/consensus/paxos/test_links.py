@@ -212,9 +212,9 @@ def test_members_with_different_keys_stay_apart_and_both_say_so_now_and_then(cap
     told = [record.getMessage() for record in caplog.records]
     assert sorted(words.partition(": member ")[2] for words in told) == [
         "1 does not have this member's cluster key",
-        "1 refuses this member: it has another cluster key than this member",
+        "1 rejects this member: it has a different cluster key",
         "2 does not have this member's cluster key",
-        "2 refuses this member: it has another cluster key than this member",
+        "2 rejects this member: it has a different cluster key",
     ], "each as the one that dials and as the one that is dialled"
 
 

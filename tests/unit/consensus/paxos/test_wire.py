@@ -99,7 +99,7 @@ def test_members_are_packed_in_order_and_bounded() -> None:
         pack([PaxosMember(sid, {}) for sid in range(1, 41)])
     with pytest.raises(UsageError, match="member 1: its addresses take 2005 bytes"):
         pack([PaxosMember(1, {"peer": "x" * 2000})])
-    with pytest.raises(RemoteProtocolError, match=r"a list of 2 members, numbered \[1, 1\]"):
+    with pytest.raises(RemoteProtocolError, match=r"invalid member list: 2 members with sids \[1, 1\]"):
         unpack(struct.pack(">HHHHH", 2, 1, 0, 1, 0))
 
 
