@@ -38,7 +38,7 @@ async def connect(registry: Registry, ensemble: Ensemble) -> Client:
 async def until(client: Client, path: str, fits: Callable[[Any], bool]) -> Any:
     """What ``path`` holds once it fits; None stands for no node."""
     while True:
-        reply = await call(client.ask, requests.get_data(path))
+        reply = await call(client.send, requests.get_data(path))
         found = json.loads(reply.value[0]) if reply.code == 0 else None
         if fits(found):
             return found
@@ -78,8 +78,8 @@ def test_instances_of_curators_clients_are_in_the_catalogue(ensemble: Ensemble) 
         client = await connect(one, ensemble)
         data = json.dumps(THEIR_NODE).encode()
         for path in ("/services", "/services/db"):
-            assert (await call(client.ask, requests.create(path, container=True))).code in (0, Code.NODE_EXISTS)
-        assert (await call(client.ask, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
+            assert (await call(client.send, requests.create(path, container=True))).code in (0, Code.NODE_EXISTS)
+        assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
         (found,) = two.catalog.instances("db")
         assert (found.key, found.address, found.port, found.health) == (THEIR_KEY, "10.0.0.7", 5432, PASSING)
@@ -87,7 +87,7 @@ def test_instances_of_curators_clients_are_in_the_catalogue(ensemble: Ensemble) 
 
         # a client that reconnects makes its node again: nobody sees that
         again = requests.create("/services/db/d1", data, ephemeral=True)
-        await asyncio.gather(call(client.ask, requests.delete("/services/db/d1")), call(client.ask, again))
+        await asyncio.gather(call(client.send, requests.delete("/services/db/d1")), call(client.send, again))
         await fresh(two)
         assert two.catalog.index_of("db") == index
 
@@ -103,14 +103,14 @@ def test_instances_of_curators_clients_are_in_the_catalogue(ensemble: Ensemble) 
 def test_others_can_remove_them(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        await call(client.ask, requests.create("/services", container=True))
-        await call(client.ask, requests.create("/services/db", container=True))
+        await call(client.send, requests.create("/services", container=True))
+        await call(client.send, requests.create("/services/db", container=True))
         data = json.dumps(THEIR_NODE).encode()
-        assert (await call(client.ask, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
+        assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
         assert await call(two.deregister, THEIR_KEY) == ""
         assert two.catalog.instances("db") == ()
-        assert (await call(client.ask, requests.exists("/services/db/d1"))).value is None
+        assert (await call(client.send, requests.exists("/services/db/d1"))).value is None
         client.stop()
 
     run(ensemble, main, "/services")
@@ -123,7 +123,7 @@ def test_a_member_that_lags_behind_does_no_harm_to_theirs(ensemble: Ensemble) ->
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
         await until(client, "/services/web/w1", bool)
-        assert (await call(client.ask, requests.exists("/services/web/w1"))).value.version > 0
+        assert (await call(client.send, requests.exists("/services/web/w1"))).value.version > 0
         client.stop()
 
     run(ensemble, main, "/services")
@@ -135,9 +135,9 @@ def test_an_id_that_both_have_is_one_instance(ensemble: Ensemble) -> None:
         assert await call(one.register, WEB) == ""
         await until(client, "/services/web/w1", bool)
         theirs = json.dumps({**THEIR_NODE, "name": "web", "id": "w1"}).encode()
-        await call(client.ask, requests.delete("/services/web/w1"))
-        while (await call(client.ask, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
-            await call(client.ask, requests.delete("/services/web/w1"))
+        await call(client.send, requests.delete("/services/web/w1"))
+        while (await call(client.send, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
+            await call(client.send, requests.delete("/services/web/w1"))
         await fresh(two)
         assert [instance.source for instance in two.catalog.instances("web")] == ["consul"]
         assert await call(one.deregister, WEB.key) == ""

@@ -134,8 +134,8 @@ def test_our_own_client_logs_in(ensemble: Ensemble, connect: Connect) -> None:
         found: list[object] = [(await events.get()).state]
         if client.ready:
             answer: asyncio.Future[Reply] = loop.create_future()
-            client.ask(requests.sync("/ours"), lambda reply: None)
-            client.ask(requests.get_data("/ours"), answer.set_result)
+            client.send(requests.sync("/ours"), lambda reply: None)
+            client.send(requests.get_data("/ours"), answer.set_result)
             found.append((await answer).value[0])
         client.stop()
         while (await events.get()).state != KeeperState.CLOSED:

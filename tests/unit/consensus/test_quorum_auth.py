@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from quorate.common.disk import File
-from quorate.consensus.zab.limits import Lobby
+from quorate.consensus.zab.limits import ConnectionLimiter
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.errors import RemoteProtocolError
 
@@ -110,7 +110,7 @@ def test_a_server_that_does_not_know_the_password_is_left() -> None:
 
 
 def test_a_flood_from_one_address_drops_its_own_oldest() -> None:
-    lobby = Lobby(3)
+    lobby = ConnectionLimiter(3)
     member = Line()
     lobby.enter(member, "10.0.0.2")
     flood = [Line() for _ in range(10)]
@@ -121,4 +121,4 @@ def test_a_flood_from_one_address_drops_its_own_oldest() -> None:
     for line in flood:
         lobby.leave(line, "10.0.0.1")
     lobby.leave(member, "10.0.0.2")
-    assert not lobby._callers
+    assert not lobby._connections

@@ -42,7 +42,7 @@ def test_a_batch_of_which_some_was_sent_is_not_sent_again() -> None:
     sent: list[Any] = []
 
     class Full:
-        def request(self, request: Any, done: Any) -> None:
+        def send(self, request: Any, done: Any) -> None:
             if len(sent) % 2:
                 sent.append(None)
                 raise UnsentError("many requests wait for their replies")

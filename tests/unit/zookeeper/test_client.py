@@ -92,7 +92,7 @@ def test_after_an_expired_session_comes_another() -> None:
     core.opened(0)
     assert decode_connect_request(core.out[0][4:]).session == 7
     core.received(encode_expired_response(False), 0)
-    assert core.over
+    assert core.must_close
     assert core.events[-1] == WatchedEvent(Event.NONE, KeeperState.EXPIRED)
     core.closed()
     core.opened(0)
@@ -139,10 +139,10 @@ def test_a_process_that_stood_still_reads_before_it_gives_a_server_up() -> None:
     timeout = core.timeout_ms * MILLISECOND
     core.tick(0)
     core.tick(2 * timeout)
-    still_open = not core.over
+    still_open = not core.must_close
     core.received(struct.pack(">iiqi", 16, PING_XID, 1, 0), 2 * timeout)
     ticks = [2 * timeout]
-    while not core.over:
+    while not core.must_close:
         ticks.append(core.tick(ticks[-1]))
     assert still_open
     assert ticks[-1] == 2 * timeout + timeout * 2 // 3, "a silent server is given up in time"

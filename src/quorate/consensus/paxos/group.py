@@ -228,10 +228,10 @@ class Group:
             self._end_reconfiguration(
                 LocalProtocolError("this member is no longer the leader; the outcome of the change is unknown")
             )
-        handing = self._pending_hand_over
-        if handing is not None and (role.ready or role.leader not in (0, self.peer.settings.sid)):
+        pending = self._pending_hand_over
+        if pending is not None and (role.ready or role.leader not in (0, self.peer.settings.sid)):
             self._pending_hand_over = None
-            sid, callback = handing
+            sid, callback = pending
             callback(QuorateError(f"member {sid} did not take over") if role.ready else None)
         self.service.role_changed(role.leader, self.leading)
         self._owner.role_changed()

@@ -13,7 +13,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Listener, Timer
 from quorate.common.jute import INT
-from quorate.consensus.zab.limits import NAMED_MAX, UNNAMED_MAX, Lobby
+from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.messages import Message, Notification
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import (
@@ -68,9 +68,9 @@ class ElectionLinks:
         self.addresses = addresses
         self.received = received
         self.sasl = sasl
-        self.unnamed = Lobby(UNNAMED_MAX)
+        self.unidentified = ConnectionLimiter(UNIDENTIFIED_MAX)
         """The incoming connections that have not identified and authenticated yet."""
-        self.strangers = Lobby(NAMED_MAX)
+        self.unlisted = ConnectionLimiter(IDENTIFIED_MAX)
         """The incoming connections from peers that are not in the configuration."""
         self._report = reachable
         self._links: dict[int, _ElectionLink] = {}
@@ -174,8 +174,8 @@ class _ElectionLink(BaseHandler):
         "_admitted",
         "_buffer",
         "_connection",
+        "_limiter",
         "_links",
-        "_lobby",
         "_login",
         "_sid",
         "_timer",
@@ -191,7 +191,7 @@ class _ElectionLink(BaseHandler):
         self._timer: Timer | None = None
         self._login: IncomingLogin | OutgoingLogin | None = None
         """The incoming or outgoing login, while it is in progress."""
-        self._lobby: Lobby | None = None
+        self._limiter: ConnectionLimiter | None = None
         self._admitted = False
         """True once the initial message and the login are complete."""
         self.dialled = dialled
@@ -206,7 +206,7 @@ class _ElectionLink(BaseHandler):
         self.since = links.env.now()
         links.opened(self)
         if self.dialled is None:
-            self._enter(links.unnamed)
+            self._enter(links.unidentified)
             self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
             return
         host, port = links.addresses[links.sid]
@@ -290,7 +290,7 @@ class _ElectionLink(BaseHandler):
         if self._login.needed:
             self._connection.abort()
             return
-        self._buffer = self._login.without()
+        self._buffer = self._login.skip()
         self._admit()
 
     def _admit(self) -> bool:
@@ -313,21 +313,21 @@ class _ElectionLink(BaseHandler):
         elif sid in links.addresses:
             self._leave()
         else:
-            self._enter(links.strangers)
+            self._enter(links.unlisted)
         self.peer = sid
         links.established(sid, self)
         return True
 
-    def _enter(self, lobby: Lobby) -> None:
+    def _enter(self, limiter: ConnectionLimiter) -> None:
         self._leave()
         assert self._connection is not None
-        self._lobby = lobby
-        lobby.enter(self, self._connection.peer[0])
+        self._limiter = limiter
+        limiter.enter(self, self._connection.peer[0])
 
     def _leave(self) -> None:
-        if self._lobby is not None and self._connection is not None:
-            self._lobby.leave(self, self._connection.peer[0])
-            self._lobby = None
+        if self._limiter is not None and self._connection is not None:
+            self._limiter.leave(self, self._connection.peer[0])
+            self._limiter = None
 
     def closed(self, reason: str) -> None:
         if self._timer is not None:

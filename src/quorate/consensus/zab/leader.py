@@ -251,7 +251,7 @@ class Leader:
         history = self._replica.history
         # Establishing the epoch will commit the whole initial history.
         committed = history.committed if self.established else self._initial_last
-        start = self._opening(learner, committed)
+        start = self._send_sync_start(learner, committed)
         entries = history.after(start)
         if learner.observer:
             entries = [entry for entry in entries if entry.zxid <= committed]
@@ -263,7 +263,7 @@ class Leader:
         send(learner.link, NewLeader(first_zxid(self.epoch), self._settings.config))
         learner.phase = SyncPhase.SYNCING
 
-    def _opening(self, learner: LearnerState, committed: int) -> int:
+    def _send_sync_start(self, learner: LearnerState, committed: int) -> int:
         """Send DIFF, TRUNC or SNAP. Return the zxid after which the learner needs proposals.
 
         - DIFF: the learner's last zxid is in our history, or is counter 0 of an epoch whose initial history is a prefix
@@ -277,7 +277,7 @@ class Leader:
         theirs = learner.last_zxid
         if theirs >= history.base:
             shared = history.before(theirs + 1)
-            if shared == theirs or self._begins(theirs):
+            if shared == theirs or self._is_epoch_start(theirs):
                 send(learner.link, Diff(committed))
                 return theirs
             if theirs & LAST_COUNTER and (epoch_of(shared) == epoch_of(theirs) or shared == history.last):
@@ -286,7 +286,7 @@ class Leader:
         send(learner.link, Snap(history.committed))
         return history.committed
 
-    def _begins(self, zxid: int) -> bool:
+    def _is_epoch_start(self, zxid: int) -> bool:
         """Return whether ``zxid`` is counter 0 of an epoch whose initial history is a prefix of ours."""
         epoch = epoch_of(zxid)
         if zxid & LAST_COUNTER:

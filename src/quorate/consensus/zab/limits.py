@@ -2,19 +2,19 @@
 
 from typing import Final, Protocol
 
-UNNAMED_MAX: Final = 8
+UNIDENTIFIED_MAX: Final = 8
 """The limit for connections that have not identified themselves. A member does so immediately."""
-NAMED_MAX: Final = 64
+IDENTIFIED_MAX: Final = 64
 """The limit for identified connections. Several observers may share an address."""
 
 
-class Caller(Protocol):
+class IncomingConnection(Protocol):
     """An incoming connection that can be evicted."""
 
     def abort(self) -> None: ...
 
 
-class Lobby:
+class ConnectionLimiter:
     """Connections by address. Above the limit, the oldest connection of that address is closed.
 
     A real member identifies itself before it becomes the oldest.
@@ -22,19 +22,19 @@ class Lobby:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._callers: dict[str, dict[Caller, None]] = {}
+        self._connections: dict[str, dict[IncomingConnection, None]] = {}
 
-    def enter(self, caller: Caller, host: str) -> None:
-        callers = self._callers.setdefault(host, {})
-        callers[caller] = None
-        if len(callers) > self._limit:
-            oldest = next(iter(callers))
-            del callers[oldest]
+    def enter(self, connection: IncomingConnection, host: str) -> None:
+        connections = self._connections.setdefault(host, {})
+        connections[connection] = None
+        if len(connections) > self._limit:
+            oldest = next(iter(connections))
+            del connections[oldest]
             oldest.abort()
 
-    def leave(self, caller: Caller, host: str) -> None:
-        callers = self._callers.get(host)
-        if callers is not None:
-            callers.pop(caller, None)
-            if not callers:
-                del self._callers[host]
+    def leave(self, connection: IncomingConnection, host: str) -> None:
+        connections = self._connections.get(host)
+        if connections is not None:
+            connections.pop(connection, None)
+            if not connections:
+                del self._connections[host]

@@ -58,7 +58,7 @@ class IncomingLogin:
         self._buffer += data
         if not self._begun:
             if not _START.startswith(self._buffer[: len(_START)]):
-                return self.without()
+                return self.skip()
             self._begun = len(self._buffer) >= len(_START)
         while (packet := _packet(self._buffer)) is not None:
             _, token, self._buffer = packet
@@ -80,7 +80,7 @@ class IncomingLogin:
         """Whether the login must complete, because it is required or the peer has started it."""
         return self._sasl.required or self._begun
 
-    def without(self) -> bytes:
+    def skip(self) -> bytes:
         """Skip the login, and return the bytes received so far. Raises RemoteProtocolError if the login is needed."""
         if self.needed:
             raise RemoteProtocolError(

@@ -12,7 +12,7 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
-from quorate.consensus.zab.limits import NAMED_MAX, UNNAMED_MAX, Lobby
+from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.messages import Message, Packet, Snap
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
@@ -73,9 +73,9 @@ class QuorumLinks:
         """Create the links. ``max_data`` limits the data bytes of one packet, and ``sasl`` is None without SASL."""
         self.env = env
         self.sasl = sasl
-        self.unnamed = Lobby(UNNAMED_MAX)
+        self.unidentified = ConnectionLimiter(UNIDENTIFIED_MAX)
         """The incoming connections that have not sent a packet yet."""
-        self.learners = Lobby(NAMED_MAX)
+        self.learners = ConnectionLimiter(IDENTIFIED_MAX)
         self.events = events
         self.snapshot_parser = snapshot_parser
         self.max_data = max_data
@@ -132,8 +132,8 @@ class QuorumLink:
         "_decoder",
         "_dial",
         "_known",
+        "_limiter",
         "_links",
-        "_lobby",
         "_login",
         "_stream",
         "_timer",
@@ -155,7 +155,7 @@ class QuorumLink:
         buffered.
         """
         self._connection: Connection | None = None
-        self._lobby: Lobby | None = None
+        self._limiter: ConnectionLimiter | None = None
         self._login: IncomingLogin | OutgoingLogin | None = None
         """The incoming or outgoing login, while it is in progress."""
         self._timer: Timer | None = None
@@ -209,7 +209,7 @@ class QuorumLink:
         self.address = connection.peer
         self.established_ms = links.env.wall_ms()
         if not self._dial:
-            self._enter(links.unnamed)
+            self._enter(links.unidentified)
         sasl = links.sasl
         if sasl is not None and not self._dial:
             self._login = IncomingLogin(sasl, links.env.random)
@@ -256,15 +256,15 @@ class QuorumLink:
                 raise RemoteProtocolError(f"first packet of more than {FIRST_PACKET_MAX} bytes, expected FOLLOWERINFO")
             self._links.make_room()
 
-    def _enter(self, lobby: Lobby) -> None:
+    def _enter(self, limiter: ConnectionLimiter) -> None:
         self._leave()
-        self._lobby = lobby
-        lobby.enter(self, self.address[0])
+        self._limiter = limiter
+        limiter.enter(self, self.address[0])
 
     def _leave(self) -> None:
-        if self._lobby is not None:
-            self._lobby.leave(self, self.address[0])
-            self._lobby = None
+        if self._limiter is not None:
+            self._limiter.leave(self, self.address[0])
+            self._limiter = None
 
     def send(self, messages: list[Message]) -> None:
         connection = self._connection

@@ -74,7 +74,7 @@ class Ensemble:
 
     def follow(self, root: str, listener: Callable[[list[ChildData], bool], None]) -> None:
         """Add a ``TreeCache`` for ``root`` that reports to ``listener``. Call this before ``start``."""
-        self._caches.append(TreeCache(root, self.client.ask, self._env.call_soon, listener, root == self._own))
+        self._caches.append(TreeCache(root, self.client.send, self._env.call_soon, listener, root == self._own))
 
     def start(self) -> None:
         """Start connecting."""
@@ -118,8 +118,8 @@ class Ensemble:
         return requests.create(path, data, self._acl if own else OPEN_ACL, ephemeral=ephemeral, container=container)
 
     def submit(self, request: Request, done: Done) -> None:
-        """Send a request. Raises Unsent."""
-        self.client.ask(request, done)
+        """Send a request. Raises UnsentError."""
+        self.client.send(request, done)
 
     def behind(self, path: str) -> bool:
         """Return whether a watch event for ``path`` is not yet reflected in the caches. ``after`` waits for it."""
@@ -180,7 +180,7 @@ class Ensemble:
 
         try:
             # ZooKeeper commits a multi even if it changes nothing or fails.
-            self.client.ask(requests.multi([requests.check("/")]) if quorum else requests.sync("/"), synced)
+            self.client.send(requests.multi([requests.check("/")]) if quorum else requests.sync("/"), synced)
         except UnsentError:
             self._syncing = False
             fresh(False)

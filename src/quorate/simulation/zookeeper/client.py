@@ -62,7 +62,7 @@ class ZooKeeperClient(client.Client):
     def submit(self, name: str, key: str | None, value: Mapping[str, Any]) -> Operation:
         """Send a request and record its invocation. The client must be connected."""
         operation = self.history.invoke(self.name, name, key, value)
-        self.ask(requests.request(name, key, value), partial(self._replied, operation))
+        self.send(requests.request(name, key, value), partial(self._replied, operation))
         return operation
 
     def run_in_process(self, call: Callable[[], None]) -> None:

@@ -35,7 +35,7 @@ class _Batch:
     def send(self, client: Client) -> None:
         try:
             for request in self.requests:
-                client.ask(request, self._replied)
+                client.send(request, self._replied)
                 self.begun = True
         except UnsentError as error:
             self.unsent = error

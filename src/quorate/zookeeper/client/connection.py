@@ -129,13 +129,13 @@ class Client(BaseHandler):
         if session.out:
             connection.write(b"".join(session.out))
             session.out.clear()
-        if session.over:
+        if session.must_close:
             connection.abort()
 
     def _tick(self) -> None:
         due = self.session.tick(self._environment.now())
         self._flush()
-        self._timer = None if self.session.over else self._environment.call_at(due, self._tick)
+        self._timer = None if self.session.must_close else self._environment.call_at(due, self._tick)
 
     # ---- quorate.common.environment.Handler
 

@@ -73,7 +73,7 @@ class ClientSession:
         max_buffer: int = MAX_BUFFER,
     ) -> None:
         self.out: list[bytes] = []
-        self.over = False
+        self.must_close = False
         """True if the connection is unusable and must be closed."""
         self.xid = 0
         """The xid of the latest request."""
@@ -112,7 +112,7 @@ class ClientSession:
     @property
     def ready(self) -> bool:
         """Whether requests can be sent."""
-        return self._established and self.id != 0 and not self._closing and not self.over
+        return self._established and self.id != 0 and not self._closing and not self.must_close
 
     @property
     def outstanding(self) -> int:
@@ -146,7 +146,7 @@ class ClientSession:
 
     def opened(self, now: int) -> None:
         """Start the handshake on a new connection."""
-        self.over = False
+        self.must_close = False
         self._buffer = b""
         self._heard = self._due = now
         self._grace_tick = False
@@ -163,7 +163,7 @@ class ClientSession:
         due = self._heard + read_timeout
         if now >= due:
             if self._grace_tick or now - self._due < _LATE:
-                self.over = True
+                self.must_close = True
                 return now
             # Data that the server sent during the pause may still be unread.
             self._grace_tick = True
@@ -195,7 +195,7 @@ class ClientSession:
         self._grace_tick = False
         buffer = self._buffer + data if self._buffer else data
         offset = 0
-        while len(buffer) - offset >= 4 and not self.over:
+        while len(buffer) - offset >= 4 and not self.must_close:
             size = INT.unpack_from(buffer, offset)[0]
             if not 0 <= size <= self._max_buffer * _REPLY_FACTOR:
                 raise RemoteProtocolError(f"reply of {size} bytes, expected at most {self._max_buffer * _REPLY_FACTOR}")
@@ -218,7 +218,7 @@ class ClientSession:
     def _handle_connect_response(self, frame: bytes, now: int) -> None:
         _, timeout_ms, session = _CONNECT_RESPONSE.unpack_from(frame)
         if timeout_ms <= 0:
-            self.over = True
+            self.must_close = True
             self.forget()
             self._watcher(WatchedEvent(Event.NONE, KeeperState.EXPIRED))
             return
@@ -240,7 +240,7 @@ class ClientSession:
                 raise PermissionError
             response = login.evaluate(token)
         except PermissionError:
-            self.over = True
+            self.must_close = True
             self._watcher(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
             return
         if login.done:
@@ -270,7 +270,7 @@ class ClientSession:
             self._watcher(event)
         elif xid == AUTH_XID:
             if code:
-                self.over = True
+                self.must_close = True
                 self._watcher(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
         elif xid == SET_WATCHES_XID and self._unset_watches:
             self._unset_watches -= 1
@@ -292,8 +292,8 @@ class ClientSession:
         if request.watch and reply.code == 0:
             self._watches.add(request, code == 0)
         if code in (Code.SESSION_EXPIRED, Code.SESSION_MOVED):
-            self.over = True
+            self.must_close = True
         elif request.op == Op.CLOSE_SESSION:
-            self.over = True
+            self.must_close = True
             self.forget()
         done(reply)

@@ -169,7 +169,7 @@ class TxnLog:
             if start >= total:
                 self._submit(operations, size, done)
                 return
-            self._submit(operations, size, _fails_later)
+            self._submit(operations, size, _ignore_result)
 
     def _pack(self, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
         """Encode entries from ``start`` on, up to UNSYNCED_LIMIT. Return the operations, their size and the next
@@ -250,7 +250,7 @@ class TxnLog:
         self._disk.submit(operations, synced)
 
 
-def _fails_later(error: StorageError | None) -> None:
+def _ignore_result(error: StorageError | None) -> None:
     """Ignore the result of an early part of a split append. If it fails, the disk fails the last part too."""
 
 
@@ -279,7 +279,7 @@ class LogReader:
         self._window = b""
         self._start = 0
 
-    def _have(self, offset: int, length: int) -> int:
+    def _load(self, offset: int, length: int) -> int:
         """Load ``length`` bytes at ``offset``, which the file must have. Return their index in ``_window``."""
         index = offset - self._start
         if index < 0 or index + length > len(self._window):
@@ -300,7 +300,7 @@ class LogReader:
             if size - offset < _OVERHEAD:
                 self._ended(offset, 0, "incomplete record")
                 return
-            index = self._have(offset, RECORD.size)
+            index = self._load(offset, RECORD.size)
             checksum, length = RECORD.unpack_from(self._window, index)
             if length == 0:
                 self._ended(offset, 0, "record without a length")
@@ -308,7 +308,7 @@ class LogReader:
             if length < 0 or length > size - offset - _OVERHEAD:
                 self._ended(offset, 0, f"record of {length} bytes where the file has {size - offset - _OVERHEAD}")
                 return
-            index = self._have(offset, length + _OVERHEAD) + RECORD.size
+            index = self._load(offset, length + _OVERHEAD) + RECORD.size
             window = self._window
             payload = window[index : index + length]
             if window[index + length] != _END_BYTE:

@@ -392,7 +392,7 @@ class Server(ConnectionServer):
             core.sync(request.origin, (session, request.cxid))
             return
         if op == _PING:
-            tracker.left(session, request.origin)
+            tracker.restore_owner(session, request.origin)
             return
         if op == _CREATE_SESSION:
             if len(request.body) < 4:

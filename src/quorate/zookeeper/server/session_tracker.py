@@ -31,16 +31,16 @@ class Session:
     """A tracked session. ``expires`` is in ticks.
 
     ``owner`` is the origin (0 or a link) through which it is connected, or NO_OWNER until the first request or
-    reconnect. ``before`` is the previous owner.
+    reconnect. ``previous_owner`` is the previous owner.
     """
 
-    __slots__ = ("before", "closing", "expires", "id", "owner", "timeout")
+    __slots__ = ("closing", "expires", "id", "owner", "previous_owner", "timeout")
 
     def __init__(self, id_: int, timeout: int, expires: int) -> None:
         self.id = id_
         self.timeout = timeout
         self.expires = expires
-        self.owner = self.before = NO_OWNER
+        self.owner = self.previous_owner = NO_OWNER
         self.closing = False
 
 
@@ -157,14 +157,14 @@ class SessionTracker:
         if entry is None or entry.closing:
             return _EXPIRED
         if entry.owner != origin:
-            entry.before, entry.owner = entry.owner, origin
+            entry.previous_owner, entry.owner = entry.owner, origin
         return _OK
 
-    def left(self, session: int, origin: int) -> None:
+    def restore_owner(self, session: int, origin: int) -> None:
         """Restore the previous owner, because the client left ``origin`` before its reconnect completed."""
         entry = self._sessions.get(session)
         if entry is not None and entry.owner == origin:
-            entry.owner = entry.before
+            entry.owner = entry.previous_owner
 
     def timeouts(self) -> dict[int, int]:
         """Return the timeout of each session, in ms."""
