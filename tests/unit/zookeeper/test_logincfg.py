@@ -121,11 +121,11 @@ def test_members() -> None:
         (PLAIN + PROVIDER, "zoo.cfg:3: authProvider.1 needs java.security.auth.login.config=FILE"),
         (PLAIN + PROVIDER + JAAS + "sasl.serverconfig=Other", "zoo.cfg:4: /jaas has no section Other"),
         (PLAIN + PROVIDER + JAAS + "sasl.serverconfig=Kerberos", "zoo.cfg:4: /jaas:6: com.sun.security.auth.module.Krb5"),
-        (PLAIN + "sessionRequireClientSASLAuth=true", "zoo.cfg:3: sessionRequireClientSASLAuth: scheme 'sasl' is not in use"),
+        (PLAIN + "sessionRequireClientSASLAuth=true", "zoo.cfg:3: sessionRequireClientSASLAuth: scheme 'sasl' is not enabled"),
         (PLAIN + "enforce.auth.enabled=true", "zoo.cfg:3: enforce.auth.enabled needs enforce.auth.schemes"),
         (
             PLAIN + "enforce.auth.enabled=true\nenforce.auth.schemes=digest,world",
-            "zoo.cfg:4: enforce.auth.schemes: scheme 'world' is not in use; there are digest, ip",
+            "zoo.cfg:4: enforce.auth.schemes: scheme 'world' is not enabled; the enabled schemes are digest, ip",
         ),
         (MEMBERS + "quorum.auth.enableSasl=yes", "zoo.cfg:8: quorum.auth.enableSasl is 'yes', expected true or false"),
         (MEMBERS + "quorum.auth.enableSasl=true", "zoo.cfg:8: quorum.auth.enableSasl needs java.security.auth.login.config"),

@@ -121,7 +121,7 @@ def test_a_proof_is_worth_nothing_to_another_member() -> None:
         (dialling(cluster=8).begin(), "member 2 belongs to cluster 0x8, this one to 0x7"),
         (dialling(to=4).begin(), "wants to reach member 4"),
         (dialling(sid=1).begin(), "member 1 wants to reach member 1, but this is member 1"),
-        (b"GET / HTTP/1.1\r\n", "greets with b'GET '"),
+        (b"GET / HTTP/1.1\r\n", "its handshake starts with b'GET '"),
         (b"QPAX\0\1" + bytes(12), "uses version 1 of the member protocol, expected 2"),
     ],
 )
