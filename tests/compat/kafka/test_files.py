@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
-from tests.support.logs import all_records, whole_batches
+from tests.support.kafka_logs import all_records, whole_batches
 
 from quorate.kafka.log import LogConfig, LogDirectory, MetaProperties, PartitionLog, read_meta_properties
 from quorate.kafka.log.meta_properties import read_clean_shutdown

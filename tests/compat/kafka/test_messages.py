@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 from tests.support.kafka import java, why_no_apache
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.messages import pack

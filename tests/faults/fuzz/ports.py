@@ -17,7 +17,7 @@ from tests.faults.fuzz.sentinelrequests import request as sentinel_request
 from tests.faults.fuzz.test_consul_services import BODIES, READS
 from tests.faults.fuzz.test_consul_services import spoilt as spoilt_json
 from tests.faults.fuzz.test_eureka import INSTANCE
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.consensus.paxos import wire as peers
 from quorate.consensus.paxos.messages import (

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 from crc32c import crc32c
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.consensus.paxos.handshake import MAGIC
 from quorate.kafka.protocol import Api, ErrorCode, encode_request, read_header
@@ -23,8 +23,8 @@ def node() -> Nodes:
     nodes = Nodes(1)
     nodes.serve()
     client = Client(nodes, 1)
-    client.ask(Api.CREATE_TOPICS, 7, topics=[{"name": TOPIC, "num_partitions": 1, "replication_factor": 1}])
-    nodes.go(0.1)
+    client.request(Api.CREATE_TOPICS, 7, topics=[{"name": TOPIC, "num_partitions": 1, "replication_factor": 1}])
+    nodes.advance(0.1)
     assert produced(client, build([Record(b"key", b"value", 5)])) == 0
     return nodes
 
@@ -32,19 +32,19 @@ def node() -> Nodes:
 def produced(client: Client, records: bytes | None) -> int:
     """The error."""
     rows = [{"name": TOPIC, "partition_data": [{"index": 0, "records": records}]}]
-    answer = client.ask(Api.PRODUCE, 9, acks=-1, timeout_ms=1000, topic_data=rows)
+    answer = client.request(Api.PRODUCE, 9, acks=-1, timeout_ms=1000, topic_data=rows)
     return int(answer["responses"][0]["partition_responses"][0]["error_code"])
 
 
 def fetched(client: Client, offset: int = 0) -> dict[str, Any]:
     wanted = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
     asked = [{"topic": TOPIC, "partitions": [wanted]}]
-    answer = client.ask(Api.FETCH, 11, max_wait_ms=0, min_bytes=0, topics=asked)
+    answer = client.request(Api.FETCH, 11, max_wait_ms=0, min_bytes=0, topics=asked)
     return dict(answer["responses"][0]["partitions"][0])
 
 
 def advertised(client: Client) -> list[tuple[Api, int, int]]:
-    rows = client.ask(Api.API_VERSIONS, 0)["api_keys"]
+    rows = client.request(Api.API_VERSIONS, 0)["api_keys"]
     return [
         (Api(row["api_key"]), max(row["min_version"], _oldest(row["api_key"])), row["max_version"])
         for row in rows
@@ -87,14 +87,14 @@ def test_a_node_survives_every_request(seed: int, damage: bool, port: int) -> No
             if name in contents:
                 contents[name] = random.randrange(1000)
         frame = encode_request(api, version, 1, "fuzz", contents)
-        client.answers.clear()
+        client.responses.clear()
         client.send(damaged(random, frame) if damage else frame)
-        nodes.go(random.choice((0.001, 0.01, 2)))
-        if not client.answers or client.closed_because:
+        nodes.advance(random.choice((0.001, 0.01, 2)))
+        if not client.responses or client.close_reason:
             client = Client(nodes, 1, port)
     assert not nodes.stopped
     client = Client(nodes, 1)
-    assert client.ask(Api.METADATA, 12, topics=None)["cluster_id"]
+    assert client.request(Api.METADATA, 12, topics=None)["cluster_id"]
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
@@ -106,9 +106,9 @@ def test_a_controller_survives_what_claims_to_be_another_one(seed: int) -> None:
         client = Client(nodes, 1, CONTROLLER_PORT)
         client.send(MAGIC[: random.choice((2, len(MAGIC)))])
         for _ in range(random.randrange(5)):
-            if not client.closed_because:
+            if not client.close_reason:
                 client.send(random.randbytes(random.randrange(1, 100)))
-                nodes.go(0.01)
+                nodes.advance(0.01)
     assert not nodes.stopped
     assert produced(Client(nodes, 1), build([Record(b"key", b"value", 5)])) == 0
 
@@ -162,7 +162,7 @@ def test_a_log_outlives_batches_that_lie(seed: int, policy: str) -> None:
     wanted = {"cleanup.policy": policy, "retention.ms": "-1"}
     changes = [{"name": name, "config_operation": 0, "value": value} for name, value in wanted.items()]
     asked = [{"resource_type": 2, "resource_name": TOPIC, "configs": changes}]
-    assert client.ask(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=asked)["responses"][0]["error_code"] == 0
+    assert client.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=asked)["responses"][0]["error_code"] == 0
     accepted = 1
     for _ in range(200):
         contents = [Record(random.randbytes(3), random.randbytes(random.randrange(100)), 5) for _ in range(3)]
@@ -176,7 +176,7 @@ def test_a_log_outlives_batches_that_lie(seed: int, policy: str) -> None:
     found = [batch for _, batch in batches(before)]
     assert found[-1].next_offset == fetched(client)["high_watermark"]
     assert all(one.next_offset == two.base_offset for one, two in pairwise(found))
-    nodes.go(120)
+    nodes.advance(120)
     nodes.stop(1)
     nodes.start(1)
     nodes.serve()
@@ -192,11 +192,11 @@ def test_a_lying_length_takes_no_memory_and_ends_the_connection() -> None:
     for size in (-1, 0, (1 << 31) - 1, 104_857_601):
         client = Client(nodes, 1)
         client.send(size.to_bytes(4, signed=True) + b"x" * 100)
-        nodes.until(lambda client=client: bool(client.closed_because))  # type: ignore[misc]
+        nodes.until(lambda client=client: bool(client.close_reason))  # type: ignore[misc]
     client = Client(nodes, 1)
     client.send((104_857_600).to_bytes(4) + b"x" * 100)
-    nodes.go(120)
-    assert client.closed_because, "half a request is not waited for without end"
+    nodes.advance(120)
+    assert client.close_reason, "half a request is not waited for without end"
 
 
 def test_headers_of_nobody() -> None:
@@ -206,8 +206,8 @@ def test_headers_of_nobody() -> None:
         client = Client(nodes, 1)
         body = random.randbytes(random.randrange(1, 40))
         client.send(len(body).to_bytes(4) + body)
-        nodes.go(0.01)
+        nodes.advance(0.01)
         try:
             read_header(body)
         except Exception:
-            assert client.closed_because, body
+            assert client.close_reason, body

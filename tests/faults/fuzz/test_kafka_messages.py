@@ -5,7 +5,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, KafkaError, decode_request, encode_request, read_header

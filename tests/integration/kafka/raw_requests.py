@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.kafka import Node
+from tests.support.kafka_logs import all_records
 from tests.support.kafkawire import Fields, Wire
-from tests.support.logs import all_records
 from tests.support.processes import wait_until
 
 from quorate.kafka.protocol import ErrorCode

@@ -7,7 +7,7 @@ import pytest
 from tests.compat.kafka.cases.place import NOW, Place, codes, topic
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
-from tests.support.rawbatches import framed, record
+from tests.support.raw_batches import framed, record
 
 
 @pytest.mark.parametrize(("mode", "malformed"), [("records", (87,)), ("headers", ())])

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from tests.support import soaking
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import create, fetch, produced
 from tests.unit.kafka.test_administration import set_elr
 from tests.unit.kafka.test_deletion_evidence import QUICK, alter, delete_topic, fail, isolate, log_of, state
@@ -91,7 +91,7 @@ class Walk:
     def steps(self, actions: Sequence[Callable[[int], None]], number: int) -> None:
         """Each action gets a random broker, and does nothing where it does not apply."""
         for _ in range(number):
-            self.nodes.go(self.random.choice((0.002, 0.02, 0.3, 1, 4)))
+            self.nodes.advance(self.random.choice((0.002, 0.02, 0.3, 1, 4)))
             action, broker = self.random.choice(actions), self.random.choice(BROKERS)
             log.info("%s %d: %s", action.__name__, broker, state(self.nodes))
             action(broker)
@@ -104,14 +104,14 @@ class Walk:
         known, present = (self.nodes.nodes[each].metadata.image.topics.get("t") for each in (broker, CONTROLLER))
         return known is not None and present is not None and known.id == present.id
 
-    def ask(self, node: int, api: Api, version: int, **message: Any) -> Message | None:
+    def request(self, node: int, api: Api, version: int, **message: Any) -> Message | None:
         """The response, or None if the node is unreachable or takes longer than a second."""
         if not self.reachable(node):
             return None
         log.info("  %s to %d: %.200s", api.name, node, message)
         client, scheduler = Client(self.nodes, node), self.nodes.scheduler
         answer, deadline = client.begin(api, version, **message), scheduler.now + SECOND
-        self.nodes.until(lambda: bool(client.answers) or scheduler.now > deadline)
+        self.nodes.until(lambda: bool(client.responses) or scheduler.now > deadline)
         client.close()
         return answer()
 
@@ -123,7 +123,7 @@ class Walk:
                 self.end_transaction(self.random.choice(list(self.open)))
             else:
                 self.produce(self.random.choice((-1, -1, len(self.sent))))
-            self.nodes.go(0.003)
+            self.nodes.advance(0.003)
 
     def produce(self, producer: int) -> None:
         commits = producer < 0 or self.open.setdefault(producer, self.random.random() < 0.5)
@@ -135,7 +135,7 @@ class Walk:
             header = {"attributes": TRANSACTIONAL, "producer_id": producer, "producer_epoch": 0, "base_sequence": 0}
         topics = [{"name": "t", "partition_data": [{"index": 0, "records": bytes(build(rows, **header))}]}]
         request = {"transactional_id": "walk" if header else None, "acks": -1, "timeout_ms": 300, "topic_data": topics}
-        answer = self.ask(state(self.nodes).leader, Api.PRODUCE, 9, **request)
+        answer = self.request(state(self.nodes).leader, Api.PRODUCE, 9, **request)
         if answer and not produced(answer)["error_code"]:
             for offset, value in enumerate(values, produced(answer)["base_offset"]):
                 self.sent[value].offset = offset
@@ -143,7 +143,7 @@ class Walk:
     def end_transaction(self, producer: int) -> None:
         marker = {"producer_id": producer, "producer_epoch": 0, "transaction_result": self.open[producer]}
         markers = [{**marker, "coordinator_epoch": 0, "topics": [{"name": "t", "partition_indexes": [0]}]}]
-        answer = self.ask(state(self.nodes).leader, Api.WRITE_TXN_MARKERS, 1, markers=markers)
+        answer = self.request(state(self.nodes).leader, Api.WRITE_TXN_MARKERS, 1, markers=markers)
         if answer and not answer["markers"][0]["topics"][0]["partitions"][0]["error_code"]:
             del self.open[producer]
 
@@ -179,7 +179,7 @@ class Walk:
 
     def assign(self, replicas: list[int] | None) -> None:
         topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-        self.ask(CONTROLLER, Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
+        self.request(CONTROLLER, Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
 
     def reassign(self, _: int) -> None:
         self.assign(self.some_brokers())
@@ -189,10 +189,10 @@ class Walk:
 
     def move(self, broker: int) -> None:
         dirs = [{"path": self.random.choice(DIRECTORIES), "topics": [{"name": "t", "partitions": [0]}]}]
-        self.ask(broker, Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=dirs)
+        self.request(broker, Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=dirs)
 
     def elect(self, _: int) -> None:
-        self.ask(CONTROLLER, Api.ELECT_LEADERS, 1, election_type=0, topic_partitions=None, timeout_ms=1000)
+        self.request(CONTROLLER, Api.ELECT_LEADERS, 1, election_type=0, topic_partitions=None, timeout_ms=1000)
 
     def set_min_isr(self, _: int) -> None:
         kind, name = self.random.choice(((TOPIC, "t"), (TOPIC, "t"), (BROKER, "")))
@@ -207,7 +207,7 @@ class Walk:
             offset = self.random.choice(offsets[: len(offsets) // 2 + 1]) + 1
             self.start_offset = max(self.start_offset, offset)  # a request that fails may still take effect
             topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": offset}]}]
-            self.ask(state(self.nodes).leader, Api.DELETE_RECORDS, 1, topics=topics, timeout_ms=300)
+            self.request(state(self.nodes).leader, Api.DELETE_RECORDS, 1, topics=topics, timeout_ms=300)
 
     # ---- faults
 
@@ -280,7 +280,7 @@ class Walk:
                 self.repair_directories(broker)
             self.start(broker)
         self.nodes.serve()
-        self.nodes.go(VERIFIED_AFTER)
+        self.nodes.advance(VERIFIED_AFTER)
         log.info("settle: %s", state(self.nodes))
         self.nodes.until(self.healthy)
 
@@ -291,11 +291,11 @@ class Walk:
     def verify(self) -> None:
         """Every replica serves all committed records."""
         alter(self.nodes, TOPIC, "t", "min.insync.replicas", "1")
-        self.nodes.go(1)
+        self.nodes.advance(1)
         for producer in list(self.open):
             self.end_transaction(producer)
         assert not self.open
-        self.nodes.go(4)
+        self.nodes.advance(4)
         for broker in state(self.nodes).replicas:
             self.read(broker, complete=True)
 

@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.support.logs import START_MS, LogBench, batch
+from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.kafka.log import LogConfig
 from quorate.kafka.log.retention import delete_old_segments

@@ -2,7 +2,7 @@
 replicas are in sync and equal."""
 
 import pytest
-from tests.support.replicas import Walk
+from tests.support.replication_model import Walk
 
 STEPS = 500
 

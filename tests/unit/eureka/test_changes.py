@@ -1,6 +1,6 @@
 """The recent changes that Eureka's clients may ask for."""
 
-from tests.support.logs import VirtualTime
+from tests.support.kafka_logs import VirtualTime
 
 from quorate.eureka.applications import DELTA_RETENTION, Applications
 from quorate.net.backlog import Backlog

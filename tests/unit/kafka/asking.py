@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import Record, batches, build, records
@@ -16,7 +16,7 @@ def batch(*values: str, **header: Any) -> bytes:
 
 def create(client: Client, topic: str, **settings: Any) -> None:
     wanted = {"name": topic, "num_partitions": 1, "replication_factor": -1, **settings}
-    (answer,) = client.ask(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)["topics"]
+    (answer,) = client.request(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)["topics"]
     assert answer["error_code"] == 0, answer
 
 
@@ -41,7 +41,7 @@ def produce(client: Client, topic: str, data: bytes, **how: Any) -> Message:
 
 def fetch(client: Client, topic: str, offset: int, version: int = 11, **how: Any) -> Message:
     wanted = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
-    answer = client.ask(
+    answer = client.request(
         Api.FETCH,
         version,
         **{"max_wait_ms": 0, "min_bytes": 1, "max_bytes": 1 << 20, **how},

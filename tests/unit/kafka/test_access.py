@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.groups.test_consumer_group import beat
 from tests.unit.kafka.groups.test_coordinator import coordinator
 from tests.unit.kafka.test_transactions import Producer
@@ -125,9 +125,9 @@ class Guarded(Nodes):
 
 def logged_in(nodes: Nodes, user: str, password: str) -> Client:
     client = Client(nodes, 1, SECURED)
-    assert client.ask(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")["error_code"] == 0
+    assert client.request(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")["error_code"] == 0
     said = f"\0{user}\0{password}".encode()
-    assert client.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=said)["error_code"] == 0
+    assert client.request(Api.SASL_AUTHENTICATE, 2, auth_bytes=said)["error_code"] == 0
     return client
 
 
@@ -141,12 +141,12 @@ def grant(client: Client, entry: Acl) -> None:
         "operation": entry.operation,
         "permission_type": entry.permission,
     }
-    assert client.ask(Api.CREATE_ACLS, 3, creations=[row])["results"][0]["error_code"] == 0
+    assert client.request(Api.CREATE_ACLS, 3, creations=[row])["results"][0]["error_code"] == 0
 
 
 def create(client: Client, name: str) -> int:
     row = {"name": name, "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
-    answer = client.ask(Api.CREATE_TOPICS, 7, topics=[row], timeout_ms=10_000, validate_only=False)
+    answer = client.request(Api.CREATE_TOPICS, 7, topics=[row], timeout_ms=10_000, validate_only=False)
     return int(answer["topics"][0]["error_code"])
 
 
@@ -176,19 +176,19 @@ def test_rights_come_and_go_and_outlive_a_restart() -> None:
     assert create(alice, "t") == ErrorCode.TOPIC_AUTHORIZATION_FAILED
     grant(root, acl(CLUSTER_NAME, CREATE, type=CLUSTER))
     assert create(alice, "t") == 0
-    assert alice.ask(Api.METADATA, 9, topics=None)["topics"] == []
+    assert alice.request(Api.METADATA, 9, topics=None)["topics"] == []
     grant(root, acl("t", DESCRIBE))
     nodes.kill(1)
     nodes.start(1)
     nodes.serve()
     alice = logged_in(nodes, "alice", "a")
-    (topic,) = alice.ask(Api.METADATA, 9, topics=None, include_topic_authorized_operations=True)["topics"]
+    (topic,) = alice.request(Api.METADATA, 9, topics=None, include_topic_authorized_operations=True)["topics"]
     assert topic["topic_authorized_operations"] == 1 << DESCRIBE
-    refused = alice.ask(Api.DELETE_ACLS, 3, filters=[everything()])
+    refused = alice.request(Api.DELETE_ACLS, 3, filters=[everything()])
     assert refused["filter_results"][0]["error_code"] == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
-    gone = logged_in(nodes, "root", "r").ask(Api.DELETE_ACLS, 3, filters=[everything()])
+    gone = logged_in(nodes, "root", "r").request(Api.DELETE_ACLS, 3, filters=[everything()])
     assert len(gone["filter_results"][0]["matching_acls"]) == 2
-    assert alice.ask(Api.METADATA, 9, topics=None)["topics"] == []
+    assert alice.request(Api.METADATA, 9, topics=None)["topics"] == []
 
 
 def test_nodes_serve_when_they_are_super_users() -> None:
@@ -204,9 +204,9 @@ def test_controllers_speak_only_with_who_may_act_for_the_cluster() -> None:
     nodes.serve()
     client = Client(nodes, 1, CONTROLLER_PORT)
     with pytest.raises(AssertionError, match="the connection ended"):
-        client.ask(Api.DESCRIBE_QUORUM, 0, topics=[])
+        client.request(Api.DESCRIBE_QUORUM, 0, topics=[])
     # and neither do brokers answer strangers
-    answer = Client(nodes, 1, PORT).ask(Api.DESCRIBE_QUORUM, 0, topics=[])
+    answer = Client(nodes, 1, PORT).request(Api.DESCRIBE_QUORUM, 0, topics=[])
     assert answer["error_code"] == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 
 
@@ -240,7 +240,7 @@ def test_a_broker_that_lags_lets_no_stranger_delete_a_topic_by_its_id() -> None:
     assert create(root, "t") == 0
     # the controller decides by an image of its own, which still has the topic
     topic_id, _ = root.nodes.nodes[1].metadata.image.topic_ids.popitem()
-    answer = alice.ask(Api.DELETE_TOPICS, 6, topics=[{"name": None, "topic_id": topic_id}], timeout_ms=1000)
+    answer = alice.request(Api.DELETE_TOPICS, 6, topics=[{"name": None, "topic_id": topic_id}], timeout_ms=1000)
     assert answer["responses"][0]["error_code"] == ErrorCode.UNKNOWN_TOPIC_ID
 
 
@@ -250,8 +250,8 @@ def test_a_stranger_cannot_begin_a_transaction_without_partitions() -> None:
     owner = Producer(nodes)
     assert owner.begin() == 0
     who = {f"v3_and_below_{key}": value for key, value in owner.who().items()}
-    logged_in(nodes, "alice", "a").ask(Api.ADD_PARTITIONS_TO_TXN, 3, **who)
-    (row,) = owner.client.ask(Api.DESCRIBE_TRANSACTIONS, 0, transactional_ids=[owner.name])["transaction_states"]
+    logged_in(nodes, "alice", "a").request(Api.ADD_PARTITIONS_TO_TXN, 3, **who)
+    (row,) = owner.client.request(Api.DESCRIBE_TRANSACTIONS, 0, transactional_ids=[owner.name])["transaction_states"]
     assert row["transaction_state"] == "Empty"
 
 
@@ -259,19 +259,19 @@ def test_a_cursor_names_no_hidden_topic() -> None:
     root, alice = root_and_alice()
     for name in ("a", "hidden", "z"):
         assert create(root, name) == 0
-    answer = alice.ask(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=1)
+    answer = alice.request(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=1)
     assert (answer["topics"], answer["next_cursor"]) == ([], None)
     for name in "az":
         grant(root, acl(name, DESCRIBE))
-    answer = alice.ask(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=1)
+    answer = alice.request(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=1)
     assert answer["next_cursor"]["topic_name"] == "z"
 
 
 def test_a_stranger_gets_no_session_of_a_follower() -> None:
     """Those are not counted against the limit."""
     root, alice = root_and_alice()
-    assert root.ask(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] != 0
-    assert alice.ask(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] == 0
+    assert root.request(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] != 0
+    assert alice.request(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] == 0
 
 
 def test_decisions_about_long_names_are_not_kept() -> None:

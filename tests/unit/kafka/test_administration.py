@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, begin_produce, create, fetch, produce, produced, values
 from tests.unit.kafka.test_deletion_evidence import (
     RECORDS,
@@ -30,19 +30,21 @@ from quorate.kafka.replication.log_dirs import ReplicaMove
 
 def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
     moves = [{"path": path, "topics": [{"name": name, "partitions": [0]}]}]
-    (row,) = Client(nodes, node).ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)["results"]
+    (row,) = Client(nodes, node).request(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)["results"]
     assert row["partitions"][0]["error_code"] == expected
 
 
 def reassign(nodes: Nodes, replicas: list[int] | None) -> int:
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-    (row,) = Client(nodes, 1).ask(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)["responses"]
+    (row,) = Client(nodes, 1).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)["responses"]
     return int(row["partitions"][0]["error_code"])
 
 
 def set_elr(nodes: Nodes, level: int) -> None:
     update = {"feature": ELR_FEATURE, "max_version_level": level, "upgrade_type": UPGRADE if level else SAFE_DOWNGRADE}
-    assert Client(nodes, 1).ask(Api.UPDATE_FEATURES, 1, feature_updates=[update], timeout_ms=1000)["error_code"] == 0
+    assert (
+        Client(nodes, 1).request(Api.UPDATE_FEATURES, 1, feature_updates=[update], timeout_ms=1000)["error_code"] == 0
+    )
 
 
 @pytest.fixture
@@ -61,11 +63,11 @@ def test_a_setting_that_changes_during_a_move_applies(
     move(nodes, 2, "t", "two")
     nodes.until(lambda: bool(switches))
     alter(nodes, TOPIC, "t", MIN_ISR, "2")
-    nodes.go(0.1)
+    nodes.advance(0.1)
     monkeypatch.undo()
     switches[0]._switch()
     nodes.stop(3)
-    nodes.go(1)
+    nodes.advance(1)
     assert state(nodes).elr == (3,)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
@@ -73,14 +75,14 @@ def test_a_setting_that_changes_during_a_move_applies(
 def test_a_coordinator_continues_after_a_cancelled_move(switches: list[ReplicaMove]) -> None:
     nodes = cluster(1, log_dirs=("one", "two"), offsets_topic_num_partitions=1, offsets_topic_replication_factor=1)
     topic(nodes, [1])
-    Client(nodes, 1).ask(Api.FIND_COORDINATOR, 3, key="group", key_type=0)
-    nodes.go(1)
+    Client(nodes, 1).request(Api.FIND_COORDINATOR, 3, key="group", key_type=0)
+    nodes.advance(1)
     move(nodes, 1, "__consumer_offsets", "one")
     nodes.until(lambda: bool(switches))
     switches[0].end()
-    nodes.go(1)
+    nodes.advance(1)
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
-    answer = Client(nodes, 1).ask(
+    answer = Client(nodes, 1).request(
         Api.OFFSET_COMMIT, 8, group_id="group", generation_id_or_member_epoch=-1, topics=topics
     )
     assert answer["topics"][0]["partitions"][0]["error_code"] == 0
@@ -95,7 +97,7 @@ def test_a_leader_applies_min_isr_together_with_the_isr() -> None:
     alter(nodes, TOPIC, "t", MIN_ISR, "2")
     nodes.stop(3)
     answer = begin_produce(Client(nodes, 2), "t", batch("new"), timeout_ms=20_000)
-    nodes.go(0.1)
+    nodes.advance(0.1)
     nodes.network.heal()
     nodes.until(lambda: answer() is not None)
     assert state(nodes).elr == (3,)
@@ -113,7 +115,7 @@ def test_a_leader_does_not_shrink_the_isr_before_it_knows_a_higher_min_isr(monke
         alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
     alter(nodes, TOPIC, "t", MIN_ISR, "2")
     answer = begin_produce(Client(nodes, 2), "t", batch("new"))
-    nodes.go(2)
+    nodes.advance(2)
     nodes.network.heal()
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     nodes.until(lambda: answer() is not None)
@@ -129,7 +131,7 @@ def test_cancelling_a_reassignment_keeps_the_only_complete_replica(end: Callable
     assert reassign(nodes, [3, 4]) == 0
     nodes.until(lambda: 3 in state(nodes).isr)
     nodes.stop(2)
-    nodes.go(1)
+    nodes.advance(1)
     assert produce(Client(nodes, 3), "t", batch("new"))["error_code"] == 0
     end(nodes, 3)
     nodes.until(lambda: state(nodes).leader < 0)
@@ -147,7 +149,7 @@ def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
     alter(nodes, BROKER, "1", MIN_ISR, "1")
     set_elr(nodes, 1)
     nodes.stop(3)
-    nodes.go(1)
+    nodes.advance(1)
     assert state(nodes).elr == (3,)
     assert produce(Client(nodes, 1), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
@@ -176,10 +178,10 @@ def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> No
     client = Client(nodes, 1)
     for key, value in [(b"key", None), *[(b"other", b"value")] * 5]:
         assert produce(client, "t", bytes(build([Record(key, value, nodes.client_env.wall_ms())])))["error_code"] == 0
-        nodes.go(1)
+        nodes.advance(1)
     waiting[0]._continue()
     nodes.until(lambda: not folders(nodes, 1, "one"))
-    nodes.go(3)
+    nodes.advance(3)
     found = {value for offset in range(10) for value in values(fetch(client, "t", offset)["records"])}
     assert found - {""} == {"value"}
 
@@ -192,7 +194,7 @@ def moved_unreported(replicas: list[int]) -> Nodes:
     isolate(nodes, 2)
     move(nodes, 2, "t", "two")
     nodes.until(lambda: not folders(nodes, 2, "one"))
-    nodes.go(6)
+    nodes.advance(6)
     nodes.kill(2)
     nodes.network.heal()
     return nodes
@@ -217,10 +219,10 @@ def test_a_log_that_moved_to_a_failed_directory_is_not_recreated() -> None:
 def test_a_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
     nodes = cluster(1, brokers=1, log_dirs=("one", "two"))
     create(Client(nodes, 2), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [2]}])
-    nodes.go(1)
+    nodes.advance(1)
     isolate(nodes, 2)
     move(nodes, 2, "t", "two")
-    nodes.go(1)
+    nodes.advance(1)
     assert produce(Client(nodes, 2), "t", batch("old"))["error_code"] == 0
     nodes.kill(2)
     nodes.network.heal()
@@ -234,10 +236,10 @@ def test_a_log_does_not_move_again_before_the_controller_knows_where_it_is() -> 
     topic(nodes, [2])
     isolate(nodes, 2)
     move(nodes, 2, "t", "two")
-    nodes.go(1)
+    nodes.advance(1)
     move(nodes, 2, "t", "one", ErrorCode.REPLICA_NOT_AVAILABLE)
     nodes.network.heal()
-    nodes.go(40)
+    nodes.advance(40)
     move(nodes, 2, "t", "one")
 
 
@@ -245,7 +247,7 @@ def records_without(nodes: Nodes, directory: str) -> list[str]:
     """Broker 2 led last and starts without that directory. Broker 3 has the records, and starts much later."""
     nodes.log_dirs = [each for each in ("one", "two") if each != directory]
     restart(nodes, 2)
-    nodes.go(10)
+    nodes.advance(10)
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)
     nodes.until(lambda: len(state(nodes).isr) == 2)
@@ -261,10 +263,10 @@ def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: py
     topic(nodes, [2, 3])
     monkeypatch.setattr(ReplicaMove, "_detach", lambda self: None)
     move(nodes, 2, "t", "two")
-    nodes.go(1)
+    nodes.advance(1)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
     nodes.stop(3)
-    nodes.go(6)
+    nodes.advance(6)
     nodes.kill(2)
     assert records_without(nodes, "one") == [*RECORDS, "new"]
 
@@ -283,7 +285,7 @@ def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list
     fail(nodes, 2, "two")
     restart(nodes, 2)
     nodes.stop(3)
-    nodes.go(1)
+    nodes.advance(1)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
     nodes.stop(2)
     nodes.files(2, "two").syncs_to_fail = 0
@@ -297,7 +299,7 @@ def test_a_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellat
     nodes.stop(4)
     assert reassign(nodes, [3, 4]) == 0
     nodes.until(lambda: 3 in state(nodes).isr)
-    nodes.go(6)
+    nodes.advance(6)
     for node in (2, 3):
         nodes.kill(node)
         nodes.until(lambda: set(state(nodes).isr) <= set(nodes.nodes))
@@ -336,18 +338,18 @@ def test_writes_wait_for_the_last_step_of_a_move(
     client = Client(nodes, 2)
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
-    nodes.go(0.1)
+    nodes.advance(0.1)
     move(nodes, 2, "t", "two")
     nodes.until(lambda: bool(switches))
     responses.append(begin_produce(client, "t", batch("during"), timeout_ms=20_000))
-    nodes.go(0.1)
+    nodes.advance(0.1)
     monkeypatch.undo()
     if cancelled:
         switches[0].end()
     else:
         switches[0]._switch()
     responses.append(begin_produce(client, "t", batch("after"), timeout_ms=20_000))
-    nodes.go(0.1)
+    nodes.advance(0.1)
     assert [response() for response in responses] == [None] * 3, "the follower has none of them yet"
     nodes.network.heal()
     nodes.until(lambda: responses[-1]() is not None)
@@ -363,12 +365,12 @@ def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     client = Client(nodes, 2)
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
-    nodes.go(0.1)
+    nodes.advance(0.1)
     move(nodes, 2, "t", "two")
     nodes.until(lambda: bool(switches))
     responses.append(begin_produce(client, "t", batch("during"), timeout_ms=20_000))
     assert reassign(nodes, [3]) == 0
-    nodes.go(1)
+    nodes.advance(1)
     monkeypatch.undo()
     switches[0]._switch()
     nodes.until(lambda: responses[-1]() is not None)
@@ -381,7 +383,7 @@ def test_an_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     topic(nodes, [1])
     assignments = [{"partition_index": 0, "broker_ids": [2, 3]}]
     create(Client(nodes, 2), "__consumer_offsets", num_partitions=-1, assignments=assignments)
-    nodes.go(1)
+    nodes.advance(1)
     client = Client(nodes, 2)
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
     commit = {"group_id": "group", "generation_id_or_member_epoch": -1, "topics": topics}
@@ -390,16 +392,16 @@ def test_an_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     for size in range(20):
         alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
     Client(nodes, 2).begin(Api.OFFSET_COMMIT, 8, **commit)
-    nodes.go(2)
+    nodes.advance(2)
     move(nodes, 2, "__consumer_offsets", "two")
-    nodes.go(0.2)
+    nodes.advance(0.2)
     nodes.network.heal()
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     nodes.until(lambda: state(nodes, "__consumer_offsets").isr == (2,))
-    nodes.go(1)
+    nodes.advance(1)
     nodes.network.heal()
-    nodes.go(60)
-    assert client.ask(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
+    nodes.advance(60)
+    assert client.request(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
 
 
 def test_a_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
@@ -419,11 +421,11 @@ def test_a_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() 
 
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     responses = [send(0)]
-    nodes.go(0.1)
+    nodes.advance(0.1)
     move(nodes, 2, "t", "two")
-    nodes.go(0.3)
+    nodes.advance(0.3)
     responses.append(send(1))
-    nodes.go(0.1)
+    nodes.advance(0.1)
     nodes.network.heal()
     nodes.until(lambda: responses[-1]() is not None)
     results = [produced(response() or {}) for response in responses]

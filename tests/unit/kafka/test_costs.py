@@ -4,7 +4,7 @@ import weakref
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, begin_produce, create, produce, produced
 from tests.unit.kafka.controller.metadata import Metadata
 from tests.unit.kafka.groups.test_coordinator import coordinator
@@ -24,7 +24,7 @@ LONG = "x" * 32_768
 def dropped(api: Api, version: int, message: Message) -> bool:
     nodes, client = one_node()
     answer = client.begin(api, version, **message)
-    nodes.until(lambda: bool(answer() or client.closed_because))
+    nodes.until(lambda: bool(answer() or client.close_reason))
     return answer() is None
 
 
@@ -71,7 +71,7 @@ def test_topics_without_partitions_count(
 )
 def test_a_repeated_question_has_one_answer(api: Api, version: int, field: str, row: Any, answers: str) -> None:
     _, client = one_node("t")
-    assert len(client.ask(api, version, **{field: [row, row]})[answers]) == 1
+    assert len(client.request(api, version, **{field: [row, row]})[answers]) == 1
 
 
 def test_the_limit_of_partitions_is_for_the_whole_request(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,7 +145,7 @@ def test_an_answer_names_few_invalid_records() -> None:
 def test_a_request_has_one_batch_for_a_partition() -> None:
     _, client = one_node("t")
     rows = [{"name": "t", "partition_data": [{"index": 0, "records": batch("a")}] * 2}]
-    (answer,) = client.ask(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
+    (answer,) = client.request(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
     assert [row["error_code"] for row in answer["partition_responses"]] == [0, ErrorCode.INVALID_REQUEST]
 
 
@@ -158,10 +158,10 @@ def test_a_repeated_partition_has_one_answer(api: Api, version: int) -> None:
         coordinator(nodes, group)
     rows = [{"name": "t", "partition_indexes": numbers} for numbers in ([0, 0], [0, 1])]
     if version < 8:
-        answers, expected = [client.ask(api, version, topics=rows)], [0, 1]
+        answers, expected = [client.request(api, version, topics=rows)], [0, 1]
     else:
         groups = [{"group_id": group, "topics": [row]} for group in "gh" for row in rows]
-        answers, expected = client.ask(api, version, groups=groups)["groups"], [0, 1, 0, 1]
+        answers, expected = client.request(api, version, groups=groups)["groups"], [0, 1, 0, 1]
     told = [row["partition_index"] for each in answers for topic in each["topics"] for row in topic["partitions"]]
     assert told == expected
 

@@ -1,7 +1,7 @@
 """Damaged files and their remedies (docs/kafka.md), with whole nodes in virtual time."""
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import fetch, produce, values
 from tests.unit.kafka.test_deletion_evidence import cluster, folders, log_of, restart, state, topic
 
@@ -21,12 +21,12 @@ def write(nodes: Nodes, *texts: str) -> None:
     for text in texts:
         record = Record(b"key", text.encode(), nodes.client_env.wall_ms())
         assert produce(client, "t", bytes(build([record])))["error_code"] == 0
-        nodes.go(0.01)
+        nodes.advance(0.01)
 
 
 def reassign(nodes: Nodes, *replicas: int) -> None:
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [*replicas]}]}]
-    Client(nodes, 1).ask(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
+    Client(nodes, 1).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
 
 
 def start_with_salvage(nodes: Nodes, node: int) -> None:
@@ -49,7 +49,7 @@ def test_a_follower_that_diverges_again_and_again_backs_off(caplog: pytest.LogCa
     restart(nodes, 2)
     nodes.files(2).file(segment(1)).data[15] ^= 1
     reassign(nodes, 2, 1)
-    nodes.go(0.2)
+    nodes.advance(0.2)
     assert log_of(nodes, 1).generation <= 3
     assert "t-0: broker 2 reports the same divergence again" in caplog.text
 
@@ -91,5 +91,5 @@ def test_a_broker_that_closes_its_logs_no_longer_acts_on_the_metadata() -> None:
     assert broker is not None
     broker.replicas.stop()
     reassign(nodes, 1)
-    nodes.go(1)
+    nodes.advance(1)
     assert (state(nodes).replicas, folders(nodes, 2)) == ((1,), ["t-0"])

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.common.disk import Write
@@ -41,19 +41,19 @@ def topic(nodes: Nodes, replicas: list[int], name: str = "t", configs: dict[str,
     rows = [{"name": key, "value": value} for key, value in {"segment.ms": "1", **(configs or {})}.items()]
     assignments = [{"partition_index": 0, "broker_ids": replicas}]
     create(Client(nodes, replicas[0]), name, num_partitions=-1, assignments=assignments, configs=rows)
-    nodes.go(0.1)
+    nodes.advance(0.1)
     client = Client(nodes, replicas[0])
     for value in RECORDS:
         record = Record(b"key", value.encode(), nodes.client_env.wall_ms())
         assert produce(client, name, bytes(build([record])))["error_code"] == 0
-        nodes.go(0.01)
-    nodes.go(1)
+        nodes.advance(0.01)
+    nodes.advance(1)
 
 
 def alter(nodes: Nodes, type_: int, resource: str, name: str, value: str) -> None:
     configs = [{"name": name, "config_operation": 0, "value": value}]
     rows = [{"resource_type": type_, "resource_name": resource, "configs": configs}]
-    (answer,) = Client(nodes, 1).ask(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=rows)["responses"]
+    (answer,) = Client(nodes, 1).request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=rows)["responses"]
     assert answer["error_code"] == 0, answer
 
 
@@ -98,7 +98,7 @@ def restart(nodes: Nodes, *numbers: int) -> None:
     for node in numbers:
         nodes.start(node)
     nodes.serve()
-    nodes.go(3)
+    nodes.advance(3)
 
 
 # ---- retention and compaction
@@ -123,13 +123,13 @@ def test_an_isolated_broker_does_not_apply_settings_that_were_changed(change: st
     topic(nodes, [node, 1], configs=configs)
     size = log_of(nodes, node).size
     isolate(nodes, node)
-    nodes.go(5)
+    nodes.advance(5)
     alter(nodes, *alteration)
-    nodes.go(40)
+    nodes.advance(40)
     assert log_of(nodes, node).size == size
     nodes.network.heal()
     nodes.until(lambda: len(state(nodes).isr) == 2)
-    nodes.go(3)
+    nodes.advance(3)
     assert log_of(nodes, node).size == size
     assert records(nodes) == RECORDS
 
@@ -141,7 +141,7 @@ def test_settings_that_still_hold_are_applied_when_the_quorum_is_back(change: st
     topic(nodes, [node, 1], configs=CHANGES[change][0])
     size = log_of(nodes, node).size
     isolate(nodes, node)
-    nodes.go(40)
+    nodes.advance(40)
     nodes.network.heal()
     nodes.until(lambda: log_of(nodes, node).size < size)
 
@@ -152,10 +152,10 @@ def test_a_restarted_broker_does_not_apply_the_settings_of_its_snapshot() -> Non
     topic(nodes, [3, 1], configs={"retention.ms": "20000"})
     nodes.stop(3)
     alter(nodes, TOPIC, "t", "retention.ms", "-1")
-    nodes.go(30)
+    nodes.advance(30)
     isolate(nodes, 3)
     nodes.start(3)
-    nodes.go(10)
+    nodes.advance(10)
     assert nodes.nodes[3].metadata.image.config(TOPIC, "t")["retention.ms"] == "20000"
     nodes.network.heal()
     restart(nodes)
@@ -165,8 +165,8 @@ def test_a_restarted_broker_does_not_apply_the_settings_of_its_snapshot() -> Non
 def test_an_unregistered_broker_deletes_nothing() -> None:
     nodes = cluster(1, brokers=1)
     topic(nodes, [2], configs={"retention.ms": "20000"})
-    assert Client(nodes, 1).ask(Api.UNREGISTER_BROKER, 0, broker_id=2)["error_code"] == 0
-    nodes.go(30)
+    assert Client(nodes, 1).request(Api.UNREGISTER_BROKER, 0, broker_id=2)["error_code"] == 0
+    nodes.advance(30)
     assert log_of(nodes, 2).start_offset == 0
 
 
@@ -199,9 +199,9 @@ def test_a_former_leader_rejoins_a_leader_whose_log_has_moved() -> None:
     restart(nodes, 2)
     isolate(nodes, 3)
     nodes.until(lambda: state(nodes).leader == 2)
-    nodes.go(1)
+    nodes.advance(1)
     moves = [{"path": "two", "topics": [{"name": "t", "partitions": [0]}]}]
-    Client(nodes, 2).ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)
+    Client(nodes, 2).request(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)
     nodes.until(lambda: not folders(nodes, 2, "one"))
     nodes.network.heal()
     nodes.until(lambda: len(state(nodes).isr) == 2)
@@ -212,13 +212,13 @@ def test_a_former_leader_rejoins_a_leader_whose_log_has_moved() -> None:
 
 
 def delete_topic(nodes: Nodes) -> None:
-    (answer,) = Client(nodes, 1).ask(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)["responses"]
+    (answer,) = Client(nodes, 1).request(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)["responses"]
     assert answer["error_code"] == 0
 
 
 def reassign(nodes: Nodes, replicas: list[int]) -> None:
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-    Client(nodes, 1).ask(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
+    Client(nodes, 1).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
     nodes.until(lambda: list(state(nodes).replicas) == replicas)
 
 
@@ -226,10 +226,10 @@ def test_a_running_broker_deletes_what_the_metadata_takes_away() -> None:
     nodes = cluster()
     topic(nodes, [1, 3])
     reassign(nodes, [1, 2])
-    nodes.go(1)
+    nodes.advance(1)
     assert folders(nodes, 3) == []
     delete_topic(nodes)
-    nodes.go(1)
+    nodes.advance(1)
     assert folders(nodes, 1) == folders(nodes, 2) == []
 
 
@@ -321,13 +321,13 @@ def with_a_lost_log(lose: Callable[[Nodes], None], replicas: list[int], min_isr:
         # A start without a controller must not hide the loss. The broker stays the last leader.
         isolate(nodes, 2)
         nodes.start(2)
-        nodes.go(6)
+        nodes.advance(6)
         nodes.stop(2)
         nodes.network.heal()
     restart(nodes, 2)
     nodes.stop(2)
     restart(nodes, 2)
-    nodes.go(10)  # longer than a leader waits for absent replicas when it knows of no loss
+    nodes.advance(10)  # longer than a leader waits for absent replicas when it knows of no loss
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)
     return nodes
@@ -370,7 +370,7 @@ def test_the_log_of_an_earlier_topic_of_the_same_name_is_not_lost(
         nodes.files(2).discard("t-0")
     delete_topic(nodes)
     create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": replicas}])
-    nodes.go(15)
+    nodes.advance(15)
     nodes.network.heal()
     restart(nodes, 2)
     assert folders(nodes, 2) == (["t-0", "t-0-stray"] if folder == "kept" else ["t-0"])
@@ -406,9 +406,9 @@ def test_new_partitions_avoid_a_failed_directory() -> None:
         assert records(nodes, name) == RECORDS
     client = Client(nodes, 1)
     assert produce(client, "t", batch("x"))["error_code"] == ErrorCode.KAFKA_STORAGE_ERROR
-    rows = client.ask(Api.DESCRIBE_LOG_DIRS, 4, topics=None)["results"]
+    rows = client.request(Api.DESCRIBE_LOG_DIRS, 4, topics=None)["results"]
     assert [row["error_code"] for row in rows] == [0, ErrorCode.KAFKA_STORAGE_ERROR]
-    (row,) = client.ask(Api.METADATA, 12, topics=[{"name": "t"}])["topics"]
+    (row,) = client.request(Api.METADATA, 12, topics=[{"name": "t"}])["topics"]
     assert row["partitions"][0]["offline_replicas"] == [1]
 
 
@@ -430,7 +430,7 @@ def test_a_replica_in_a_failed_directory_stays_out_of_the_isr() -> None:
     """The partition is idle, so the replica has every record."""
     nodes = with_a_failed_directory(3, [1, 2, 3])
     epoch = state(nodes).partition_epoch
-    nodes.go(10)
+    nodes.advance(10)
     assert (state(nodes).isr, state(nodes).partition_epoch) == ((2, 3), epoch)
 
 

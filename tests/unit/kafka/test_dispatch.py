@@ -40,7 +40,7 @@ class Bench:
         )
         self.client = Client(SocketServer(Clock(), Settings(), self.dispatcher.run))  # type: ignore[arg-type]
 
-    def ask(self, version: int, **message: Any) -> Message:
+    def request(self, version: int, **message: Any) -> Message:
         self.client.handler.received(encode_request(Api.API_VERSIONS, version, 7, None, message))
         correlation, answer = decode_response(Api.API_VERSIONS, version, self.client.heard()[4:])
         assert correlation == 7
@@ -48,7 +48,7 @@ class Bench:
 
 
 def test_what_has_a_handler_is_advertised() -> None:
-    answer = Bench().ask(0)
+    answer = Bench().request(0)
     assert [(row["api_key"], row["min_version"], row["max_version"]) for row in answer["api_keys"]] == [
         (0, 0, 13),
         (3, 0, 13),
@@ -59,11 +59,11 @@ def test_what_has_a_handler_is_advertised() -> None:
 def test_features() -> None:
     software = {"client_software_name": "x", "client_software_version": "1"}
     bench = Bench()
-    answer = bench.ask(4, **software)
+    answer = bench.request(4, **software)
     assert [row["name"] for row in answer["supported_features"]] == ["metadata.version", "some.version"]
     assert answer["finalized_features_epoch"] == 9
     assert [row["name"] for row in answer["finalized_features"]] == ["metadata.version"]
-    assert [row["name"] for row in bench.ask(3, **software)["supported_features"]] == ["metadata.version"]
+    assert [row["name"] for row in bench.request(3, **software)["supported_features"]] == ["metadata.version"]
 
 
 def test_a_newer_version_is_answered_as_version_0() -> None:
@@ -72,7 +72,7 @@ def test_a_newer_version_is_answered_as_version_0() -> None:
     _, answer = decode_response(Api.API_VERSIONS, 0, bench.client.heard()[4:])
     assert answer["error_code"] == ErrorCode.UNSUPPORTED_VERSION
     assert [(row["api_key"], row["max_version"]) for row in answer["api_keys"]] == [(18, 5)]
-    assert bench.ask(0)["error_code"] == 0
+    assert bench.request(0)["error_code"] == 0
     with pytest.raises(RemoteProtocolError):
         bench.client.handler.received(frame(Api.API_VERSIONS, 99, 7))
 
@@ -80,9 +80,9 @@ def test_a_newer_version_is_answered_as_version_0() -> None:
 @pytest.mark.parametrize("name", ["", "my client!", "-a"])
 def test_software_names(name: str) -> None:
     bench = Bench()
-    answer = bench.ask(3, client_software_name=name, client_software_version="1")
+    answer = bench.request(3, client_software_name=name, client_software_version="1")
     assert (answer["error_code"], answer["api_keys"]) == (ErrorCode.INVALID_REQUEST, [])
-    assert bench.ask(0)["error_code"] == 0
+    assert bench.request(0)["error_code"] == 0
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_software_names(name: str) -> None:
 )
 def test_a_client_that_believes_to_be_elsewhere(cluster: str | None, node: int, code: ErrorCode) -> None:
     software = {"client_software_name": "x", "client_software_version": "1"}
-    assert Bench().ask(5, **software, cluster_id=cluster, node_id=node)["error_code"] == code
+    assert Bench().request(5, **software, cluster_id=cluster, node_id=node)["error_code"] == code
 
 
 @pytest.mark.parametrize(

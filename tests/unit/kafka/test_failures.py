@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from tests.compat.kafka.cases.place import codes
-from tests.support.kafkanodes import Client
+from tests.support.kafka_nodes import Client
 from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, values
 from tests.unit.kafka.test_fetch import one_node, wanted
 
@@ -40,14 +40,14 @@ def test_every_api_and_version() -> None:
     nodes, client = one_node()
     broker = nodes.nodes[1].broker
     assert broker is not None
-    served = client.ask(Api.API_VERSIONS, 0)["api_keys"]
+    served = client.request(Api.API_VERSIONS, 0)["api_keys"]
     broker.connections.run = bug
     for row in served:
         api = Api(row["api_key"])
         asked, _ = schemas_of(api)
         for version in range(max(asked.first, row["min_version"]), row["max_version"] + 1):
             response = client.begin(api, version, **sample(asked.fields, version))
-            nodes.until(lambda: bool(response() or client.closed_because))  # noqa: B023
+            nodes.until(lambda: bool(response() or client.close_reason))  # noqa: B023
             found = response()
             assert set(codes(found)) == {-1}, (api, version, found)
             if found is not None and not found.get("error_code") and api not in UNNAMED:
@@ -58,7 +58,7 @@ def test_a_response_without_a_place_for_an_error_ends_the_connection(monkeypatch
     nodes, client = one_node()
     monkeypatch.setattr("quorate.kafka.network.dispatch.decode_request", bug)
     response = client.begin(Api.METADATA, 9, topics=None)
-    nodes.until(lambda: bool(client.closed_because))
+    nodes.until(lambda: bool(client.close_reason))
     assert response() is None
 
 
@@ -66,7 +66,7 @@ def test_produce_without_acknowledgements_loses_its_connection(monkeypatch: pyte
     nodes, client = one_node("t")
     monkeypatch.setattr("quorate.kafka.apis.produce.ClientBatch", bug)
     begin_produce(client, "t", batch("a"), acks=0)
-    nodes.until(lambda: bool(client.closed_because))
+    nodes.until(lambda: bool(client.close_reason))
 
 
 def test_a_produce_that_fails_after_its_write(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +80,7 @@ def test_a_produce_that_fails_in_a_later_slice(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
     monkeypatch.setattr(Request, "authorize", lambda _, __, ___, name: name == "t" or bug())
     rows = [{"name": name, "partition_data": [{"index": 3, "records": batch("a")}]} for name in "tu"]
-    responses = client.ask(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
+    responses = client.request(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
     found = [
         (topic["name"], row["index"], row["error_code"]) for topic in responses for row in topic["partition_responses"]
     ]
@@ -91,7 +91,7 @@ def test_a_produce_that_fails_in_a_later_slice(monkeypatch: pytest.MonkeyPatch) 
 def test_a_fetch_that_fails_after_waiting(woken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node("t")
     response = client.begin(Api.FETCH, 12, max_wait_ms=1000, min_bytes=1, topics=[wanted("t", 0)])
-    nodes.go(0.1)
+    nodes.advance(0.1)
     with monkeypatch.context() as patch:
         patch.setattr("quorate.kafka.apis.fetch.write_fetch_response", bug)
         if woken:
@@ -106,7 +106,7 @@ def test_a_response_that_cannot_be_encoded() -> None:
     broker = nodes.nodes[1].broker
     assert broker is not None
     broker.connections.run = lambda request: broker.connections.env.call_soon(lambda: request.respond({"groups": 1}))
-    assert client.ask(Api.LIST_GROUPS, 4)["error_code"] == -1
+    assert client.request(Api.LIST_GROUPS, 4)["error_code"] == -1
 
 
 def test_a_response_that_is_sent_in_part_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,7 +114,7 @@ def test_a_response_that_is_sent_in_part_ends_the_connection(monkeypatch: pytest
     produce(client, "t", batch("x" * 100_000))
     monkeypatch.setattr(type(client._connection), "send_file", bug)
     client.begin(Api.FETCH, 12, topics=[wanted("t", 0)])
-    nodes.until(lambda: bool(client.closed_because))
+    nodes.until(lambda: bool(client.close_reason))
 
 
 def test_the_watchdog_spares_requests_that_wait_for_a_reason() -> None:
@@ -122,13 +122,13 @@ def test_the_watchdog_spares_requests_that_wait_for_a_reason() -> None:
     broker = nodes.nodes[1].broker
     assert broker is not None
     polling = client.begin(Api.FETCH, 12, max_wait_ms=60_000, min_bytes=1, topics=[wanted("t", 0)])
-    nodes.go(0.1)
+    nodes.advance(0.1)
     broker.connections.run = lambda request: None
     lost, joining = Client(nodes, 1).begin(Api.HEARTBEAT, 4), Client(nodes, 1).begin(Api.JOIN_GROUP, 6)
-    nodes.go(0.1)
+    nodes.advance(0.1)
     broker.connections._watchdog.alert()
-    nodes.go(internal_errors.GRACE / 1e9 + 1)
+    nodes.advance(internal_errors.GRACE / 1e9 + 1)
     assert polling() is not None
     assert (codes(polling()), codes(lost()), joining()) == ((), (7,), None)
-    nodes.go(300)
+    nodes.advance(300)
     assert codes(joining()) == (7,)

@@ -4,7 +4,7 @@ import gc
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.kafka.log import FileSlice
@@ -18,7 +18,7 @@ def wanted(topic: str, offset: int, partition: int = 0, **more: Any) -> Message:
 
 def of_session(client: Client, id_: int, epoch: int, *topics: Message, **how: Any) -> Message:
     how = {"max_wait_ms": 0, "min_bytes": 1, "max_bytes": 1 << 20, **how}
-    return client.ask(Api.FETCH, 11, session_id=id_, session_epoch=epoch, topics=list(topics), **how)
+    return client.request(Api.FETCH, 11, session_id=id_, session_epoch=epoch, topics=list(topics), **how)
 
 
 def told(answer: Message) -> dict[str, list[str]]:
@@ -44,7 +44,7 @@ def test_a_fetch_waits_for_records() -> None:
     answer = client.begin(
         Api.FETCH, 11, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, session_epoch=-1, topics=[wanted("t", 0)]
     )
-    nodes.go(1)
+    nodes.advance(1)
     assert answer() is None
     produce(Client(nodes, 1), "t", batch("a"))
     nodes.until(lambda: answer() is not None, 0.01)
@@ -82,7 +82,7 @@ def test_a_fetch_waits_for_as_much_as_it_wants() -> None:
     )
     produce(other, "t", batch("a"))
     produce(other, "u", batch("b"))
-    nodes.go(1)
+    nodes.advance(1)
     assert answer() is None
     produce(other, "t", batch("c"))
     nodes.until(lambda: answer() is not None, 0.01)
@@ -94,8 +94,8 @@ def test_a_request_behind_it_ends_the_wait() -> None:
     answer = client.begin(
         Api.FETCH, 11, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, session_epoch=-1, topics=[wanted("t", 0)]
     )
-    nodes.go(1)
-    client.ask(Api.METADATA, 1, topics=[])
+    nodes.advance(1)
+    client.request(Api.METADATA, 1, topics=[])
     assert told(answer() or {}) == {"t": []}
 
 
@@ -152,7 +152,7 @@ def test_consumers_may_read_from_followers_since_version_11() -> None:
     leader = leader_of(nodes, "t")
     follower = 3 - leader
     produce(Client(nodes, leader), "t", batch("a"))
-    nodes.go(1)
+    nodes.advance(1)
     client = Client(nodes, follower)
     assert values(fetch(client, "t", 0)["records"]) == ["a"]
     assert fetch(client, "t", 0, version=10)["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -179,7 +179,7 @@ def test_topics_by_their_ids() -> None:
     produce(client, "t", batch("a"))
     ids = [nodes.nodes[1].metadata.image.topics["t"].id, b"0123456789abcdef"]
     topics = [{"topic_id": id_, "partitions": wanted("", 0)["partitions"]} for id_ in ids]
-    answer = client.ask(
+    answer = client.request(
         Api.FETCH, 13, max_wait_ms=0, min_bytes=1, max_bytes=1 << 20, session_id=0, session_epoch=-1, topics=topics
     )
     rows = {row["topic_id"]: row["partitions"][0] for row in answer["responses"]}
@@ -204,7 +204,7 @@ def test_a_consumer_is_sent_to_the_replica_in_its_rack() -> None:
     nodes = Nodes(3, replica_selector_class=selector)
     nodes.serve()
     create(Client(nodes, 1), "t", replication_factor=2)
-    nodes.go(1)
+    nodes.advance(1)
     leader = leader_of(nodes, "t")
     (follower,) = set(nodes.nodes[leader].metadata.image.topics["t"].partitions[0].replicas) - {leader}
     client = Client(nodes, leader)
@@ -214,7 +214,7 @@ def test_a_consumer_is_sent_to_the_replica_in_its_rack() -> None:
     for rack in (f"rack{leader}", "elsewhere", ""):
         row = fetch(client, "t", 0, rack_id=rack)
         assert (row["preferred_read_replica"], values(row["records"])) == (-1, ["a"])
-    nodes.go(0.01)  # a follower that is read from is told at once what is committed
+    nodes.advance(0.01)  # a follower that is read from is told at once what is committed
     assert values(fetch(Client(nodes, follower), "t", 0, rack_id=f"rack{follower}")["records"]) == ["a"]
 
 
@@ -225,6 +225,6 @@ def test_sessions_are_limited_and_clients_go_on_without() -> None:
     create(client, "t")
     sessions = [of_session(client, 0, 0, wanted("t", 0))["session_id"] for _ in range(3)]
     assert [id_ > 0 for id_ in sessions] == [True, True, False]
-    nodes.go(121)  # those that were not used for two minutes make room
+    nodes.advance(121)  # those that were not used for two minutes make room
     assert of_session(client, 0, 0, wanted("t", 0))["session_id"] > 0
     assert of_session(client, sessions[0], 1)["error_code"] == ErrorCode.FETCH_SESSION_ID_NOT_FOUND

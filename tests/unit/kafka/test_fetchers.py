@@ -4,7 +4,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
@@ -17,7 +17,7 @@ def three_nodes() -> tuple[Nodes, Client]:
     nodes = Nodes(3, default_replication_factor=3, min_insync_replicas=2)
     nodes.serve()
     create(Client(nodes, 1), "first")
-    nodes.go(2)
+    nodes.advance(2)
     return nodes, Client(nodes, 1)
 
 
@@ -36,7 +36,7 @@ def test_idle_followers_stay_in_sync() -> None:
     nodes, _ = three_nodes()
     leader = nodes.nodes[leader_of(nodes, "first")]
     before = leader.metadata.image.topics["first"].partitions[0].partition_epoch
-    nodes.go(100)  # thrice replica.lag.time.max.ms
+    nodes.advance(100)  # thrice replica.lag.time.max.ms
     state = leader.metadata.image.topics["first"].partitions[0]
     assert (len(state.isr), state.partition_epoch) == (3, before)
 
@@ -65,7 +65,7 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
         patch.object(replica_fetcher, "write_fetch_request", wraps=write_fetch_request) as sent,
     ):
         produce(client, "first", batch("x"), acks=1)
-        nodes.go(1)
+        nodes.advance(1)
     # two followers, each with six pauses that double from 20 ms
     assert 0 < sent.call_count < 40
     assert produce(client, "first", batch("y"))["error_code"] == 0

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, values
 
 from quorate.kafka.protocol import Api, Message
@@ -17,9 +17,9 @@ class Producer:
         self.client = client
         self.name = name
         self.sequence = 0
-        client.ask(Api.FIND_COORDINATOR, 4, key_type=1, coordinator_keys=[name])
-        client.nodes.go(1)
-        answer = client.ask(
+        client.request(Api.FIND_COORDINATOR, 4, key_type=1, coordinator_keys=[name])
+        client.nodes.advance(1)
+        answer = client.request(
             Api.INIT_PRODUCER_ID,
             5,
             transactional_id=name,
@@ -40,13 +40,15 @@ class Producer:
         )
         self.sequence += len(texts)
         rows = [{"name": topic, "partition_data": [{"index": 0, "records": data}]}]
-        answer = self.client.ask(Api.PRODUCE, 12, transactional_id=self.name, acks=-1, timeout_ms=5000, topic_data=rows)
+        answer = self.client.request(
+            Api.PRODUCE, 12, transactional_id=self.name, acks=-1, timeout_ms=5000, topic_data=rows
+        )
         (row,) = answer["responses"][0]["partition_responses"]
         assert row["error_code"] == 0, row
         return row  # type: ignore[no-any-return]
 
     def end(self, commit: bool) -> None:
-        answer = self.client.ask(
+        answer = self.client.request(
             Api.END_TXN, 5, transactional_id=self.name, producer_id=self.id, producer_epoch=self.epoch, committed=commit
         )
         assert answer["error_code"] == 0
@@ -75,10 +77,10 @@ def test_an_open_transaction_holds_readers_back(client: Client) -> None:
     assert committed(client) == ([], 0, [])
     assert values(fetch(client, "t", 0)["records"]) == ["a", "b"]
     second.end(True)
-    client.nodes.go(1)
+    client.nodes.advance(1)
     assert committed(client) == ([], 0, [])
     first.end(True)
-    client.nodes.go(1)
+    client.nodes.advance(1)
     found, stable, aborted = committed(client)
     assert ([text for text in found if text in "ab"], stable, aborted) == (["a", "b"], 4, [])
 
@@ -90,7 +92,7 @@ def test_readers_are_told_what_was_aborted(client: Client) -> None:
         begins.append(producer.send("t", "x", "y")["base_offset"])
         producer.send("t", "z")
         producer.end(commit)
-        client.nodes.go(0.1)
+        client.nodes.advance(0.1)
     _, stable, aborted = committed(client)
     assert stable == 12
     assert [row["first_offset"] for row in aborted] == [begins[0], begins[2]]
@@ -104,8 +106,8 @@ def test_the_last_stable_offset_is_not_below_the_log_start(client: Client) -> No
     producer.send("t", "a", "b")
     producer.send("t", "c")
     rows = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
-    client.ask(Api.DELETE_RECORDS, 2, topics=rows, timeout_ms=5000)
+    client.request(Api.DELETE_RECORDS, 2, topics=rows, timeout_ms=5000)
     assert committed(client, 2) == ([], 2, [])
     producer.end(False)
-    client.nodes.go(1)
+    client.nodes.advance(1)
     assert committed(client, 2)[1:] == (4, [{"producer_id": producer.id, "first_offset": 0}])

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client
+from tests.support.kafka_nodes import Client
 from tests.unit.kafka.asking import batch, begin_produce, create, produce, produced
 from tests.unit.kafka.test_transaction_rules import PLACES, code, state
 from tests.unit.kafka.test_transactions import Producer, read, serve
@@ -36,7 +36,7 @@ def test_an_old_duplicate_is_acknowledged_only_when_it_is_committed() -> None:
     nodes = serve(3)
     client = Client(nodes, 1)
     create(client, "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [1, 2]}])
-    nodes.go(0.5)
+    nodes.advance(0.5)
     follower = nodes.nodes[2].broker
     assert follower is not None
     follower.fetchers.stop()
@@ -55,8 +55,8 @@ def test_a_late_end_does_not_commit_the_next_transaction() -> None:
     assert producer.send(client, "t", "whole") == 0
     assert producer.end(True) == 0
     assert producer.send(client, "t", "half") == 0
-    late = client.ask(Api.END_TXN, 5, committed=True, **before)
-    producer.nodes.go(1)
+    late = client.request(Api.END_TXN, 5, committed=True, **before)
+    producer.nodes.advance(1)
     assert read(client, "t") == ["whole"]
     assert late["error_code"] == ErrorCode.PRODUCER_FENCED
     assert producer.end(False) == 0
@@ -70,7 +70,7 @@ def test_a_marker_overtakes_the_verification_of_a_batch(monkeypatch: pytest.Monk
         answer = begin_send(producer, client, producer.epoch)
         producer.nodes.until(lambda: bool(held))
     assert producer.end(False) == 0
-    producer.nodes.go(1)
+    producer.nodes.advance(1)
     AddPartitionsToTxnManager._decide(*held)
     producer.nodes.until(answer)
     produce(client, "t", batch("later"))
@@ -91,7 +91,7 @@ def test_a_plain_batch_is_refused_within_a_transaction() -> None:
     plain = batch("b", producer_id=producer.id, producer_epoch=producer.epoch + 1, base_sequence=0)
     answer = produce(client, "t", plain)
     assert producer.end(True) == 0
-    producer.nodes.go(1)
+    producer.nodes.advance(1)
     assert read(client, "t") == ["a"]
     assert answer["error_code"] == ErrorCode.INVALID_TXN_STATE
 

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from tests.support.logs import START_MS, LogBench
+from tests.support.kafka_logs import START_MS, LogBench
 from tests.unit.kafka.test_log_compaction import compacted, write
 
 from quorate.kafka.log import FileSlice

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from crc32c import crc32c
-from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
+from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, whole_batches
 
 from quorate.kafka.log import LogConfig, PartitionLog
 from quorate.kafka.log.validation import RecordValidationError

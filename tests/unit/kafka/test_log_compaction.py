@@ -5,7 +5,7 @@ from operator import itemgetter
 from random import Random
 
 import pytest
-from tests.support.logs import START_MS, LogBench, all_records, whole_batches
+from tests.support.kafka_logs import START_MS, LogBench, all_records, whole_batches
 
 from quorate.common.disk import Truncate
 from quorate.errors import StorageError
@@ -196,7 +196,7 @@ class Keys:
 
 @pytest.mark.parametrize("power", [False, True])
 def test_a_crash_in_the_midst_of_a_compaction_loses_nothing(power: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
+    monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         if power:
@@ -219,7 +219,7 @@ def test_a_crash_in_the_midst_of_a_compaction_loses_nothing(power: bool, monkeyp
 
 def test_readers_are_not_disturbed(monkeypatch: pytest.MonkeyPatch) -> None:
     """They read while segments are replaced, and get whole batches in order."""
-    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
+    monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         for _ in range(40):
@@ -238,7 +238,7 @@ def test_readers_are_not_disturbed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_topic_can_be_deleted_in_the_midst(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
+    monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         for _ in range(20):

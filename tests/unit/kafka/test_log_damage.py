@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
+from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, whole_batches
 
 from quorate.common.disk import Rename, Truncate, Write
 from quorate.kafka.log import PartitionLog, file_names

@@ -1,7 +1,7 @@
 """What a log makes of files that a failed disk, or an unfinished start, has left."""
 
 import pytest
-from tests.support.logs import LogBench, VirtualTime, batch
+from tests.support.kafka_logs import LogBench, VirtualTime, batch
 
 from quorate.common.disk import Remove
 from quorate.errors import StorageError

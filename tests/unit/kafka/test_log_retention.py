@@ -1,6 +1,6 @@
 """Segments go when they are too old or too many, but nothing that is not committed."""
 
-from tests.support.logs import START_MS, LogBench, batch
+from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.kafka.log import LogConfig, PartitionLog
 

@@ -3,7 +3,7 @@
 from hashlib import pbkdf2_hmac
 
 import pytest
-from tests.support.kafkanodes import CONTROLLER_PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 
 from quorate.errors import ConfigError
 from quorate.kafka.config.security import SecurityConfig
@@ -47,7 +47,7 @@ class Guarded(Nodes):
 
 def topic(nodes: Nodes) -> None:
     row = {"name": "t", "num_partitions": 3, "replication_factor": 3, "assignments": [], "configs": []}
-    answer = Client(nodes, 1).ask(Api.CREATE_TOPICS, 7, topics=[row], timeout_ms=10_000, validate_only=False)
+    answer = Client(nodes, 1).request(Api.CREATE_TOPICS, 7, topics=[row], timeout_ms=10_000, validate_only=False)
     assert answer["topics"][0]["error_code"] == 0
 
 
@@ -89,7 +89,7 @@ def test_brokers_log_in_with_scram() -> None:
         "salt": salt,
         "salted_password": pbkdf2_hmac("sha512", b"secret", salt, 4096),
     }
-    answer = Client(nodes, 1).ask(Api.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=[], upsertions=[row])
+    answer = Client(nodes, 1).request(Api.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=[], upsertions=[row])
     assert answer["results"][0]["error_code"] == 0
     come_back(nodes, 3)
 
@@ -100,7 +100,7 @@ def test_a_node_with_the_wrong_password_stays_outside(caplog: pytest.LogCaptureF
     nodes.wrong = 3
     nodes.start(3)
     nodes.until(lambda: nodes.ready == {1, 2})
-    nodes.go(5)
+    nodes.advance(5)
     assert nodes.ready == {1, 2}
     assert "cannot log in as node: Authentication failed: Invalid username or password" in caplog.text
 
@@ -110,7 +110,7 @@ def test_controllers_answer_nobody_else() -> None:
     nodes.serve()
     client = Client(nodes, 1, CONTROLLER_PORT)
     with pytest.raises(AssertionError, match="the connection ended"):
-        client.ask(Api.DESCRIBE_QUORUM, 0, topics=[])
+        client.request(Api.DESCRIBE_QUORUM, 0, topics=[])
 
 
 def test_controllers_cannot_log_in_with_scram() -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.common.process_usage import ProcessUsage
@@ -62,7 +62,7 @@ def test_counters_of_all_topics_never_fall() -> None:
     produce(client, "t", batch("a", "b"))
     values = scraper.values()
     assert (values[name], values[f'{name}{{topic="t"}}']) == (2, 2)
-    client.ask(Api.DELETE_TOPICS, 6, topics=[{"name": "t", "topic_id": bytes(16)}], timeout_ms=10_000)
+    client.request(Api.DELETE_TOPICS, 6, topics=[{"name": "t", "topic_id": bytes(16)}], timeout_ms=10_000)
     values = scraper.values()
     assert values[name] == 2
     assert f'{name}{{topic="t"}}' not in values
@@ -113,7 +113,7 @@ def test_how_idle_a_broker_is() -> None:
     scraper = Scraper(nodes, 1)
     name = "kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent"
     for busy, idle in ((4.0, 0.6), (0.0, 1.0), (10.0, 0.0)):
-        nodes.go(10)
+        nodes.advance(10)
         scraper.busy += busy
         assert abs(scraper.values()[name] - idle) < 0.01
         assert abs(scraper.values()[name] - idle) < 0.01, "a moment later"

@@ -1,7 +1,7 @@
 """Whole nodes in virtual time: what clients see of topics, records and offsets, with one node and with three."""
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.kafka.protocol import Api, ErrorCode
@@ -27,11 +27,11 @@ def test_a_topic_is_made_when_a_client_asks_for_it() -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
-    answer = client.ask(Api.METADATA, 12, topics=[{"name": "new"}], allow_auto_topic_creation=True)
+    answer = client.request(Api.METADATA, 12, topics=[{"name": "new"}], allow_auto_topic_creation=True)
     (topic,) = answer["topics"]
     assert (topic["error_code"], [row["leader_id"] for row in topic["partitions"]]) == (0, [1])
     assert produce(client, "new", batch("a"))["error_code"] == 0
-    answer = client.ask(Api.METADATA, 12, topics=[{"name": "no"}, {"name": "a b"}], allow_auto_topic_creation=False)
+    answer = client.request(Api.METADATA, 12, topics=[{"name": "no"}, {"name": "a b"}], allow_auto_topic_creation=False)
     assert [row["error_code"] for row in answer["topics"]] == [3, 17]
 
 
@@ -44,7 +44,7 @@ def test_metadata_finds_topics_by_id(name: str | None) -> None:
     create(client, "a")
     create(client, "b")
     ids = [*nodes.nodes[1].metadata.image.topic_ids, b"x" * 16]
-    answer = client.ask(Api.METADATA, 13, topics=[{"name": name, "topic_id": each} for each in ids])
+    answer = client.request(Api.METADATA, 13, topics=[{"name": name, "topic_id": each} for each in ids])
     found = [(row["name"], row["error_code"]) for row in answer["topics"]]
     assert found == [("a", 0), ("b", 0), (None, ErrorCode.UNKNOWN_TOPIC_ID)]
 
@@ -73,7 +73,7 @@ def test_the_brokers_own_topics_are_made_as_they_have_to_be_whoever_asks() -> No
     nodes = Nodes(offsets_topic_num_partitions=7)
     nodes.serve()
     client = Client(nodes, 1)
-    (topic,) = client.ask(Api.METADATA, 12, topics=[{"name": "__consumer_offsets"}])["topics"]
+    (topic,) = client.request(Api.METADATA, 12, topics=[{"name": "__consumer_offsets"}])["topics"]
     assert (topic["error_code"], len(topic["partitions"]), topic["is_internal"]) == (0, 7, True)
     assert nodes.nodes[1].metadata.image.config(2, "__consumer_offsets")["cleanup.policy"] == "compact"
 
@@ -85,7 +85,7 @@ def test_deleted_records_are_gone_at_every_replica() -> None:
     client = Client(nodes, leader_of(nodes, "t"))
     assert produce(client, "t", batch("a", "b", "c"))["error_code"] == 0
     asked = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
-    (topic,) = client.ask(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
+    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
     assert topic["partitions"] == [{"partition_index": 0, "low_watermark": 2, "error_code": 0}]
 
 
@@ -119,13 +119,13 @@ def test_many_partitions_are_made_a_few_at_a_time_and_serve_at_once(monkeypatch:
     client = Client(nodes, 1)
     create(client, "t", num_partitions=300)
     assert produce(client, "t", batch("a"), partition=299)["base_offset"] == 0
-    nodes.go(1)
+    nodes.advance(1)
     assert sum(made) >= 299
     assert max(made) <= 40
-    client.ask(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
+    client.request(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
     create(client, "t", num_partitions=2)
     assert produce(client, "t", batch("b"))["base_offset"] == 0
-    nodes.go(1)
+    nodes.advance(1)
     broker = nodes.nodes[1].broker
     assert broker is not None
     assert len(broker.replicas.all) == 2
@@ -136,24 +136,24 @@ def test_a_deposed_leader_rejoins_when_the_log_starts_inside_a_batch() -> None:
     nodes = Nodes(3)
     nodes.serve()
     create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [1, 2]}])
-    nodes.go(1)
+    nodes.advance(1)
     client = Client(nodes, 1)
     assert produce(client, "t", batch("committed"))["error_code"] == 0
     nodes.network.block(nodes.machines[2], nodes.machines[1])
-    nodes.go(1)
+    nodes.advance(1)
     for value in "abc":
         assert produce(client, "t", batch(value), acks=1)["error_code"] == 0
     nodes.kill(1)
     nodes.network.heal()
     nodes.until(lambda: leader_of(nodes, "t") == 2)
-    nodes.go(1)
+    nodes.advance(1)
     client = Client(nodes, 2)
     assert produce(client, "t", batch("x", "y", "z"))["base_offset"] == 1
     asked = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
-    (topic,) = client.ask(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
+    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
     assert topic["partitions"][0]["low_watermark"] == 2
     nodes.start(1)
     nodes.until(lambda: 1 in nodes.nodes[2].metadata.image.topics["t"].partitions[0].isr)
     nodes.stop(2)
-    nodes.go(1)
+    nodes.advance(1)
     assert values(fetch(Client(nodes, 1), "t", 2)["records"]) == ["x", "y", "z"]

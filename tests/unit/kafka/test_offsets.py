@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, produce
 
 from quorate.kafka.protocol import Api, ErrorCode
@@ -24,7 +24,7 @@ def client() -> Client:
 
 def offset(client: Client, timestamp: int, version: int = 11, topic: str = "t", **more: Any) -> tuple[int, int, int]:
     partitions = [{"partition_index": 0, "timestamp": timestamp, **more}]
-    answer = client.ask(
+    answer = client.request(
         Api.LIST_OFFSETS, version, replica_id=-1, isolation_level=0, topics=[{"name": topic, "partitions": partitions}]
     )
     (row,) = answer["topics"][0]["partitions"]
@@ -57,19 +57,19 @@ def test_errors(client: Client) -> None:
 
 def test_a_partition_twice(client: Client) -> None:
     row = {"partition_index": 0, "timestamp": -1}
-    answer = client.ask(Api.LIST_OFFSETS, 5, replica_id=-1, topics=[{"name": "t", "partitions": [row, row]}])
+    answer = client.request(Api.LIST_OFFSETS, 5, replica_id=-1, topics=[{"name": "t", "partitions": [row, row]}])
     assert {row["error_code"] for row in answer["topics"][0]["partitions"]} == {ErrorCode.INVALID_REQUEST}
 
 
 def test_the_end_of_a_leader_epoch(client: Client) -> None:
     rows = [{"partition": 0, "leader_epoch": 0}, {"partition": 1, "leader_epoch": 0}]
-    answer = client.ask(Api.OFFSET_FOR_LEADER_EPOCH, 4, replica_id=-1, topics=[{"topic": "t", "partitions": rows}])
+    answer = client.request(Api.OFFSET_FOR_LEADER_EPOCH, 4, replica_id=-1, topics=[{"topic": "t", "partitions": rows}])
     found = [(row["error_code"], row["leader_epoch"], row["end_offset"]) for row in answer["topics"][0]["partitions"]]
     assert found == [(0, 0, 6), (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1)]
 
 
 def test_producers(client: Client) -> None:
     produce(client, "t", batch("x", "y", producer_id=5, producer_epoch=0, base_sequence=0))
-    answer = client.ask(Api.DESCRIBE_PRODUCERS, 0, topics=[{"name": "t", "partition_indexes": [0]}])
+    answer = client.request(Api.DESCRIBE_PRODUCERS, 0, topics=[{"name": "t", "partition_indexes": [0]}])
     (producer,) = answer["topics"][0]["partitions"][0]["active_producers"]
     assert (producer["producer_id"], producer["last_sequence"], producer["current_txn_start_offset"]) == (5, 1, -1)

@@ -3,7 +3,7 @@
 import math
 
 import pytest
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.asking import batch, create, produce
 from tests.unit.kafka.controller.metadata import Metadata, registration
 from tests.unit.kafka.test_fetch import one_node
@@ -45,7 +45,7 @@ def test_an_unused_attribute_does_not_skip_validation() -> None:
 )
 def test_a_default_for_topics_must_be_valid_for_topics(port: int, name: str, value: str) -> None:
     nodes, client = one_node("t")
-    answer = Client(nodes, 1, port).ask(Api.INCREMENTAL_ALTER_CONFIGS, 1, **change(BROKER, "", name, value))
+    answer = Client(nodes, 1, port).request(Api.INCREMENTAL_ALTER_CONFIGS, 1, **change(BROKER, "", name, value))
     assert answer["responses"][0]["error_code"] == ErrorCode.INVALID_CONFIG
     create(client, "u")
 
@@ -57,7 +57,7 @@ def test_a_negative_retention_in_hours_means_for_ever() -> None:
     create(client, "t")
     assert produce(client, "t", batch("a"))["error_code"] == 0
     asked = {"resource_type": TOPIC, "resource_name": "t", "configuration_keys": ["retention.ms"]}
-    assert client.ask(Api.DESCRIBE_CONFIGS, 4, resources=[asked])["results"][0]["configs"][0]["value"] == "-1"
+    assert client.request(Api.DESCRIBE_CONFIGS, 4, resources=[asked])["results"][0]["configs"][0]["value"] == "-1"
 
 
 def test_a_list_cannot_grow_beyond_a_string() -> None:

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, begin_produce, create, fetch, leader_of, produce, produced, values
 
 from quorate.kafka.protocol import Api, ErrorCode
@@ -44,7 +44,7 @@ def test_without_acks_there_is_no_answer_and_an_error_ends_the_connection() -> N
     assert produce(client, "t", batch("b"))["base_offset"] == 1
     assert silent() is None
     begin_produce(client, "no", batch("a"), acks=0)
-    nodes.until(lambda: bool(client.closed_because), 1)
+    nodes.until(lambda: bool(client.close_reason), 1)
 
 
 def test_a_repeated_batch_is_appended_once() -> None:
@@ -64,10 +64,10 @@ def test_another_broker_names_the_leader() -> None:
     nodes.serve()
     create(Client(nodes, 1), "t", replication_factor=1)
     leader = leader_of(nodes, "t")
-    nodes.go(1)
+    nodes.advance(1)
     client = Client(nodes, leader % 3 + 1)
     rows = [{"name": "t", "partition_data": [{"index": 0, "records": batch("a")}]}]
-    answer = client.ask(Api.PRODUCE, 10, acks=1, timeout_ms=1000, topic_data=rows)
+    answer = client.request(Api.PRODUCE, 10, acks=1, timeout_ms=1000, topic_data=rows)
     row = produced(answer)
     assert row["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert row["current_leader"]["leader_id"] == leader
@@ -92,7 +92,7 @@ def test_all_replicas_have_what_is_acknowledged_and_a_silent_one_makes_it_late()
     assert (row["error_code"], row["base_offset"]) == (ErrorCode.REQUEST_TIMED_OUT, 1)
     assert nodes.scheduler.now - begun >= 500_000_000
     assert fetch(client, "t", 0)["high_watermark"] == 1
-    nodes.go(5)
+    nodes.advance(5)
     assert values(fetch(Client(nodes, leader_of(nodes, "t")), "t", 0)["records"]) == ["a", "b"]
 
 
@@ -101,11 +101,11 @@ def test_too_few_replicas_in_sync() -> None:
     nodes.serve()
     create(Client(nodes, 1), "t")
     leader = leader_of(nodes, "t")
-    nodes.go(1)
+    nodes.advance(1)
     alter = {"name": "min.insync.replicas", "config_operation": 0, "value": "3"}
     resource = {"resource_type": 2, "resource_name": "t", "configs": [alter]}
     client = Client(nodes, leader)
-    answer = client.ask(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=[resource])
+    answer = client.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=[resource])
     assert answer["responses"][0]["error_code"] == 0
     nodes.kill(leader % 3 + 1)
     state = nodes.nodes[leader].metadata.image.topics["t"].partitions

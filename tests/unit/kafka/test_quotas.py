@@ -1,6 +1,6 @@
 """Clients that write or read more than they may are told to wait, and have to."""
 
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, begin_produce, create, fetch, produce, values
 
 from quorate.kafka.protocol import Api
@@ -9,7 +9,9 @@ from quorate.kafka.protocol import Api
 def limit(client: Client, key: str, value: float, **entity: str | None) -> None:
     rows = [{"entity_type": type_.replace("_", "-"), "entity_name": name} for type_, name in entity.items()]
     operation = {"key": key, "value": value, "remove": False}
-    answer = client.ask(Api.ALTER_CLIENT_QUOTAS, 1, entries=[{"entity": rows, "ops": [operation]}], validate_only=False)
+    answer = client.request(
+        Api.ALTER_CLIENT_QUOTAS, 1, entries=[{"entity": rows, "ops": [operation]}], validate_only=False
+    )
     assert answer["entries"][0]["error_code"] == 0
 
 
@@ -33,7 +35,7 @@ def test_a_producer_waits_as_long_as_with_kafka() -> None:
     assert 87_600 < told[0] < 88_000
     assert 185_200 < told[1] < 186_000
     begun = nodes.scheduler.now
-    nodes.go(80)
+    nodes.advance(80)
     answer = client.begin(Api.METADATA, 1, topics=[])
     nodes.until(lambda: answer() is not None)
     assert nodes.scheduler.now - begun > 87e9
@@ -47,10 +49,10 @@ def test_a_consumer_gets_nothing_until_it_has_waited() -> None:
     assert len(values(fetch(client, "t", 0, max_bytes=10)["records"])) == 1
     wanted = {"partition": 0, "fetch_offset": 1, "partition_max_bytes": 10}
     topics = [{"topic": "t", "partitions": [wanted]}]
-    answer = client.ask(Api.FETCH, 11, max_wait_ms=0, min_bytes=1, max_bytes=10, session_epoch=-1, topics=topics)
+    answer = client.request(Api.FETCH, 11, max_wait_ms=0, min_bytes=1, max_bytes=10, session_epoch=-1, topics=topics)
     assert answer["responses"] == []
     assert 4_900 < answer["throttle_time_ms"] < 5_100
-    nodes.go(11)
+    nodes.advance(11)
     assert len(values(fetch(client, "t", 1, max_bytes=10)["records"])) == 1
 
 

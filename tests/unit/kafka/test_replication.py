@@ -1,7 +1,7 @@
 """The rules of a partition's replica one by one; ``test_replication_walk`` has them all at once."""
 
 import pytest
-from tests.support.replicas import Log
+from tests.support.replication_model import Log
 
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState

@@ -5,7 +5,7 @@ import hmac
 from base64 import b64decode, b64encode
 
 import pytest
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -45,32 +45,32 @@ def guarded() -> Client:
 
 
 def say(client: Client, data: bytes) -> Message:
-    return client.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=data)
+    return client.request(Api.SASL_AUTHENTICATE, 2, auth_bytes=data)
 
 
 def test_nothing_is_served_before() -> None:
     client = guarded()
-    assert client.ask(Api.API_VERSIONS, 3, client_software_name="a", client_software_version="1")["error_code"] == 0
+    assert client.request(Api.API_VERSIONS, 3, client_software_name="a", client_software_version="1")["error_code"] == 0
     with pytest.raises(AssertionError, match="the connection ended"):
-        client.ask(Api.METADATA, 9, topics=None)
+        client.request(Api.METADATA, 9, topics=None)
 
 
 def test_plain() -> None:
     client = guarded()
-    answer = client.ask(Api.SASL_HANDSHAKE, 1, mechanism="GSSAPI")
+    answer = client.request(Api.SASL_HANDSHAKE, 1, mechanism="GSSAPI")
     assert answer["error_code"] == ErrorCode.UNSUPPORTED_SASL_MECHANISM
     assert answer["mechanisms"] == ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
-    assert client.ask(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")["error_code"] == 0
+    assert client.request(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")["error_code"] == 0
     assert say(client, b'\0alice\0se"cret')["error_code"] == 0
-    assert client.ask(Api.METADATA, 9, topics=None)["error_code"] == 0
+    assert client.request(Api.METADATA, 9, topics=None)["error_code"] == 0
 
 
 @pytest.mark.parametrize("told", [b"\0alice\0", b"\0alice\0b", b"\0carol\0", b"alice", b"\0\0\0\0", b"\xff"])
 def test_plain_with_the_wrong_password(told: bytes) -> None:
     client = guarded()
-    client.ask(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")
+    client.request(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")
     assert say(client, told)["error_code"] == ErrorCode.SASL_AUTHENTICATION_FAILED
-    client.nodes.until(lambda: bool(client.closed_because))
+    client.nodes.until(lambda: bool(client.close_reason))
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_scram(mechanism: str, number: int, name: str, password: str) -> None:
     )
     client.nodes.until(lambda: bool(done))
 
-    client.ask(Api.SASL_HANDSHAKE, 1, mechanism=mechanism)
+    client.request(Api.SASL_HANDSHAKE, 1, mechanism=mechanism)
     bare = "n=dora,r=mine"
     challenge = say(client, f"n,,{bare}".encode())["auth_bytes"].decode()
     fields = dict(part.split("=", 1) for part in challenge.split(","))
@@ -108,7 +108,7 @@ def test_scram(mechanism: str, number: int, name: str, password: str) -> None:
         return
     server = hmac.digest(hmac.digest(salted, b"Server Key", name), said, name)
     assert answer["auth_bytes"] == b"v=" + b64encode(server)
-    assert client.ask(Api.METADATA, 9, topics=None)["error_code"] == 0
+    assert client.request(Api.METADATA, 9, topics=None)["error_code"] == 0
 
 
 @pytest.mark.parametrize("anew", [False, True])
@@ -121,7 +121,7 @@ def test_nothing_is_run_behind_a_wrong_password(anew: bool, caplog: pytest.LogCa
     )
     topic = {"topics": [{"name": "made", "num_partitions": 1, "replication_factor": 1}], "timeout_ms": 5000}
     client.send(begin + wrong + begin * anew + right + encode_request(Api.CREATE_TOPICS, 4, 3, "test", topic))
-    client.nodes.until(lambda: bool(client.closed_because))
-    (made,) = Client(client.nodes, 1, INSIDE).ask(Api.CREATE_TOPICS, 4, **topic)["topics"]
+    client.nodes.until(lambda: bool(client.close_reason))
+    (made,) = Client(client.nodes, 1, INSIDE).request(Api.CREATE_TOPICS, 4, **topic)["topics"]
     assert made["error_code"] == ErrorCode.NONE
     assert "Traceback" not in caplog.text

@@ -59,16 +59,16 @@ class Side:
         assert connection is self.connection
         self.ended += 1
 
-    def ask(self) -> None:
+    def request(self) -> None:
         self.connection.send_request(Api.HEARTBEAT, 4, {"group_id": "g"}, self.answers.append)
 
 
 def test_requests_wait_for_the_connection_and_get_their_answers() -> None:
     side = Side(connect=False)
-    side.ask()
+    side.request()
     assert side.stream.sent == []
     side.connect()
-    side.ask()
+    side.request()
     assert len(side.stream.sent) == 2
     first, second = side.stream.answer({"error_code": 27}), side.stream.answer({"error_code": 25})
     # a stream has no boundaries
@@ -79,10 +79,10 @@ def test_requests_wait_for_the_connection_and_get_their_answers() -> None:
 
 def test_whoever_waits_is_told_of_the_end() -> None:
     side = Side()
-    side.ask()
+    side.request()
     side.world.handler.closed("gone")
     assert (side.answers, side.ended) == ([None], 1)
-    side.ask()
+    side.request()
     side.world.go()
     assert (side.answers, side.ended) == ([None, None], 1)
 
@@ -91,9 +91,9 @@ def test_a_silent_server_is_taken_for_dead() -> None:
     side = Side()
     side.world.go(60_000)
     assert side.ended == 0, "nothing was asked"
-    side.ask()
+    side.request()
     side.world.go(4_000)
-    side.ask()
+    side.request()
     side.world.go(900)
     assert side.ended == 0
     side.world.handler.received(side.stream.answer({}))

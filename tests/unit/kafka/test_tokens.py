@@ -8,7 +8,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from jwt.algorithms import ECAlgorithm, RSAAlgorithm
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.errors import ConfigError
 from quorate.kafka.config.security import SecurityConfig
@@ -203,8 +203,8 @@ def log_in(first: str) -> tuple[Client, Message]:
     nodes = Guarded()
     nodes.serve()
     client = Client(nodes, 1)
-    assert client.ask(Api.SASL_HANDSHAKE, 1, mechanism="OAUTHBEARER")["error_code"] == 0
-    return client, client.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=first.encode())
+    assert client.request(Api.SASL_HANDSHAKE, 1, mechanism="OAUTHBEARER")["error_code"] == 0
+    return client, client.request(Api.SASL_AUTHENTICATE, 2, auth_bytes=first.encode())
 
 
 @pytest.mark.parametrize("start", ["n,,", "n,a=alice,"])
@@ -212,17 +212,17 @@ def test_a_login(start: str) -> None:
     token = unsecured(scope="write", iat=0, exp=1 << 40)
     client, answer = log_in(f"{start}\x01auth=Bearer {token}\x01traceId=7\x01\x01")
     assert (answer["error_code"], answer["auth_bytes"]) == (0, b"")
-    assert client.ask(Api.METADATA, 9, topics=None)["error_code"] == 0
+    assert client.request(Api.METADATA, 9, topics=None)["error_code"] == 0
 
 
 def test_large_requests_need_a_login() -> None:
     known, _ = log_in(f"n,,\x01auth=Bearer {unsecured(scope='write', iat=0, exp=1 << 40)}\x01\x01")
     large = bytes(600_000)
-    assert known.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=large)["error_code"] == ErrorCode.ILLEGAL_SASL_STATE
+    assert known.request(Api.SASL_AUTHENTICATE, 2, auth_bytes=large)["error_code"] == ErrorCode.ILLEGAL_SASL_STATE
     stranger = Client(known.nodes, 1)
     stranger.begin(Api.SASL_AUTHENTICATE, 2, auth_bytes=large)
-    known.nodes.until(lambda: bool(stranger.closed_because or stranger.answers))
-    assert not stranger.answers
+    known.nodes.until(lambda: bool(stranger.close_reason or stranger.responses))
+    assert not stranger.responses
 
 
 def test_unsecured_tokens_close_no_port() -> None:
@@ -233,9 +233,9 @@ def test_a_refusal_is_told_twice() -> None:
     client, answer = log_in(f"n,,\x01auth=Bearer {unsecured(iat=0, exp=1 << 40)}\x01\x01")
     why = '{"status":"insufficient_scope", "scope":"[write]"}'
     assert (answer["error_code"], answer["auth_bytes"].decode()) == (0, why)
-    answer = client.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=b"\x01")
+    answer = client.request(Api.SASL_AUTHENTICATE, 2, auth_bytes=b"\x01")
     assert (answer["error_code"], answer["error_message"]) == (ErrorCode.SASL_AUTHENTICATION_FAILED, why)
-    client.nodes.until(lambda: bool(client.closed_because))
+    client.nodes.until(lambda: bool(client.close_reason))
 
 
 @pytest.mark.parametrize(
@@ -258,5 +258,5 @@ def test_a_smaller_limit_for_all_requests_holds_before_the_login_too() -> None:
     nodes.serve()
     stranger = Client(nodes, 1)
     stranger.begin(Api.SASL_AUTHENTICATE, 2, auth_bytes=bytes(100_001))
-    nodes.until(lambda: bool(stranger.closed_because or stranger.answers))
-    assert not stranger.answers
+    nodes.until(lambda: bool(stranger.close_reason or stranger.responses))
+    assert not stranger.responses

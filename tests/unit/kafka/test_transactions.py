@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import committed, coordinator, create
 
 from quorate.common.environment import MILLISECOND
@@ -28,17 +28,17 @@ class Producer:
         self.sequence = 0
         client = Client(nodes, node)
         while True:
-            (row,) = client.ask(Api.FIND_COORDINATOR, 4, key_type=1, coordinator_keys=[name])["coordinators"]
+            (row,) = client.request(Api.FIND_COORDINATOR, 4, key_type=1, coordinator_keys=[name])["coordinators"]
             if row["error_code"] == 0:
                 break
-            nodes.go(0.1)
+            nodes.advance(0.1)
         self.client = Client(nodes, row["node_id"])
         self.id, self.epoch = -1, -1
 
     def begin(self, **more: Any) -> int:
         """InitProducerId, as often as it takes."""
         while True:
-            answer = self.client.ask(
+            answer = self.client.request(
                 Api.INIT_PRODUCER_ID,
                 4,
                 transactional_id=self.name,
@@ -52,7 +52,7 @@ class Producer:
                 ErrorCode.NOT_COORDINATOR,
             ):
                 break
-            self.nodes.go(0.05)
+            self.nodes.advance(0.05)
         if not code:
             self.id, self.epoch, self.sequence = answer["producer_id"], answer["producer_epoch"], 0
         return int(code)
@@ -64,11 +64,11 @@ class Producer:
         who = {f"v3_and_below_{key}": value for key, value in self.who().items()}
         topics = [{"name": topic, "partitions": list(numbers)}]
         while True:
-            answer = self.client.ask(Api.ADD_PARTITIONS_TO_TXN, 3, v3_and_below_topics=topics, **who)
+            answer = self.client.request(Api.ADD_PARTITIONS_TO_TXN, 3, v3_and_below_topics=topics, **who)
             row = answer["results_by_topic_v3_and_below"][0]["results_by_partition"][0]
             if row["partition_error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
                 return int(row["partition_error_code"])
-            self.nodes.go(0.01)
+            self.nodes.advance(0.01)
 
     def send(self, client: Client, topic: str, *values: str, partition: int = 0, version: int = 0) -> int:
         """Append one batch."""
@@ -79,7 +79,7 @@ class Producer:
             producer_epoch=self.epoch,
             base_sequence=self.sequence,
         )
-        answer = client.ask(
+        answer = client.request(
             Api.PRODUCE,
             version or (12 if self.renews else 11),
             transactional_id=self.name,
@@ -94,10 +94,10 @@ class Producer:
 
     def end(self, commit: bool) -> int:
         while True:
-            answer = self.client.ask(Api.END_TXN, 5 if self.renews else 4, committed=commit, **self.who())
+            answer = self.client.request(Api.END_TXN, 5 if self.renews else 4, committed=commit, **self.who())
             if answer["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
                 break
-            self.nodes.go(0.05)
+            self.nodes.advance(0.05)
         if self.renews and not answer["error_code"]:
             self.id, self.epoch, self.sequence = answer["producer_id"], answer["producer_epoch"], 0
         return int(answer["error_code"])
@@ -106,7 +106,7 @@ class Producer:
 def read(client: Client, topic: str, offset: int = 0, level: int = COMMITTED) -> list[str]:
     """What a consumer gives to its user: without aborted transactions, as the answer tells of them."""
     wanted = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
-    answer = client.ask(
+    answer = client.request(
         Api.FETCH,
         11,
         max_wait_ms=0,
@@ -206,8 +206,8 @@ def test_a_transaction_that_takes_too_long_is_aborted(renews: bool) -> None:
     if not renews:
         producer.add("t", 0)
     producer.send(client, "t", "slow")
-    assert client.ask(Api.LIST_TRANSACTIONS, 1)["transaction_states"][0]["transaction_state"] == "Ongoing"
-    nodes.go(20)
+    assert client.request(Api.LIST_TRANSACTIONS, 1)["transaction_states"][0]["transaction_state"] == "Ongoing"
+    nodes.advance(20)
     assert producer.send(client, "t", "late") == ErrorCode.INVALID_PRODUCER_EPOCH
     assert producer.end(commit=True) == (ErrorCode.INVALID_TXN_STATE if renews else ErrorCode.PRODUCER_FENCED)
     if renews:
@@ -215,7 +215,9 @@ def test_a_transaction_that_takes_too_long_is_aborted(renews: bool) -> None:
         assert producer.send(client, "t", "again") == 0
         assert producer.end(commit=True) == 0
         nodes.until(lambda: read(client, "t") == ["again"])
-    assert client.ask(Api.DESCRIBE_TRANSACTIONS, 0, transactional_ids=["x"])["transaction_states"][0]["topics"] == []
+    assert (
+        client.request(Api.DESCRIBE_TRANSACTIONS, 0, transactional_ids=["x"])["transaction_states"][0]["topics"] == []
+    )
 
 
 @pytest.mark.parametrize("renews", [False, True])
@@ -228,10 +230,10 @@ def test_offsets_are_committed_with_the_transaction(renews: bool) -> None:
     for offset, commit in ((5, True), (6, False), (7, True)):
         before = committed(group, "g")
         if not renews:
-            while producer.client.ask(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())["error_code"]:
-                nodes.go(0.01)
+            while producer.client.request(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())["error_code"]:
+                nodes.advance(0.01)
         rows = [{"partition_index": 0, "committed_offset": offset, "committed_metadata": ""}]
-        answer = group.ask(
+        answer = group.request(
             Api.TXN_OFFSET_COMMIT,
             5 if renews else 3,
             group_id="g",
@@ -242,7 +244,7 @@ def test_offsets_are_committed_with_the_transaction(renews: bool) -> None:
         assert answer["topics"][0]["partitions"][0]["error_code"] == 0
         assert committed(group, "g") == before
         asked = [{"group_id": "g", "topics": [{"name": "t", "partition_indexes": [0]}]}]
-        (found,) = group.ask(Api.OFFSET_FETCH, 8, groups=asked, require_stable=True)["groups"]
+        (found,) = group.request(Api.OFFSET_FETCH, 8, groups=asked, require_stable=True)["groups"]
         assert found["topics"][0]["partitions"][0]["error_code"] == ErrorCode.UNSTABLE_OFFSET_COMMIT
         assert producer.end(commit) == 0
         if commit:
@@ -261,28 +263,28 @@ def test_removing_the_offset_of_a_deleted_topic_spares_that_of_its_successor(res
     def send_offset(offset: int) -> None:
         create(group, "t")
         topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": offset}]}]
-        answer = group.ask(Api.TXN_OFFSET_COMMIT, 5, group_id="g", member_id="", topics=topics, **producer.who())
+        answer = group.request(Api.TXN_OFFSET_COMMIT, 5, group_id="g", member_id="", topics=topics, **producer.who())
         assert answer["topics"][0]["partitions"][0]["error_code"] == 0
 
     def delete(topic: str) -> None:
-        group.ask(Api.DELETE_TOPICS, 5, topic_names=[topic], timeout_ms=1000)
-        nodes.go(1)
+        group.request(Api.DELETE_TOPICS, 5, topic_names=[topic], timeout_ms=1000)
+        nodes.advance(1)
 
     send_offset(5)
     delete("t")
     assert producer.end(commit=True) == 0
-    nodes.go(1)
+    nodes.advance(1)
     send_offset(7)
     if restart:
         nodes.stop(1)
         nodes.start(1)
         nodes.serve()
         group = producer.client = coordinator(nodes, "g")
-        nodes.go(1)
+        nodes.advance(1)
     else:
         delete("other")
     assert producer.end(commit=True) == 0
-    nodes.go(1)
+    nodes.advance(1)
     assert committed(group, "g") == {0: 7}
 
 
@@ -303,11 +305,11 @@ def test_an_offset_does_not_expire_while_its_successor_is_replicated(transaction
 
     def send_offset(api: Api, version: int, partition: int, offset: int, **more: Any) -> None:
         topics = [{"name": "t", "partitions": [{"partition_index": partition, "committed_offset": offset}]}]
-        answer = group.ask(api, version, group_id="g", member_id="", topics=topics, **more)
+        answer = group.request(api, version, group_id="g", member_id="", topics=topics, **more)
         assert answer["topics"][0]["partitions"][0]["error_code"] == 0
 
     send_offset(Api.OFFSET_COMMIT, 4, 0, 5, retention_time_ms=60_000 if own_retention else -1)
-    nodes.go(58)
+    nodes.advance(58)
     send_offset(Api.TXN_OFFSET_COMMIT, 5, 1, 1, **producer.who())
     topics = nodes.nodes[1].metadata.image.topics
     leaders = {
@@ -320,7 +322,7 @@ def test_an_offset_does_not_expire_while_its_successor_is_replicated(transaction
     else:
         send_offset(Api.OFFSET_COMMIT, 4, 0, 7)
     assert producer.end(commit=True) == 0
-    nodes.go(1)
+    nodes.advance(1)
     assert committed(group, "g") == {0: 7, 1: 1}
 
 
@@ -329,9 +331,9 @@ def test_a_transaction_is_the_first_to_need_the_offsets_topic() -> None:
     nodes = serve()
     producer = Producer(nodes)
     producer.begin()
-    producer.client.ask(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())
-    nodes.go(1)
-    assert producer.client.ask(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())["error_code"] == 0
+    producer.client.request(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())
+    nodes.advance(1)
+    assert producer.client.request(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())["error_code"] == 0
 
 
 def test_a_decision_outlives_its_coordinator() -> None:
@@ -384,9 +386,9 @@ def test_transactions_are_listed_by_a_pattern() -> None:
     nodes = serve()
     Producer(nodes).begin()
     client = Client(nodes, 1)
-    (row,) = client.ask(Api.LIST_TRANSACTIONS, 2)["transaction_states"]
+    (row,) = client.request(Api.LIST_TRANSACTIONS, 2)["transaction_states"]
     name = row["transactional_id"]
     for pattern, rows in (("", [row]), (f"{name[:-1]}.", [row]), (f"{name}.", []), (f"({name[:-1]})", [])):
-        assert client.ask(Api.LIST_TRANSACTIONS, 2, transactional_id_pattern=pattern)["transaction_states"] == rows
-    refused = client.ask(Api.LIST_TRANSACTIONS, 2, transactional_id_pattern="(")
+        assert client.request(Api.LIST_TRANSACTIONS, 2, transactional_id_pattern=pattern)["transaction_states"] == rows
+    refused = client.request(Api.LIST_TRANSACTIONS, 2, transactional_id_pattern="(")
     assert refused["error_code"] == ErrorCode.INVALID_REGULAR_EXPRESSION

@@ -3,9 +3,9 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.support.kafkanodes import Client
-from tests.support.logs import START_MS, all_records, whole_batches
-from tests.support.rawbatches import MALFORMED, framed, record
+from tests.support.kafka_logs import START_MS, all_records, whole_batches
+from tests.support.kafka_nodes import Client
+from tests.support.raw_batches import MALFORMED, framed, record
 from tests.unit.kafka.asking import begin_produce, produce, produced
 from tests.unit.kafka.test_fetch import one_node
 

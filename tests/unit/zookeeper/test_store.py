@@ -274,9 +274,7 @@ class TestSnapshots:
             session.append(*entries(2 * EPOCH + 1, 2 * EPOCH + 3))
         newest = tmp_path / FOLDER / "snapshot.100000009"
         newest.write_bytes(newest.read_bytes()[:-3])
-        with pytest.raises(
-            CorruptionError, match="lacks the snapshot's last transaction; transactions would be lost"
-        ):
+        with pytest.raises(CorruptionError, match="lacks the snapshot's last transaction; transactions would be lost"):
             recover(tmp_path)
 
     def test_none_is_readable(self, tmp_path: Path) -> None:

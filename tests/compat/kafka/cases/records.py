@@ -6,7 +6,7 @@ from uuid import UUID
 
 from kafka.record.default_records import DefaultRecordBatch
 from tests.compat.kafka.cases.place import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Place, batch, patched
-from tests.support.rawbatches import LENGTHS, MALFORMED, framed, record
+from tests.support.raw_batches import LENGTHS, MALFORMED, framed, record
 
 HOUR = 3_600_000
 MAGIC_AT, DELTA_AT, COUNT_AT = 16, 23, 57

@@ -210,9 +210,7 @@ def test_a_bit_that_flips_in_an_acknowledged_record_is_corruption_and_named() ->
     for offset in range(HEADER.size, size):
         byte = files.disk.read(path_of(1), offset, 1)[0]
         files.change(offset, bytes([byte ^ 0x10]))
-        with pytest.raises(
-            CorruptionError, match=r"^data/journal/00000001: offset \d+: the record is invalid"
-        ):
+        with pytest.raises(CorruptionError, match=r"^data/journal/00000001: offset \d+: the record is invalid"):
             files.recover()
         files.change(offset, bytes([byte]))
     assert [entry.payload for entry in files.recover()[0][1].entries] == [b"first", b"second", b"third"]

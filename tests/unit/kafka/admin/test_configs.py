@@ -68,13 +68,13 @@ class Bench:
         dispatcher.add(AlterConfigsApis(1, image, self.controllers).handlers())
         self.client = Client(SocketServer(Clock(), config, dispatcher.run))
 
-    def ask(self, api: Api, version: int, **message: Any) -> Message:
+    def request(self, api: Api, version: int, **message: Any) -> Message:
         self.client.handler.received(encode_request(api, version, 7, None, message))
         return decode_response(api, version, self.client.heard()[4:])[1]
 
     def describe(self, type_: int, name: str, *keys: str) -> Message:
         resource = {"resource_type": type_, "resource_name": name, "configuration_keys": keys or None}
-        (result,) = self.ask(Api.DESCRIBE_CONFIGS, 4, resources=[resource], include_synonyms=True)["results"]
+        (result,) = self.request(Api.DESCRIBE_CONFIGS, 4, resources=[resource], include_synonyms=True)["results"]
         return dict(result)
 
     def entry(self, type_: int, name: str, key: str) -> Message:
@@ -86,7 +86,7 @@ class Bench:
     ) -> tuple[int, Any]:
         rows = [{"name": key, "config_operation": operation, "value": value} for key, operation, value in changes]
         resource = {"resource_type": type_, "resource_name": name, "configs": rows}
-        answer = self.ask(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=[resource], validate_only=only)
+        answer = self.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=[resource], validate_only=only)
         (result,) = answer["responses"]
         return result["error_code"], result["error_message"]
 
@@ -164,15 +164,17 @@ def test_what_cannot_be_described(type_: int, name: str, code: int, text: str) -
 def test_what_has_settings() -> None:
     bench = Bench()
     bench.image.configs[CLIENT_METRICS, "slow"] = {"interval.ms": "100"}
-    rows = bench.ask(Api.LIST_CONFIG_RESOURCES, 1)["config_resources"]
+    rows = bench.request(Api.LIST_CONFIG_RESOURCES, 1)["config_resources"]
     assert [(row["resource_type"], row["resource_name"]) for row in rows] == [
         (TOPIC, "orders"),
         (BROKER, "1"),
         (BROKER_LOGGER, "1"),
         (CLIENT_METRICS, "slow"),
     ]
-    assert [row["resource_name"] for row in bench.ask(Api.LIST_CONFIG_RESOURCES, 0)["config_resources"]] == ["slow"]
-    assert bench.ask(Api.LIST_CONFIG_RESOURCES, 1, resource_types=[9])["error_code"] == ErrorCode.UNSUPPORTED_VERSION
+    assert [row["resource_name"] for row in bench.request(Api.LIST_CONFIG_RESOURCES, 0)["config_resources"]] == ["slow"]
+    assert (
+        bench.request(Api.LIST_CONFIG_RESOURCES, 1, resource_types=[9])["error_code"] == ErrorCode.UNSUPPORTED_VERSION
+    )
 
 
 def test_changes_are_stored_by_the_controllers() -> None:
@@ -227,7 +229,7 @@ def test_one_resource_that_is_refused_does_not_stop_the_others() -> None:
         {"resource_type": TOPIC, "resource_name": "twice", "configs": []},
         {"resource_type": TOPIC, "resource_name": "twice", "configs": []},
     ]
-    answer = bench.ask(Api.ALTER_CONFIGS, 2, resources=resources)
+    answer = bench.request(Api.ALTER_CONFIGS, 2, resources=resources)
     assert [(row["resource_name"], row["error_code"]) for row in answer["responses"]] == [
         ("1", 42),
         ("", 0),

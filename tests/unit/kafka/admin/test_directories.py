@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, produce, values
 
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -15,7 +15,7 @@ DIRECTORIES = ("one", "two")
 
 def places(client: Client) -> dict[str, dict[int, Message]]:
     """The rows of DescribeLogDirs: by directory and partition of topic t."""
-    answer = client.ask(Api.DESCRIBE_LOG_DIRS, 4, topics=None)
+    answer = client.request(Api.DESCRIBE_LOG_DIRS, 4, topics=None)
     return {
         row["log_dir"]: {
             each["partition_index"]: each
@@ -29,7 +29,7 @@ def places(client: Client) -> dict[str, dict[int, Message]]:
 
 def move(client: Client, path: str, partition: int = 0, topic: str = "t") -> int:
     asked = [{"path": path, "topics": [{"name": topic, "partitions": [partition]}]}]
-    (row,) = client.ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=asked)["results"]
+    (row,) = client.request(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=asked)["results"]
     return int(row["partitions"][0]["error_code"])
 
 
@@ -49,7 +49,7 @@ def other(client: Client) -> str:
 
 def test_the_controllers_learn_where_replicas_are() -> None:
     nodes, client = ready()
-    nodes.go(1)
+    nodes.advance(1)
     assert {path: list(rows) for path, rows in places(client).items()} in (
         {"one": [0], "two": [1]},
         {"one": [1], "two": [0]},
@@ -66,7 +66,7 @@ def everything(client: Client) -> list[str]:
     partitions = [{"partition_index": 0, "timestamp": -1}]
     latest: dict[str, int] = {"error_code": ErrorCode.OFFSET_NOT_AVAILABLE}
     while latest["error_code"] == ErrorCode.OFFSET_NOT_AVAILABLE:
-        answer = client.ask(Api.LIST_OFFSETS, 5, replica_id=-1, topics=[{"name": "t", "partitions": partitions}])
+        answer = client.request(Api.LIST_OFFSETS, 5, replica_id=-1, topics=[{"name": "t", "partitions": partitions}])
         latest = answer["topics"][0]["partitions"][0]
     found: list[str] = []
     while records := fetch(client, "t", len(found))["records"]:
@@ -123,7 +123,7 @@ def test_a_crash_while_a_replica_moves_loses_nothing(seed: int, monkeypatch: pyt
     for number in range(30):
         assert produce(client, "t", numbered(number))["base_offset"] == number
     assert move(client, other(client)) == 0
-    nodes.go(Random(seed).random() * 0.1)
+    nodes.advance(Random(seed).random() * 0.1)
     nodes.kill(1)
     nodes.start(1)
     nodes.serve()
@@ -139,7 +139,7 @@ def test_a_move_is_given_up() -> None:
     target = other(client)
     source = next(path for path in DIRECTORIES if path != target)
     assert (move(client, target), move(client, source)) == (0, 0)
-    nodes.go(1)
+    nodes.advance(1)
     assert other(client) == target
     assert values(fetch(client, "t", 0)["records"]) == ["a"]
 
@@ -148,8 +148,8 @@ def test_a_topic_that_is_deleted_while_it_moves_is_gone() -> None:
     nodes, client = ready()
     assert produce(client, "t", batch("a"))["error_code"] == 0
     assert move(client, other(client)) == 0
-    client.ask(Api.DELETE_TOPICS, 6, topics=[{"name": "t"}], timeout_ms=1000)
-    nodes.go(1)
+    client.request(Api.DELETE_TOPICS, 6, topics=[{"name": "t"}], timeout_ms=1000)
+    nodes.advance(1)
     assert places(client) == {"one": {}, "two": {}}
 
 
@@ -173,20 +173,20 @@ def test_a_move_continues_when_the_log_start_passes_the_copy(steps: int) -> None
         log = replica.log
         log.high_watermark = log.append_as_leader(batch("deleted"), 0, nodes.nodes[1].env.wall_ms()).last_offset + 1
         log.delete_before(log.high_watermark)
-    nodes.go(5)
+    nodes.advance(5)
     assert set(places(client)[target]) == {0, 1}
 
 
 def test_the_unfinished_copy_of_a_lost_log_is_incomplete(caplog: pytest.LogCaptureFixture) -> None:
     nodes, client = ready(synced=True)
     produce(client, "t", batch("first"))
-    nodes.go(6)
+    nodes.advance(6)
     broker = nodes.nodes[1].broker
     assert broker is not None
     source = broker.replicas.all["t", 0].log
     (target,) = [each for each in broker.directories if ("t", 0) not in each.logs]
     nodes.machines[1].enter(nodes.nodes[1].env, target.create, "t", 0, source.topic_id)  # type: ignore[arg-type]
-    nodes.go(1)
+    nodes.advance(1)
     files = source.volume.disk.files  # type: ignore[attr-defined]
     nodes.kill(1)
     files.remove("t-0/partition.metadata")
@@ -211,6 +211,6 @@ def test_a_move_ends_although_producers_never_pause(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(log_dirs.ReplicaMove, "_found", write_first)
     target = other(client)
     assert move(client, target) == 0
-    nodes.go(5)
+    nodes.advance(5)
     assert not places(client)[target][0]["is_future_key"]
     assert everything(client) == written

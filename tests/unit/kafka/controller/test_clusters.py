@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.asking import batch, produce
 
 from quorate.common.disk import Write
@@ -23,7 +23,7 @@ REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_repli
 def create(nodes: Nodes, name: str, partitions: int = 6) -> None:
     client = Client(nodes, max(nodes.ready))
     topic = {"name": name, "num_partitions": partitions, "replication_factor": -1, "assignments": [], "configs": []}
-    (row,) = client.ask(Api.CREATE_TOPICS, 7, topics=[topic])["topics"]
+    (row,) = client.request(Api.CREATE_TOPICS, 7, topics=[topic])["topics"]
     assert row["error_code"] == 0, row
 
 
@@ -54,7 +54,7 @@ def test_others_lead_soon_after_a_broker_dies_and_it_comes_back(controller: bool
     nodes = Nodes(3, seed, **REPLICATED)
     nodes.serve()
     create(nodes, "t")
-    nodes.go(1)
+    nodes.advance(1)
     leader = nodes.nodes[1].metadata.leader
     victim = leader if controller else leader % 3 + 1
     other = victim % 3 + 1
@@ -71,7 +71,7 @@ def test_a_clean_stop_moves_leaders_first_and_leaves_the_broker_eligible() -> No
     nodes = Nodes(3, **REPLICATED)
     nodes.serve()
     create(nodes, "t")
-    nodes.go(1)
+    nodes.advance(1)
     epoch = nodes.nodes[2].metadata.image.brokers[1].epoch
     nodes.stop(1)
     assert led(nodes, 2, "t", 1)
@@ -102,7 +102,7 @@ def test_brokers_follow_a_controller_that_is_no_broker() -> None:
     nodes.serve()
     client = Client(nodes, 2)
     topic = {"name": "u", "num_partitions": 3, "replication_factor": -1, "assignments": [], "configs": []}
-    assert client.ask(Api.CREATE_TOPICS, 7, topics=[topic])["topics"][0]["error_code"] == 0
+    assert client.request(Api.CREATE_TOPICS, 7, topics=[topic])["topics"][0]["error_code"] == 0
     nodes.until(lambda: bool(partitions(nodes, 3, "u")))
     leader = partitions(nodes, 3, "u")[0].leader
     nodes.until(lambda: bool(partitions(nodes, leader, "u")))
@@ -114,11 +114,11 @@ def test_brokers_follow_a_controller_that_is_no_broker() -> None:
     nodes.until(lambda: whole(nodes, other, "u"))
     # a restart of the controller costs the brokers nothing
     nodes.kill(1)
-    nodes.go(1)
+    nodes.advance(1)
     assert produce(Client(nodes, partitions(nodes, other, "u")[0].leader), "u", batch("b"))["base_offset"] == 1
     nodes.start(1)
     nodes.until(lambda: nodes.nodes[1].metadata.image.offset == nodes.nodes[other].metadata.image.offset)
-    nodes.go(1)
+    nodes.advance(1)
     assert not any(broker.fenced for broker in nodes.nodes[other].metadata.image.brokers.values())
 
 
@@ -222,7 +222,7 @@ def test_a_broker_leaves_a_controller_that_knows_nothing_new(alone: int) -> None
     for other in {1, 2, 3} - {alone}:
         nodes.network.block(machines[alone], machines[other])
         nodes.network.block(machines[other], machines[alone])
-    nodes.go(3)
+    nodes.advance(3)
     create(nodes, "t")
     nodes.until(lambda: bool(partitions(nodes, 4, "t")), 5)
 
@@ -232,8 +232,8 @@ def test_controllers_tell_tools_of_one_another() -> None:
     nodes.serve()
     for node in (1, 2, 3):
         client = Client(nodes, node, CONTROLLER_PORT)
-        answer = client.ask(Api.DESCRIBE_CLUSTER, 1, endpoint_type=2)
+        answer = client.request(Api.DESCRIBE_CLUSTER, 1, endpoint_type=2)
         assert {row["broker_id"] for row in answer["brokers"]} == {1, 2, 3}
         assert answer["controller_id"] == nodes.nodes[4].metadata.leader
         asked = [{"resource_type": 4, "resource_name": "", "configuration_keys": None}]
-        assert client.ask(Api.DESCRIBE_CONFIGS, 4, resources=asked)["results"][0]["error_code"] == 0
+        assert client.request(Api.DESCRIBE_CONFIGS, 4, resources=asked)["results"][0]["error_code"] == 0

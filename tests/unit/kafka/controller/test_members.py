@@ -1,6 +1,6 @@
 """Controllers that come and go while the cluster runs."""
 
-from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -46,13 +46,13 @@ class Growing(Nodes):
 def voters(nodes: Nodes, node: int) -> dict[int, Message]:
     client = Client(nodes, node)
     asked = [{"topic_name": TOPIC, "partitions": [{"partition_index": 0}]}]
-    answer = client.ask(Api.DESCRIBE_QUORUM, 2, topics=asked)
+    answer = client.request(Api.DESCRIBE_QUORUM, 2, topics=asked)
     return {row["replica_id"]: row for row in answer["topics"][0]["partitions"][0]["current_voters"]}
 
 
 def remove(nodes: Nodes, through: int, node: int, directory: bytes = bytes(16)) -> Message:
     client = Client(nodes, through)
-    return client.ask(Api.REMOVE_RAFT_VOTER, 0, cluster_id=CLUSTER, voter_id=node, voter_directory_id=directory)
+    return client.request(Api.REMOVE_RAFT_VOTER, 0, cluster_id=CLUSTER, voter_id=node, voter_directory_id=directory)
 
 
 def test_a_new_controller_joins_and_serves() -> None:
@@ -66,7 +66,7 @@ def test_a_new_controller_joins_and_serves() -> None:
     nodes.serve()
     nodes.kill(1)
     nodes.kill(2)
-    nodes.go(2)
+    nodes.advance(2)
     assert nodes.nodes[5].metadata.leader in (3, 4, 5)
 
 
@@ -79,12 +79,12 @@ def test_a_controller_is_removed() -> None:
     other = next(node for node in (1, 2, 3) if node != nodes.nodes[1].metadata.leader)
     assert remove(nodes, 1, other)["error_code"] == ErrorCode.INVALID_REQUEST
     nodes.kill(4)
-    nodes.go(1)
+    nodes.advance(1)
     assert remove(nodes, 1, 4, bytes([4]) * 16)["error_code"] == 0
     assert set(voters(nodes, 1)) == {1, 2, 3, 5}
     # its file still says that it shall be one
     nodes.start(4)
-    nodes.go(5)
+    nodes.advance(5)
     assert set(voters(nodes, 1)) == {1, 2, 3, 4, 5}
 
 
@@ -92,7 +92,7 @@ def test_a_controller_that_lost_its_disk_takes_its_own_place() -> None:
     nodes = Growing()
     nodes.serve()
     nodes.kill(2)
-    nodes.go(1)
+    nodes.advance(1)
     for key in [key for key in nodes._files if key[0] == 2]:
         del nodes._files[key]
     nodes.joining = frozenset((2,))

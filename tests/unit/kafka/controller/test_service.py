@@ -77,7 +77,7 @@ class Bench:
             self.service.flush()
             self.env.go()
 
-    def ask(self, api: Api, message: Message) -> list[Any]:
+    def request(self, api: Api, message: Message) -> list[Any]:
         answers: list[Any] = []
         self.service.request(api, message, answers.append)
         self.env.go()
@@ -88,7 +88,7 @@ class Bench:
         return int(answer["broker_epoch"])
 
     def asked(self, api: Api, message: Message) -> list[Any]:
-        answers = self.ask(api, message)
+        answers = self.request(api, message)
         self.go()
         return answers
 
@@ -141,8 +141,8 @@ def test_a_broker_serves_once_it_has_seen_its_registration() -> None:
 
 def test_an_answer_waits_for_the_log() -> None:
     bench, _, _ = two_brokers()
-    answers = bench.ask(Api.CREATE_TOPICS, TOPIC)
-    again = bench.ask(Api.CREATE_TOPICS, TOPIC)
+    answers = bench.request(Api.CREATE_TOPICS, TOPIC)
+    again = bench.request(Api.CREATE_TOPICS, TOPIC)
     assert answers == again == []
     assert not bench.service.image.topics
     bench.go()
@@ -152,7 +152,7 @@ def test_an_answer_waits_for_the_log() -> None:
 
 def test_what_was_not_chosen_leaves_no_trace() -> None:
     bench, _, _ = two_brokers()
-    answers = bench.ask(Api.CREATE_TOPICS, TOPIC)
+    answers = bench.request(Api.CREATE_TOPICS, TOPIC)
     bench.log.proposed.clear()
     bench.lead(False)
     assert isinstance(answers[0], KafkaError)

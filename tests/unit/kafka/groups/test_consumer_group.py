@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import commit, committed, coordinator, create, join, sync
 
 from quorate.common.environment import MILLISECOND
@@ -215,7 +215,7 @@ def test_regular_expressions_have_the_syntax_of_re2(regex: str) -> None:
 
 def beat(client: Client, member: str, epoch: int = 0, **more: Any) -> Message:
     whole = {"rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["t"], "topic_partitions": []}
-    return client.ask(
+    return client.request(
         Api.CONSUMER_GROUP_HEARTBEAT,
         1,
         **{"group_id": "g", "member_id": member, "member_epoch": epoch, **({} if epoch else whole), **more},
@@ -236,7 +236,7 @@ def test_a_group_outlives_its_coordinators_restart() -> None:
     row = {"partition_index": 0, "committed_offset": 7}
     topic_id = answer["assignment"]["topic_partitions"][0]["topic_id"]
     for epoch, code in ((2, 0), (1, ErrorCode.STALE_MEMBER_EPOCH)):
-        told = client.ask(
+        told = client.request(
             Api.OFFSET_COMMIT,
             10,
             group_id="g",
@@ -252,10 +252,10 @@ def test_a_group_outlives_its_coordinators_restart() -> None:
     answer = beat(client, "a", 2)
     assert (answer["error_code"], answer["member_epoch"], answer["assignment"]) == (0, 2, None)
     assert committed(client, "g") == {0: 7}
-    nodes.go(46)
-    (described,) = client.ask(Api.CONSUMER_GROUP_DESCRIBE, 1, group_ids=["g"])["groups"]
+    nodes.advance(46)
+    (described,) = client.request(Api.CONSUMER_GROUP_DESCRIBE, 1, group_ids=["g"])["groups"]
     assert (described["group_state"], described["members"]) == ("Empty", [])
-    assert client.ask(Api.DELETE_GROUPS, 2, groups_names=["g"])["results"][0]["error_code"] == 0
+    assert client.request(Api.DELETE_GROUPS, 2, groups_names=["g"])["results"][0]["error_code"] == 0
     assert committed(client, "g") == {}
 
 
@@ -266,7 +266,7 @@ def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets() -> None:
     create(client, "t", 2)
 
     def types() -> list[str]:
-        return [group["group_type"] for group in client.ask(Api.LIST_GROUPS, 5)["groups"]]
+        return [group["group_type"] for group in client.request(Api.LIST_GROUPS, 5)["groups"]]
 
     assert commit(client, "g", {0: 5}) == {0: 0}
     for _ in range(2):
@@ -277,7 +277,7 @@ def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets() -> None:
         assert joined["error_code"] == 0
         sync(client, "g", joined, {joined["member_id"]: b""})
         assert types() == ["classic"]
-        client.ask(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": joined["member_id"]}])
+        client.request(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": joined["member_id"]}])
         nodes.kill(1)
         nodes.start(1)
         nodes.serve()

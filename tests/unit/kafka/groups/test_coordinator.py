@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.groups.group_bench import subscription
 
 from quorate.kafka.coordinator.internal_topics import partition_of
@@ -13,7 +13,7 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 
 def create(client: Client, topic: str, partitions: int = 1) -> None:
     wanted = {"name": topic, "num_partitions": partitions, "replication_factor": -1}
-    (answer,) = client.ask(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)["topics"]
+    (answer,) = client.request(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)["topics"]
     assert answer["error_code"] == 0, answer
 
 
@@ -21,14 +21,14 @@ def coordinator(nodes: Nodes, group: str, node: int = 1) -> Client:
     """A connection to the group's coordinator."""
     client = Client(nodes, node)
     while True:
-        (row,) = client.ask(Api.FIND_COORDINATOR, 4, key_type=0, coordinator_keys=[group])["coordinators"]
+        (row,) = client.request(Api.FIND_COORDINATOR, 4, key_type=0, coordinator_keys=[group])["coordinators"]
         if row["error_code"] == 0:
             found = Client(nodes, row["node_id"])
-            described = found.ask(Api.DESCRIBE_GROUPS, 5, groups=[group])["groups"][0]
+            described = found.request(Api.DESCRIBE_GROUPS, 5, groups=[group])["groups"][0]
             if described["error_code"] == 0:
                 return found
         assert row["error_code"] in (0, ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        nodes.go(0.1)
+        nodes.advance(0.1)
 
 
 def begin_join(client: Client, group: str, member_id: str = "", **more: Any) -> Callable[[], Message | None]:
@@ -55,7 +55,7 @@ def join(client: Client, group: str, member_id: str = "", **more: Any) -> Messag
 
 
 def sync(client: Client, group: str, joined: Message, assignments: dict[str, bytes], **more: Any) -> Message:
-    return client.ask(
+    return client.request(
         Api.SYNC_GROUP,
         5,
         group_id=group,
@@ -76,7 +76,7 @@ def commit(
         {"partition_index": number, "committed_offset": offset, "committed_metadata": f"m{offset}"}
         for number, offset in offsets.items()
     ]
-    answer = client.ask(
+    answer = client.request(
         Api.OFFSET_COMMIT,
         8,
         group_id=group,
@@ -89,7 +89,7 @@ def commit(
 
 
 def committed(client: Client, group: str) -> dict[int, int]:
-    (answer,) = client.ask(Api.OFFSET_FETCH, 9, groups=[{"group_id": group, "topics": None}])["groups"]
+    (answer,) = client.request(Api.OFFSET_FETCH, 9, groups=[{"group_id": group, "topics": None}])["groups"]
     assert answer["error_code"] == 0
     return {
         row["partition_index"]: row["committed_offset"] for topic in answer["topics"] for row in topic["partitions"]
@@ -110,15 +110,15 @@ def test_a_group_works_and_leaves_its_offsets() -> None:
     assert commit(client, "g", {0: 5}) == {0: ErrorCode.UNKNOWN_MEMBER_ID}
     assert committed(client, "g") == {0: 5, 1: 6}
     beat = {"group_id": "g", "generation_id": 1, "member_id": member}
-    assert client.ask(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
-    (described,) = client.ask(Api.DESCRIBE_GROUPS, 6, groups=["g"], include_authorized_operations=True)["groups"]
+    assert client.request(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
+    (described,) = client.request(Api.DESCRIBE_GROUPS, 6, groups=["g"], include_authorized_operations=True)["groups"]
     assert (described["group_state"], described["protocol_data"]) == ("Stable", "range")
     assert described["members"][0]["member_assignment"] == b"all"
     assert described["members"][0]["client_host"].startswith("/10.")
     assert described["authorized_operations"] == 3400
-    (left,) = client.ask(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": member}])["members"]
+    (left,) = client.request(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": member}])["members"]
     assert left["error_code"] == 0
-    assert client.ask(Api.HEARTBEAT, 4, **beat)["error_code"] == ErrorCode.UNKNOWN_MEMBER_ID
+    assert client.request(Api.HEARTBEAT, 4, **beat)["error_code"] == ErrorCode.UNKNOWN_MEMBER_ID
     assert commit(client, "g", {0: 8}) == {0: 0}
     assert committed(client, "g") == {0: 8, 1: 6}
 
@@ -143,11 +143,11 @@ def test_members_share_and_the_others_take_over_from_one_that_is_silent() -> Non
 
     def beat(place: int) -> int:
         message = {"group_id": "g", "generation_id": 1, "member_id": ids[place]}
-        return int(clients[place].ask(Api.HEARTBEAT, 4, **message)["error_code"])
+        return int(clients[place].request(Api.HEARTBEAT, 4, **message)["error_code"])
 
     while (code := beat(0)) == 0:
         assert beat(1) == 0 or beat(1) == ErrorCode.REBALANCE_IN_PROGRESS
-        nodes.go(3)
+        nodes.advance(3)
     assert code == ErrorCode.REBALANCE_IN_PROGRESS
     waiting = [begin_join(clients[place], "g", ids[place]) for place in (0, 1)]
     nodes.until(lambda: all(answer() for answer in waiting))
@@ -165,7 +165,7 @@ def test_groups_and_offsets_survive_a_restart(clean: bool) -> None:
     sync(client, "g", joined, {member: b"all"}, group_instance_id="i")
     assert commit(client, "g", {0: 5}, 1, member, group_instance_id="i") == {0: 0}
     assert commit(client, "simple", {0: 7}) == {0: 0}
-    nodes.go(1)
+    nodes.advance(1)
     if clean:
         nodes.stop(1)
     else:
@@ -176,11 +176,11 @@ def test_groups_and_offsets_survive_a_restart(clean: bool) -> None:
     assert committed(client, "g") == {0: 5}
     assert committed(client, "simple") == {0: 7}
     beat = {"group_id": "g", "generation_id": 1, "member_id": member, "group_instance_id": "i"}
-    assert client.ask(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
+    assert client.request(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
     again = join(client, "g", group_instance_id="i")
     assert (again["error_code"], again["generation_id"]) == (0, 1)
     assert sync(client, "g", again, {}, group_instance_id="i")["assignment"] == b"all"
-    assert client.ask(Api.HEARTBEAT, 4, **beat)["error_code"] == ErrorCode.FENCED_INSTANCE_ID
+    assert client.request(Api.HEARTBEAT, 4, **beat)["error_code"] == ErrorCode.FENCED_INSTANCE_ID
 
 
 def test_groups_are_listed_and_deleted() -> None:
@@ -190,11 +190,11 @@ def test_groups_are_listed_and_deleted() -> None:
     create(client, "t")
     joined = join(client, "used")
     commit(client, "old", {0: 1})
-    listed = client.ask(Api.LIST_GROUPS, 5)["groups"]
+    listed = client.request(Api.LIST_GROUPS, 5)["groups"]
     assert {row["group_id"]: row["group_state"] for row in listed} == {"used": "CompletingRebalance", "old": "Empty"}
-    assert client.ask(Api.LIST_GROUPS, 5, states_filter=["empty"])["groups"][0]["group_id"] == "old"
-    assert client.ask(Api.LIST_GROUPS, 5, types_filter=["consumer"])["groups"] == []
-    results = client.ask(Api.DELETE_GROUPS, 2, groups_names=["used", "old", "none", "old"])["results"]
+    assert client.request(Api.LIST_GROUPS, 5, states_filter=["empty"])["groups"][0]["group_id"] == "old"
+    assert client.request(Api.LIST_GROUPS, 5, types_filter=["consumer"])["groups"] == []
+    results = client.request(Api.DELETE_GROUPS, 2, groups_names=["used", "old", "none", "old"])["results"]
     assert {row["group_id"]: row["error_code"] for row in results} == {
         "used": ErrorCode.NON_EMPTY_GROUP,
         "old": 0,
@@ -204,13 +204,15 @@ def test_groups_are_listed_and_deleted() -> None:
     deletion = {"name": "t", "partitions": [{"partition_index": 0}]}
     sync(client, "used", joined, {})
     commit(client, "used", {0: 3}, 1, joined["member_id"])
-    deleted = client.ask(Api.OFFSET_DELETE, 0, group_id="used", topics=[deletion])["topics"][0]["partitions"]
+    deleted = client.request(Api.OFFSET_DELETE, 0, group_id="used", topics=[deletion])["topics"][0]["partitions"]
     assert deleted[0]["error_code"] == ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
-    client.ask(Api.LEAVE_GROUP, 5, group_id="used", members=[{"member_id": joined["member_id"]}])
-    deleted = client.ask(Api.OFFSET_DELETE, 0, group_id="used", topics=[deletion])["topics"][0]["partitions"]
+    client.request(Api.LEAVE_GROUP, 5, group_id="used", members=[{"member_id": joined["member_id"]}])
+    deleted = client.request(Api.OFFSET_DELETE, 0, group_id="used", topics=[deletion])["topics"][0]["partitions"]
     assert deleted[0]["error_code"] == 0
     assert committed(client, "used") == {}
-    assert client.ask(Api.OFFSET_DELETE, 0, group_id="none", topics=[])["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND
+    assert (
+        client.request(Api.OFFSET_DELETE, 0, group_id="none", topics=[])["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND
+    )
 
 
 def test_offsets_expire_and_those_of_deleted_topics_go() -> None:
@@ -219,14 +221,14 @@ def test_offsets_expire_and_those_of_deleted_topics_go() -> None:
     client = coordinator(nodes, "g")
     create(client, "t")
     commit(client, "g", {0: 1})
-    nodes.go(50)
+    nodes.advance(50)
     commit(client, "other", {0: 2})
-    nodes.go(20)
+    nodes.advance(20)
     assert committed(client, "g") == {}
     assert committed(client, "other") == {0: 2}
-    assert [row["group_id"] for row in client.ask(Api.LIST_GROUPS, 5)["groups"]] == ["other"]
-    client.ask(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
-    nodes.go(1)
+    assert [row["group_id"] for row in client.request(Api.LIST_GROUPS, 5)["groups"]] == ["other"]
+    client.request(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
+    nodes.advance(1)
     assert committed(client, "other") == {}
 
 
@@ -235,14 +237,16 @@ def test_producer_ids_are_never_given_twice() -> None:
     nodes.serve()
     client = Client(nodes, 1)
     ids = [
-        client.ask(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"]
+        client.request(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"]
         for _ in range(1200)
     ]
     nodes.kill(1)
     nodes.start(1)
     nodes.serve()
     client = Client(nodes, 1)
-    ids.append(client.ask(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"])
+    ids.append(
+        client.request(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"]
+    )
     assert len(set(ids)) == len(ids)
     assert min(ids) >= 0
 
@@ -264,7 +268,7 @@ def test_offsets_and_members_outlive_their_coordinator() -> None:
     client = coordinator(nodes, "g", leader % 3 + 1)
     assert committed(client, "g") == {0: 5}
     beat = {"group_id": "g", "generation_id": 1, "member_id": member}
-    assert client.ask(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
+    assert client.request(Api.HEARTBEAT, 4, **beat)["error_code"] == 0
     assert commit(client, "g", {0: 6}, 1, member) == {0: 0}
     assert committed(client, "g") == {0: 6}
     nodes.start(leader)
@@ -279,7 +283,7 @@ def test_another_broker_is_not_the_coordinator() -> None:
     leader = image.topics["__consumer_offsets"].partitions[partition_of("g", 50)].leader
     other = Client(nodes, leader % 3 + 1)
     assert join(other, "g")["error_code"] == ErrorCode.NOT_COORDINATOR
-    (row,) = other.ask(Api.OFFSET_FETCH, 8, groups=[{"group_id": "g", "topics": None}])["groups"]
+    (row,) = other.request(Api.OFFSET_FETCH, 8, groups=[{"group_id": "g", "topics": None}])["groups"]
     assert row["error_code"] == ErrorCode.NOT_COORDINATOR
     assert join(client, "")["error_code"] == ErrorCode.INVALID_GROUP_ID
     assert join(client, "g", session_timeout_ms=1)["error_code"] == ErrorCode.INVALID_SESSION_TIMEOUT
@@ -290,7 +294,7 @@ def test_an_offset_may_be_kept_for_longer_than_time_lasts() -> None:
     nodes.serve()
     client = coordinator(nodes, "g")
     create(client, "t", 1)
-    answer = client.ask(
+    answer = client.request(
         Api.OFFSET_COMMIT,
         2,
         group_id="g",
@@ -309,13 +313,13 @@ def test_a_group_whose_deletion_commits_late_is_deleted_once() -> None:
     client = coordinator(nodes, "g")
     create(client, "t")
     commit(client, "g", {0: 1})
-    nodes.go(58)
+    nodes.advance(58)
     broker = nodes.nodes[1].broker
     assert broker is not None
     (directory,) = broker.directories
     disk: Any = directory._volume.disk
     disk.slowdown = 20_000
-    nodes.go(10)
+    nodes.advance(10)
     disk.restore_speed()
-    nodes.go(5)
-    assert client.ask(Api.LIST_GROUPS, 5)["groups"] == []
+    nodes.advance(5)
+    assert client.request(Api.LIST_GROUPS, 5)["groups"] == []

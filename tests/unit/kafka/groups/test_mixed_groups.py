@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.support.kafkanodes import Client, Nodes
+from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.groups.test_consumer_group import beat
 from tests.unit.kafka.groups.test_coordinator import coordinator, create
 
@@ -47,7 +47,7 @@ class Old:
                 self._joined(answer)
             return
         message = {"group_id": "g", "generation_id": self.generation, "member_id": self.id}
-        code = self.client.ask(Api.HEARTBEAT, 4, **message)["error_code"]
+        code = self.client.request(Api.HEARTBEAT, 4, **message)["error_code"]
         if code == ErrorCode.REBALANCE_IN_PROGRESS:
             self._join()
         else:
@@ -107,7 +107,7 @@ class Old:
             self._join()
 
     def leave(self) -> None:
-        self.client.ask(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": self.id}])
+        self.client.request(Api.LEAVE_GROUP, 5, group_id="g", members=[{"member_id": self.id}])
 
 
 class New:
@@ -149,7 +149,7 @@ def test_a_group_changes_its_protocol_member_by_member(eager: bool) -> None:
         for _ in range(200):
             for member in members:
                 member.step()
-            nodes.go(0.2)
+            nodes.advance(0.2)
             owned = [number for member in members for number in member.owned]
             if eager:
                 assert len(owned) == len(set(owned))
@@ -159,7 +159,7 @@ def test_a_group_changes_its_protocol_member_by_member(eager: bool) -> None:
         raise AssertionError([(type(member).__name__, member.owned) for member in members])
 
     def kind() -> str:
-        (group,) = coordinator(nodes, "g").ask(Api.LIST_GROUPS, 5)["groups"]
+        (group,) = coordinator(nodes, "g").request(Api.LIST_GROUPS, 5)["groups"]
         return str(group["group_type"])
 
     for _ in range(3):

@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header

@@ -5,7 +5,7 @@ from importlib import import_module
 from random import Random
 
 import pytest
-from tests.unit.kafka.protocol.arbitrary import message
+from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 from quorate.kafka.protocol import (

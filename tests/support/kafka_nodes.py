@@ -30,11 +30,11 @@ class Client:
         self._frames = FrameReader(1 << 30)
         self._connection: Connection | None = None
         self._correlation = 0
-        self.closed_because = ""
-        self.answers: dict[int, bytes] = {}
+        self.close_reason = ""
+        self.responses: dict[int, bytes] = {}
         """Frames by their correlation ids."""
         nodes.client_env.connect(nodes.address(node), port, self, 1000)
-        nodes.until(lambda: self._connection is not None or bool(self.closed_because))
+        nodes.until(lambda: self._connection is not None or bool(self.close_reason))
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -43,7 +43,7 @@ class Client:
         self._frames.add(data)
         while self._frames.complete:
             frame = self._frames.complete.popleft()
-            self.answers[int.from_bytes(frame[:4])] = frame
+            self.responses[int.from_bytes(frame[:4])] = frame
 
     def writing_paused(self) -> None: ...
 
@@ -51,14 +51,14 @@ class Client:
 
     def closed(self, reason: str) -> None:
         self._connection = None
-        self.closed_because = reason
+        self.close_reason = reason
 
     def close(self) -> None:
         assert self._connection is not None
         self._connection.close()
 
     def send(self, frame: bytes) -> None:
-        assert self._connection is not None, self.closed_because
+        assert self._connection is not None, self.close_reason
         self._connection.write(frame)
 
     def begin(self, api: Api, version: int, **message: Any) -> Callable[[], Message | None]:
@@ -68,16 +68,16 @@ class Client:
         self.send(encode_request(api, version, correlation, "test", message))
 
         def answer() -> Message | None:
-            frame = self.answers.get(correlation)
+            frame = self.responses.get(correlation)
             return None if frame is None else decode_response(api, version, frame)[1]
 
         return answer
 
-    def ask(self, api: Api, version: int, **message: Any) -> Message:
+    def request(self, api: Api, version: int, **message: Any) -> Message:
         answer = self.begin(api, version, **message)
-        self.nodes.until(lambda: answer() is not None or bool(self.closed_because))
+        self.nodes.until(lambda: answer() is not None or bool(self.close_reason))
         found = answer()
-        assert found is not None, f"the connection ended: {self.closed_because}"
+        assert found is not None, f"the connection ended: {self.close_reason}"
         return found
 
 
@@ -192,7 +192,7 @@ class Nodes:
             assert self.scheduler.now < end, f"not within {seconds} s"
             assert self.scheduler.step()
 
-    def go(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         end = self.scheduler.now + int(seconds * SECOND)
         self.scheduler.at(end, lambda: None)
         while self.scheduler.now < end:
