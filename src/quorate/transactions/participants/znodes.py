@@ -1,7 +1,7 @@
 """Znodes in a transaction: those of the ensemble that the decisions lie in, Apache's or ours.
 
 An ensemble knows no prepare, and its protocol is what it is. So the tree takes part by carrying the decision: what was read is checked, what is written is
-written, and the decision is recorded in one multi. See docs/decisions/0012-znodes-ride-in-the-decision.md, also for what is not offered and why: lists of
+written, and the decision is recorded in one multi. See docs/decisions/0012-znode-writes-commit-with-the-decision.md, also for what is not offered and why: lists of
 children, sequential and ephemeral znodes.
 """
 
