@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from tests.support.kafka import OURS, Cluster
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from quorate.kafka.protocol import Api, encode_request
@@ -46,7 +46,7 @@ def cost(pid: int, wire: Wire, frame: bytes) -> float:
         for _ in range(PIPELINE):
             wire.send_frame(frame)
         for _ in range(PIPELINE):
-            (topic,) = wire.answer("Produce", 9)["responses"]
+            (topic,) = wire.response("Produce", 9)["responses"]
             assert topic["partition_responses"][0]["error_code"] == 0, topic
     return (cpu_ns(pid) - before) / (bursts * PIPELINE)
 
@@ -56,7 +56,7 @@ def start(stack: ExitStack, mode: str) -> tuple[int, Wire]:
     node = stack.enter_context(Cluster(OURS, folder, 1, {"quorate.produce.validation": mode})).node(1)
     wire = stack.enter_context(Wire(node.host, node.port))
     wanted = {"topics": [{"name": "t"}], "allow_auto_topic_creation": True}
-    wait_until(lambda: not wire.ask("Metadata", 9, **wanted)["topics"][0]["error_code"], 30, "the topic exists")
+    wait_until(lambda: not wire.request("Metadata", 9, **wanted)["topics"][0]["error_code"], 30, "the topic exists")
     return node.process.pid, wire
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from tests.faults.chaos.sentinel_cases import Writer
 from tests.support.processes import wait_until
-from tests.support.redis import PATIENCE, Address, DataServer, Events, Fleet
+from tests.support.redis import TIMEOUT_S, Address, DataServer, Events, Fleet
 
 SENTINELS = 3
 WATCHED_SECONDS = 3.0
@@ -59,7 +59,7 @@ def _round(fleet: Fleet, events: Sequence[Events], writer: Writer) -> Round:
 
     killed = time.monotonic()
     master.kill()
-    wait_until(lambda: all(switches(index) for index in range(len(events))), PATIENCE, "all sentinels switch")
+    wait_until(lambda: all(switches(index) for index in range(len(events))), TIMEOUT_S, "all sentinels switch")
     writer.going(killed + SOONEST)
     time.sleep(max(0.0, killed + WATCHED_SECONDS - time.monotonic()))
     firsts = [switches(index)[0] for index in range(len(events))]
@@ -78,11 +78,11 @@ def _rejoin(fleet: Fleet, old: DataServer) -> None:
     def condition() -> bool:
         nonlocal told
         master = fleet.master()
-        if master is not old and master.address != told and old.try_to_ask("REPLICAOF", *master.address):
+        if master is not old and master.address != told and old.try_execute("REPLICAOF", *master.address):
             told = master.address
         return master is old or old.follows(master.address)
 
-    wait_until(condition, PATIENCE, "the killed server is back as a replica")
+    wait_until(condition, TIMEOUT_S, "the killed server is back as a replica")
 
 
 def table(results: dict[int, dict[str, list[Round]]]) -> str:

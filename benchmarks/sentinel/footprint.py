@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import psutil
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import PATIENCE, SentinelNode, client, program
+from tests.support.redis import TIMEOUT_S, SentinelNode, client, program
 
 SECONDS = 20.0
-SETTLED_WITHIN = 2 * PATIENCE
+SETTLED_WITHIN = 2 * TIMEOUT_S
 
 
 class Need(NamedTuple):
@@ -47,7 +47,7 @@ class Masters:
     def __enter__(self) -> "Masters":
         for host in self.hosts:
             with client(host, self.port) as one:
-                wait_until(lambda server=one: _answers(server), PATIENCE, f"{host} answers")  # type: ignore[misc]
+                wait_until(lambda server=one: _answers(server), TIMEOUT_S, f"{host} answers")  # type: ignore[misc]
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -88,7 +88,7 @@ def _need(kind: str, masters: Masters, folder: Path) -> Need:
 
         def settled() -> bool:
             flags = [
-                dict(zip(one[::2], one[1::2], strict=True))["flags"] for one in sentinel.ask("SENTINEL", "MASTERS")
+                dict(zip(one[::2], one[1::2], strict=True))["flags"] for one in sentinel.execute("SENTINEL", "MASTERS")
             ]
             return flags == ["master"] * len(masters.hosts)
 

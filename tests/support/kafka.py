@@ -22,7 +22,7 @@ from tests.support.processes import QUICK_JAVA, ROOT, SMALL_JAVA, ServerProcess,
 
 OURS, APACHE = "quorate", "apache"
 LIBRARY = ROOT / ".deps" / "kafka" / "lib"
-SOURCES = Path(__file__).with_name("kafkajava")
+SOURCES = Path(__file__).with_name("kafka_java")
 PATIENCE = 180.0
 CLUSTER_ID = "q1Z3aUprQ2mPq5ZJ3wYt7A"
 TOOL_JAVA = ("-Xmx160m", *QUICK_JAVA, "-Dorg.slf4j.simpleLogger.defaultLogLevel=error")
@@ -114,10 +114,10 @@ class Node:
 
     def known_brokers(self) -> set[int]:
         """Of the cluster, as this node tells; empty while it does not serve or knows of no controller."""
-        from tests.support.kafkawire import Wire
+        from tests.support.kafka_wire import Wire
 
         with contextlib.suppress(OSError), Wire(self.host, self.port, 5) as wire:
-            answer = wire.ask("Metadata", 9, topics=[])
+            answer = wire.request("Metadata", 9, topics=[])
             if answer["controller_id"] >= 0:
                 return {broker["node_id"] for broker in answer["brokers"]}
         return set()
@@ -191,11 +191,13 @@ class Cluster:
 
         Each broker learns of a change in its own time, and a client may ask any of them.
         """
-        from tests.support.kafkawire import Wire
+        from tests.support.kafka_wire import Wire
 
         def partitions(node: Node) -> list[tuple[int, int, list[int]]]:
             with Wire(node.host, node.port, PATIENCE) as wire:
-                (topic,) = wire.ask("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)["topics"]
+                (topic,) = wire.request("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)[
+                    "topics"
+                ]
             return sorted(
                 (row["partition_index"], row["leader_id"], row["replica_nodes"]) for row in topic["partitions"]
             )

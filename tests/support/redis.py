@@ -28,7 +28,7 @@ from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 REDIS, VALKEY, OURS = "redis", "valkey", "quorate"
 SENTINELS = (REDIS, VALKEY, OURS)
 MASTER_NAME = "mymaster"
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 UNPACKED = ROOT / ".deps" / "redis" / "bin"
 
 Address = tuple[str, int]
@@ -100,19 +100,19 @@ class Node:
     def client(self, **options: Any) -> "redis.Redis":
         return client(self.host, self.port, **options)
 
-    def ask(self, *command: str | int) -> Any:
+    def execute(self, *command: str | int) -> Any:
         """One command on a connection of its own."""
         with self.client() as connection:
             return connection.execute_command(*command)
 
-    def try_to_ask(self, *command: str | int) -> Any:
+    def try_execute(self, *command: str | int) -> Any:
         """None if it refuses, or does not answer."""
         with contextlib.suppress(redis.RedisError, OSError):
-            return self.ask(*command)
+            return self.execute(*command)
         return None
 
-    def answers(self) -> bool:
-        return bool(self.try_to_ask("PING"))
+    def responds(self) -> bool:
+        return bool(self.try_execute("PING"))
 
     def start(self, wait: bool = True) -> None:
         self.process.start()
@@ -122,9 +122,9 @@ class Node:
     def serving(self) -> None:
         def condition() -> bool:
             assert self.process.alive, f"{self.folder.name} ended: {self.log()[-2000:]}"
-            return self.answers()
+            return self.responds()
 
-        wait_until(condition, PATIENCE, f"{self.folder.name} answers")
+        wait_until(condition, TIMEOUT_S, f"{self.folder.name} answers")
 
     def log(self) -> str:
         return self.process.output()
@@ -135,10 +135,10 @@ class Node:
     def stop(self) -> int:
         return self.process.stop()
 
-    def freeze(self) -> None:
+    def pause(self) -> None:
         self.process.signal(signal.SIGSTOP)
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         self.process.signal(signal.SIGCONT)
 
 
@@ -202,7 +202,7 @@ class Events:
         self._connection = sentinel.client(socket_timeout=None)
         self._subscription = self._connection.pubsub()
         self._subscription.psubscribe("*")
-        assert self._subscription.get_message(timeout=PATIENCE) is not None
+        assert self._subscription.get_message(timeout=TIMEOUT_S) is not None
         self.seen: list[Event] = []
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()
@@ -217,7 +217,7 @@ class Events:
     def find(self, channel: str, text: str = "") -> list[Event]:
         return [event for event in list(self.seen) if event.channel == channel and text in event.text]
 
-    def wait_for(self, channel: str, text: str = "", seconds: float = PATIENCE) -> Event:
+    def wait_for(self, channel: str, text: str = "", seconds: float = TIMEOUT_S) -> Event:
         wait_until(lambda: bool(self.find(channel, text)), seconds, f"event {channel} {text}: {self.seen[-20:]}")
         return self.find(channel, text)[0]
 
@@ -260,7 +260,7 @@ class SentinelNode(Node):
     def events(self) -> Events:
         return Events(self)
 
-    def become(self, kind: str) -> None:
+    def restart_as(self, kind: str) -> None:
         """Stop, and start as another kind of sentinel on the same port with the same file."""
         self.stop()
         self.kind = kind
@@ -268,18 +268,18 @@ class SentinelNode(Node):
         self.start()
 
     def master(self, name: str = MASTER_NAME) -> dict[str, str]:
-        return pairs(self.ask("SENTINEL", "MASTER", name))
+        return pairs(self.execute("SENTINEL", "MASTER", name))
 
     def replicas(self, name: str = MASTER_NAME) -> list[dict[str, str]]:
-        return [pairs(found) for found in self.ask("SENTINEL", "REPLICAS", name)]
+        return [pairs(found) for found in self.execute("SENTINEL", "REPLICAS", name)]
 
     def sentinels(self, name: str = MASTER_NAME) -> list[dict[str, str]]:
-        return [pairs(found) for found in self.ask("SENTINEL", "SENTINELS", name)]
+        return [pairs(found) for found in self.execute("SENTINEL", "SENTINELS", name)]
 
-    def names(self, name: str = MASTER_NAME) -> Address | None:
+    def master_address(self, name: str = MASTER_NAME) -> Address | None:
         """Where it says the master is; None if it does not answer or does not know."""
         with contextlib.suppress(redis.RedisError, OSError):
-            found = self.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
+            found = self.execute("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
             return (found[0], int(found[1])) if found else None
         return None
 
@@ -367,10 +367,10 @@ class Fleet:
 
         def agreed() -> bool:
             found.clear()
-            found.update(sentinel.names() for sentinel in self.sentinels if sentinel.process.alive)
+            found.update(sentinel.master_address() for sentinel in self.sentinels if sentinel.process.alive)
             return len(found) == 1 and None not in found
 
-        wait_until(agreed, PATIENCE, "the sentinels name one master")
+        wait_until(agreed, TIMEOUT_S, "the sentinels name one master")
         return self.at(found.pop())
 
     def ready(self) -> DataServer:
@@ -387,14 +387,14 @@ class Fleet:
                 _knows(sentinel, living, followers) for sentinel in living
             )
 
-        wait_until(condition, PATIENCE, "all servers follow one master, and all sentinels know that")
+        wait_until(condition, TIMEOUT_S, "all servers follow one master, and all sentinels know that")
         return master
 
-    def switched(self, away_from: DataServer, seconds: float = PATIENCE) -> DataServer:
+    def switched(self, away_from: DataServer, seconds: float = TIMEOUT_S) -> DataServer:
         """Wait until every living sentinel names one master that is not ``away_from``; that one, which says itself that it is."""
 
         def moved() -> bool:
-            named = {sentinel.names() for sentinel in self.sentinels if sentinel.process.alive}
+            named = {sentinel.master_address() for sentinel in self.sentinels if sentinel.process.alive}
             return len(named) == 1 and None not in named and away_from.address not in named
 
         wait_until(moved, seconds, f"all sentinels name another master than {away_from.address}")

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.kafka import APACHE, OURS, why_no_apache
-from tests.support.kafkatokens import TokenNode
-from tests.support.kafkawire import Wire
+from tests.support.kafka_tokens import TokenNode
+from tests.support.kafka_wire import Wire
 
 NOW = int(time.time())
 """When the tests were collected: a whole run may take an hour."""
@@ -35,9 +35,9 @@ def answers(address: str, token: str, start: str = "n,,", scheme: str = "Bearer"
     host, _, port = address.partition(":")
     found = []
     with Wire(host, int(port)) as wire:
-        assert wire.ask("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == 0
+        assert wire.request("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == 0
         for said in (f"{start}\x01auth={scheme} {token}\x01\x01".encode(), b"\x01"):
-            answer = wire.ask("SaslAuthenticate", 2, auth_bytes=said)
+            answer = wire.request("SaslAuthenticate", 2, auth_bytes=said)
             found.append((answer["error_code"], answer["error_message"] or answer["auth_bytes"].decode()))
             if found[-1][0] or not found[-1][1]:
                 break

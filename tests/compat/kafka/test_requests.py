@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.compat.kafka.cases import admin, groups, records, versions
-from tests.compat.kafka.cases.place import Case, Place, codes, differences, shape
+from tests.compat.kafka.cases.harness import Case, Place, codes, differences, shape
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
@@ -45,7 +45,7 @@ def test_same_answer(places: dict[str, Place], case: Case) -> None:
 def test_what_is_advertised_is_a_part_of_theirs(places: dict[str, Place]) -> None:
     """Of every request that we have, no version that they have not; Produce from 0 on, as they say too."""
     # kafka-python takes the answer to a newer version for an old one
-    answers = {kind: place.ask("ApiVersions", 2) for kind, place in places.items()}
+    answers = {kind: place.request("ApiVersions", 2) for kind, place in places.items()}
     ranges = {
         kind: {api["api_key"]: (api["min_version"], api["max_version"]) for api in answer["api_keys"]}
         for kind, answer in answers.items()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, why_no
 
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 ONE_OF_OURS = (KIND, REDIS, REDIS)
@@ -26,7 +26,7 @@ def _programs() -> None:
 def hurry(fleet: Fleet) -> None:
     """Ask and tell more often than by default, so that a returning master is demoted after two seconds and not after ten."""
     for sentinel in fleet.sentinels:
-        assert sentinel.ask("SENTINEL", "DEBUG", "INFO-PERIOD", 1000, "PUBLISH-PERIOD", 500) == "OK"
+        assert sentinel.execute("SENTINEL", "DEBUG", "INFO-PERIOD", 1000, "PUBLISH-PERIOD", 500) == "OK"
 
 
 def agree(fleet: Fleet) -> None:
@@ -39,7 +39,7 @@ def agree(fleet: Fleet) -> None:
         }
         return len(seen) == 1 and next(iter(seen))[3] == "master"
 
-    wait_until(condition, PATIENCE, "all sentinels have one master in one epoch")
+    wait_until(condition, TIMEOUT_S, "all sentinels have one master in one epoch")
 
 
 @pytest.mark.parametrize(
@@ -54,21 +54,21 @@ def test_a_chosen_sentinel_leads(kinds: Sequence[str], leader: int, tmp_path: Pa
         hurry(fleet)
         old = fleet.ready()
         for index, sentinel in enumerate(fleet.sentinels):
-            assert sentinel.ask("SENTINEL", "SET", MASTER_NAME, "quorum", 1 if index == leader else 4) == "OK"
+            assert sentinel.execute("SENTINEL", "SET", MASTER_NAME, "quorum", 1 if index == leader else 4) == "OK"
         chosen = fleet.sentinels[leader]
         with chosen.events() as events:
             old.kill()
             new = fleet.switched(old)
             won = events.wait_for("+elected-leader", f"master {MASTER_NAME}")
-            run_id = chosen.ask("SENTINEL", "MYID")
+            run_id = chosen.execute("SENTINEL", "MYID")
             # the leader itself switches last
             events.wait_for("+switch-master", f"{MASTER_NAME} {old.host} {old.port} {new.host} {new.port}")
             assert events.find("+vote-for-leader", run_id), f"{won}: {events.seen}"
             assert not events.find("+tilt")
         (third,) = [server for server in fleet.servers if server not in (old, new)]
-        wait_until(lambda: third.follows(new.address), PATIENCE, "the third server follows the new master")
+        wait_until(lambda: third.follows(new.address), TIMEOUT_S, "the third server follows the new master")
         old.start()
-        wait_until(lambda: old.follows(new.address), PATIENCE, "the old master follows the new one")
+        wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows the new one")
         fleet.ready()
         agree(fleet)
 
@@ -85,14 +85,14 @@ def test_all_may_lead(kinds: Sequence[str], tmp_path: Path) -> None:
         agree(fleet)
         assert int(fleet.sentinels[0].master()["config-epoch"]) > before
         old.start()
-        wait_until(lambda: old.follows(new.address), PATIENCE, "the old master follows the new one")
+        wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows the new one")
         for sentinel in fleet.sentinels:
             master = fleet.ready()
-            assert sentinel.ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+            assert sentinel.execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
             new = fleet.switched(master)
             wait_until(
                 lambda one=master, to=new: one.follows(to.address),  # type: ignore[misc]
-                PATIENCE,
+                TIMEOUT_S,
                 "the demoted master follows the new one",
             )
             agree(fleet)
@@ -103,7 +103,7 @@ def test_valkey_servers(tmp_path: Path) -> None:
     with Fleet(tmp_path, [KIND] * 3, servers=VALKEY, down_after_ms=1000) as fleet:
         old = fleet.ready()
         full_copies = [server.info("stats")["sync_full"] for server in fleet.servers]
-        assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+        assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
         new = fleet.switched(old)
         fleet.ready()
         if KIND == OURS:

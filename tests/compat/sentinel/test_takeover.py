@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, Fleet, SentinelNode, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, Fleet, SentinelNode, why_no
 
 EVERYBODY_THERE = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"
 
 
 def usable(sentinel: SentinelNode) -> None:
     wait_until(
-        lambda: sentinel.try_to_ask("SENTINEL", "CKQUORUM", MASTER_NAME) == EVERYBODY_THERE,
-        PATIENCE,
+        lambda: sentinel.try_execute("SENTINEL", "CKQUORUM", MASTER_NAME) == EVERYBODY_THERE,
+        TIMEOUT_S,
         f"{sentinel.folder.name} finds three usable sentinels",
     )
 
@@ -22,26 +22,26 @@ def test_there_and_back(tmp_path: Path) -> None:
         pytest.skip(reason)
     with Fleet(tmp_path, [REDIS] * 3, down_after_ms=2000) as fleet:
         fleet.ready()
-        ids = [sentinel.ask("SENTINEL", "MYID") for sentinel in fleet.sentinels]
+        ids = [sentinel.execute("SENTINEL", "MYID") for sentinel in fleet.sentinels]
         epoch = 0
         for kind in (OURS, REDIS):
             for sentinel in fleet.sentinels:
                 for each in fleet.sentinels:
                     usable(each)
-                sentinel.become(kind)
+                sentinel.restart_as(kind)
                 # at once, from the file: nobody has to be discovered again
                 assert len(sentinel.sentinels()) == 2
                 assert len(sentinel.replicas()) == 2
             master = fleet.ready()
-            assert [sentinel.ask("SENTINEL", "MYID") for sentinel in fleet.sentinels] == ids
+            assert [sentinel.execute("SENTINEL", "MYID") for sentinel in fleet.sentinels] == ids
             master.kill()
             new = fleet.switched(master)
             master.start()
-            master.ask("REPLICAOF", *new.address)
+            master.execute("REPLICAOF", *new.address)
             fleet.ready()
             wait_until(
                 lambda: len({sentinel.master()["config-epoch"] for sentinel in fleet.sentinels}) == 1,
-                PATIENCE,
+                TIMEOUT_S,
                 "all sentinels are in one epoch",
             )
             assert int(fleet.sentinels[0].master()["config-epoch"]) > epoch

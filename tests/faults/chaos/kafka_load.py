@@ -15,7 +15,7 @@ import confluent_kafka
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.support.kafka import Cluster, java
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from quorate.verification.checkers import kafka as checker
@@ -232,7 +232,7 @@ class Load:
         found: dict[int, Any] = {}
         for node in self.cluster.nodes:
             with contextlib.suppress(OSError), Wire(node.host, node.port, 1.0) as wire:
-                (topic,) = wire.ask("Metadata", 9, topics=[{"name": self.topic}])["topics"]
+                (topic,) = wire.request("Metadata", 9, topics=[{"name": self.topic}])["topics"]
                 for state in topic["partitions"]:
                     last = found.setdefault(state["partition_index"], state)
                     if state["leader_epoch"] >= last["leader_epoch"]:

@@ -14,7 +14,7 @@ from typing import Any
 
 from tests.support.namespaces import Network
 from tests.support.processes import ServerProcess, wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, VALKEY, DataServer, Fleet, client
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, client
 
 STRICT = "strict"
 KINDS = (STRICT, OURS, REDIS, VALKEY)
@@ -59,7 +59,7 @@ class Writer:
         self.process = ServerProcess(command, folder / f"writer-{name}.output", list(prefix))
         self.process.start()
         if flowing:
-            wait_until(lambda: len(self.acknowledged()) >= FLOWING, PATIENCE, f"client {name} writes")
+            wait_until(lambda: len(self.acknowledged()) >= FLOWING, TIMEOUT_S, f"client {name} writes")
 
     def acknowledged(self) -> list[tuple[int, float]]:
         """Numbers and times."""
@@ -85,7 +85,7 @@ class Writer:
             assert self.process.alive, self.process.output()[-2000:]
             return self._last() > after
 
-        wait_until(later, PATIENCE, f"client {self.name} writes")
+        wait_until(later, TIMEOUT_S, f"client {self.name} writes")
 
     def keys(self) -> list[str]:
         return [f"{self.name}{number}" for number, _ in self.acknowledged()]
@@ -179,21 +179,21 @@ def hung_master(scene: Scene) -> None:
     """SIGSTOP: connections stay, answers stop. Later it goes on as if nothing had been."""
     master, outside = scene.fleet.ready(), scene.outside()
     scene.beside(master)
-    master.freeze()
+    master.pause()
     scene.fleet.switched(master)
     outside.going(time.monotonic())
-    master.thaw()
+    master.resume()
 
 
 def lagging_replica(scene: Scene) -> None:
     """The replica with the best priority lags behind when the master is killed: only the other one has the last acknowledged writes."""
     master = scene.fleet.ready()
     preferred = next(server for server in scene.fleet.servers if server is not master)
-    preferred.ask("CONFIG", "SET", "replica-priority", PREFERRED)
+    preferred.execute("CONFIG", "SET", "replica-priority", PREFERRED)
     for sentinel in scene.fleet.sentinels:
         wait_until(
             lambda one=sentinel: any(found["slave-priority"] == str(PREFERRED) for found in one.replicas()),  # type: ignore[misc]
-            PATIENCE,
+            TIMEOUT_S,
             "the sentinel knows the new priority",
         )
     writer = scene.outside()
@@ -214,8 +214,8 @@ def returning_replica(scene: Scene) -> None:
     replica.kill()
     for sentinel in scene.fleet.sentinels:
         wait_until(
-            lambda one=sentinel: "connected_slaves:1" in str(one.ask("SENTINEL", "INFO-CACHE", MASTER_NAME)),  # type: ignore[misc]
-            PATIENCE,
+            lambda one=sentinel: "connected_slaves:1" in str(one.execute("SENTINEL", "INFO-CACHE", MASTER_NAME)),  # type: ignore[misc]
+            TIMEOUT_S,
             "the sentinel has seen the master without the replica",
         )
     pair = (scene.index(master), scene.index(replica))
@@ -231,7 +231,7 @@ def returning_replica(scene: Scene) -> None:
 def planned(scene: Scene) -> None:
     """SENTINEL FAILOVER on a healthy master."""
     master, writer = scene.fleet.ready(), scene.outside()
-    assert scene.fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+    assert scene.fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
     scene.fleet.switched(master)
     writer.going(time.monotonic())
 
@@ -289,7 +289,7 @@ def settle(scene: Scene) -> None:
         if server is not master:
             wait_until(
                 lambda one=server, to=master: one.follows(to.address),  # type: ignore[misc]
-                PATIENCE,
+                TIMEOUT_S,
                 f"{server.folder.name} follows the master",
             )
     for writer in scene.writers:

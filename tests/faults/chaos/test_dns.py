@@ -36,7 +36,7 @@ def wait_connected(master: DataServer) -> None:
 
 def drop_clients(master: DataServer) -> None:
     for kind in ("normal", "pubsub"):
-        master.ask("CLIENT", "KILL", "TYPE", kind)
+        master.execute("CLIENT", "KILL", "TYPE", kind)
 
 
 def test_a_sentinel_reconnects_while_the_look_up_hangs(tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: 
         names.records["master.test"] = "127.0.0.2"
         names.silent.clear()
         wait_connected(new)
-        assert sentinel.names() == new.address
+        assert sentinel.master_address() == new.address
         assert "+sdown" not in sentinel.log()
 
 

@@ -56,8 +56,8 @@ class Faults:
     def _freeze(self) -> Undo:
         server = self._server()
         self._note("freeze", server)
-        server.freeze()
-        return server.thaw
+        server.pause()
+        return server.resume
 
     def _isolate(self) -> Undo:
         nodes = [*self._scene.fleet.servers, *self._scene.fleet.sentinels]
@@ -86,9 +86,9 @@ class Faults:
 
     def _ask(self) -> Undo:
         sentinel = self._chance.choice(self._scene.fleet.sentinels)
-        if sentinel.answers():
+        if sentinel.responds():
             self._note("ask for a failover at", sentinel)
-            sentinel.try_to_ask("SENTINEL", "FAILOVER", MASTER_NAME)
+            sentinel.try_execute("SENTINEL", "FAILOVER", MASTER_NAME)
         return lambda: None
 
     def _sentinel(self) -> Undo:

@@ -12,7 +12,7 @@ from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, T
 from tests.faults.corruption.paxos import MATRIX, SHORT, PaxosService
 from tests.support.corruption import delete
 from tests.support.kafka import OURS, Cluster
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import ServerProcess, wait_until
 
 SEGMENT = 64 << 10
@@ -53,7 +53,7 @@ class Controllers(PaxosService):
     def _ask(self, replica: int, api: str, version: int, **fields: Any) -> dict[str, Any]:
         node = self.cluster.node(replica)
         with Wire(node.host, node.port, TIMEOUT) as wire:
-            return wire.ask(api, version, **fields)
+            return wire.request(api, version, **fields)
 
     def _create(self, replica: int, name: str) -> bool:
         topic = {"name": name, "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}

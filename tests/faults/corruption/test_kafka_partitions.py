@@ -16,7 +16,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
-from tests.support.kafkawire import Fields, Wire
+from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import TimedOut, free_ports, wait_until
 
 from quorate.kafka import protocol
@@ -362,7 +362,7 @@ class Matrix:
 
 def ask(node: Node, api: str, version: int, **fields: object) -> Fields:
     with Wire(node.host, node.port, TIMEOUT) as wire:
-        return wire.ask(api, version, **fields)
+        return wire.request(api, version, **fields)
 
 
 def describe(keys: Iterable[Key]) -> list[str]:

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from tests.faults.fuzz.sentinelrequests import request
-from tests.unit.sentinel.client_bench import Bench, Wire
+from tests.unit.sentinel.client_bench import Bench, FakeConnection
 
 from quorate.sentinel.protocol.resp import Value, command
 
@@ -12,12 +12,12 @@ SEEDS = 30
 REQUESTS = 400
 
 
-def answered(bench: Bench, client: Wire) -> list[Value]:
+def answered(bench: Bench, client: FakeConnection) -> list[Value]:
     """What comes until the answer to a last ping does."""
     for _ in range(100):
         bench.saved()
         bench.env.go(random_pause(bench))
-        found = client.heard()
+        found = client.read_replies()
         if found or not client.open:
             return found
     raise AssertionError("no answer")
@@ -43,7 +43,7 @@ def test_every_request_is_answered(seed: int) -> None:
             bench.env.go()
             bench.clients.users.change("default", ["reset", "on", "nopass", "+@all", "~*", "&*"])
             client = bench.client()
-    assert bench.client().ask("ping") == ["PONG"]
+    assert bench.client().execute("ping") == ["PONG"]
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
@@ -66,4 +66,4 @@ def test_damaged_requests_end_at_most_their_connection(seed: int) -> None:
         bench.env.go()
         bench.clients.unpause()
         bench.clients.users.change("default", ["reset", "on", "nopass", "+@all", "~*", "&*"])
-    assert bench.client().ask("ping") == ["PONG"]
+    assert bench.client().execute("ping") == ["PONG"]

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.kafka import Node
 from tests.support.kafka_logs import all_records
-from tests.support.kafkawire import Fields, Wire
+from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import wait_until
 
 from quorate.kafka.protocol import ErrorCode
@@ -25,7 +25,7 @@ def now_ms() -> int:
 
 def ask(node: Node, api: str, version: int, **fields: Any) -> Fields:
     with Wire(node.host, node.port, TIMEOUT_S) as wire:
-        return wire.ask(api, version, **fields)
+        return wire.request(api, version, **fields)
 
 
 def configure(node: Node, settings: Mapping[str, object], without: Sequence[str] = ()) -> None:

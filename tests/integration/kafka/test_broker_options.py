@@ -16,8 +16,8 @@ from confluent_kafka import Producer
 from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, ask, commit, configure, now_ms, when_loaded
 from tests.support.kafka import OURS, Cluster, Node
-from tests.support.kafkatokens import PACKAGE
-from tests.support.kafkawire import Fields, Wire
+from tests.support.kafka_tokens import PACKAGE
+from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 from tests.support.stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.kafka.test_deletion_evidence import QUICK, TIMEOUT, client, configure, start, state
+from tests.integration.kafka.test_deletion_safety import QUICK, TIMEOUT, client, configure, start, state
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.processes import wait_until

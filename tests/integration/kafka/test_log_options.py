@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 from tests.integration.kafka.raw_requests import HOUR, Topic, now_ms
 from tests.support.kafka import OURS, Cluster, Node
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from quorate.kafka.config import definitions

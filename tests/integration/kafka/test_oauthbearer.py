@@ -14,7 +14,7 @@ from aiokafka.abc import AbstractTokenProvider as AioTokenProvider
 from confluent_kafka import Producer
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from tests.support.kafka import OURS, java, why_no_apache
-from tests.support.kafkatokens import PACKAGE, TokenNode
+from tests.support.kafka_tokens import PACKAGE, TokenNode
 
 PATIENCE = 60.0
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from tests.compat.kafka.cases.place import NOW, Place, codes, topic
+from tests.compat.kafka.cases.harness import NOW, Place, codes, topic
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record

@@ -22,7 +22,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.integration.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kafka import OURS, Cluster
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 _RETENTION_MS = 3000
@@ -215,19 +215,19 @@ class Kafka(Workload):
 
     def _abandon_groups(self, number: int) -> None:
         began = time.monotonic()
-        wire = self.wires[self.wires[1].ask("FindCoordinator", 2, key="any", key_type=0)["node_id"]]
+        wire = self.wires[self.wires[1].request("FindCoordinator", 2, key="any", key_type=0)["node_id"]]
         group = f"silent-{number}"
         timeouts = {"session_timeout_ms": _SHORT_MS, "rebalance_timeout_ms": _SHORT_MS}
         protocols = [{"name": "any", "metadata": b""}]
-        joined = wire.ask("JoinGroup", 3, group_id=group, protocol_type="test", protocols=protocols, **timeouts)
+        joined = wire.request("JoinGroup", 3, group_id=group, protocol_type="test", protocols=protocols, **timeouts)
         assert joined["error_code"] == 0
         member = {"member_id": joined["member_id"], "generation_id": joined["generation_id"]}
-        wire.ask("SyncGroup", 2, group_id=group, assignments=[], **member)
+        wire.request("SyncGroup", 2, group_id=group, assignments=[], **member)
         self.expect_expiry("member expiry", group, began + _SHORT_MS / 1000)
         self.expect_expiry("group expiry", group, began + _SHORT_MS / 1000)
         group = f"brief-{number}"
         topics = [{"name": "stream", "partitions": [{"partition_index": 0, "committed_offset": number}]}]
-        committed = wire.ask("OffsetCommit", 4, group_id=group, retention_time_ms=_SHORT_MS, topics=topics)
+        committed = wire.request("OffsetCommit", 4, group_id=group, retention_time_ms=_SHORT_MS, topics=topics)
         assert committed["topics"][0]["partitions"][0]["error_code"] == 0
         self.expect_expiry("offset expiry", group, began + _SHORT_MS / 1000)
         if self.slow:
@@ -247,7 +247,7 @@ class Kafka(Workload):
     # ---- effects
 
     def _list(self, api: str, version: int, field: str) -> list[Any]:
-        responses = [wire.ask(api, version) for wire in self.wires.values()]
+        responses = [wire.request(api, version) for wire in self.wires.values()]
         assert not any(response["error_code"] for response in responses), responses
         return [entry for response in responses for entry in response[field]]
 
@@ -257,7 +257,7 @@ class Kafka(Workload):
     def _producers(self) -> set[int]:
         """The producers that any replica of the compacted topic knows."""
         request = [{"name": "table", "partition_indexes": [0]}]
-        responses = [wire.ask("DescribeProducers", 0, topics=request) for wire in self.wires.values()]
+        responses = [wire.request("DescribeProducers", 0, topics=request) for wire in self.wires.values()]
         partitions = [response["topics"][0]["partitions"][0] for response in responses]
         return {entry["producer_id"] for partition in partitions for entry in partition["active_producers"]}
 

@@ -95,7 +95,7 @@ class Sentinel(Workload):
         old = self.fleet.ready()
         if crash:
             old.kill()
-        elif not node.try_to_ask("SENTINEL", "FAILOVER", MASTER_NAME):
+        elif not node.try_execute("SENTINEL", "FAILOVER", MASTER_NAME):
             return  # the last failover has not ended yet
         self.fleet.switched(old)
         if crash:
@@ -126,7 +126,7 @@ class Sentinel(Workload):
                     node.config.write_text(f"{self.extra_config}sentinel monitor {MASTER_NAME} {host} {port} 4\n")
                 node.start()
                 if node is self.extra_replica:
-                    node.ask("REPLICAOF", host, port)
+                    node.execute("REPLICAOF", host, port)
 
     def verify(self) -> None:
         with self.fleet.master().client() as client:

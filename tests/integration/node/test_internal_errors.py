@@ -16,7 +16,7 @@ import pytest
 import redis
 from tests.integration.cli.test_up import Up
 from tests.support import planted
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, path_watch_body
 
@@ -74,7 +74,7 @@ def test_kafka(platform: Platform) -> None:
     with Wire(HOST, platform.port("kafka")) as broker:
         for name, code in (("bug", -1), ("lost", 7), ("bug", -1), ("other", 3)):
             topics = [{"name": name, "partitions": [{"partition_index": 0, "timestamp": -1}]}]
-            (topic,) = broker.ask("ListOffsets", 7, replica_id=-1, topics=topics)["topics"]
+            (topic,) = broker.request("ListOffsets", 7, replica_id=-1, topics=topics)["topics"]
             assert (topic["name"], topic["partitions"][0]["error_code"]) == (name, code)
     platform.shows("kafka", 3, "metrics")
 

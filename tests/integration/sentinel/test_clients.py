@@ -1,6 +1,6 @@
 """Unmodified clients that find their master through our sentinels, over a planned switchover and over a crash: redis-py (both kinds), go-redis, ioredis, Jedis.
 
-Each is a process of its own that writes throughout (sentinelclients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows what they lose with the original.
+Each is a process of its own that writes throughout (clients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows what they lose with the original.
 """
 
 import os
@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 from tests.support.processes import QUICK_JAVA, ROOT, ServerProcess, wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, DataServer, Fleet, client, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, client, why_no
 
-PROGRAMS = Path(__file__).with_name("sentinelclients")
+PROGRAMS = Path(__file__).with_name("clients")
 BUILD = ROOT / "build"
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 WRITES = 200
@@ -53,7 +53,7 @@ def jedis() -> list[str]:
 
 
 def python(module: str) -> Callable[[], list[str]]:
-    return lambda: [sys.executable, "-m", f"tests.integration.sentinel.sentinelclients.{module}"]
+    return lambda: [sys.executable, "-m", f"tests.integration.sentinel.clients.{module}"]
 
 
 CLIENTS: dict[str, Callable[[], list[str]]] = {
@@ -86,7 +86,7 @@ class Running:
             assert self.process.alive, f"{self.name} ended: {self.process.output()[-2000:]}"
             return len(self.lines()) >= more_than + WRITES
 
-        wait_until(enough, PATIENCE, f"{self.name} writes")
+        wait_until(enough, TIMEOUT_S, f"{self.name} writes")
 
 
 Clients = dict[str, Running | str]
@@ -124,7 +124,7 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
                 one.process.start()
             for one in running:
                 one.writes(0)
-            assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+            assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
             second = over(fleet, first, running, "planned")
             compare(second, running)
             fleet.ready()
@@ -141,7 +141,7 @@ def over(fleet: Fleet, old: DataServer, running: list[Running], what: str) -> Da
     began = time.time()
     new = fleet.switched(old)
     # the original demotes the old master only 11 s later, and clients write there until then
-    wait_until(lambda: not old.process.alive or old.follows(new.address), PATIENCE, "the old master is demoted")
+    wait_until(lambda: not old.process.alive or old.follows(new.address), TIMEOUT_S, "the old master is demoted")
     for one in running:
         one.writes(len(one.lines()))
         times = [at for _, at in one.lines() if at > began - 1]

@@ -40,14 +40,14 @@ def test_the_port_and_its_users(tmp_path: Path) -> None:
     ]
     with running(SentinelNode(tmp_path / "sentinel", OURS, lines)) as sentinel, ExitStack() as stack:
         assert listeners(sentinel.port) == {"127.0.0.1": 77}
-        assert "&*" in next(rule for rule in sentinel.ask("ACL", "LIST") if rule.startswith("user listener"))
+        assert "&*" in next(rule for rule in sentinel.execute("ACL", "LIST") if rule.startswith("user listener"))
         for user in ("first", "second"):
             with pytest.raises(redis.AuthenticationError):
-                sentinel.ask("AUTH", user, "wrong")
-        assert len(sentinel.ask("ACL", "LOG")) == 1
-        sentinel.freeze()  # so that no connection times out before the last one has come
+                sentinel.execute("AUTH", user, "wrong")
+        assert len(sentinel.execute("ACL", "LOG")) == 1
+        sentinel.pause()  # so that no connection times out before the last one has come
         connections = [stack.enter_context(socket.create_connection(sentinel.address, TIMEOUT_S)) for _ in range(5)]
-        sentinel.thaw()
+        sentinel.resume()
         assert b"max number of clients" in connections[-1].recv(100)
         assert all(is_closed_by_peer(connection) for connection in connections)
 
@@ -128,12 +128,14 @@ def test_sentinels_log_in_and_announce_themselves(tmp_path: Path) -> None:
     with first.config.open("a") as config:
         config.write(f"sentinel announce-port {announced}\n")
     with fleet:
-        wait_until(lambda: "user=watcher" in fleet.servers[0].ask("CLIENT", "LIST"), TIMEOUT_S, "a login at the master")
-        wait_until(lambda: "user=peer" in second.ask("CLIENT", "LIST"), TIMEOUT_S, "a login at the other sentinel")
+        wait_until(
+            lambda: "user=watcher" in fleet.servers[0].execute("CLIENT", "LIST"), TIMEOUT_S, "a login at the master"
+        )
+        wait_until(lambda: "user=peer" in second.execute("CLIENT", "LIST"), TIMEOUT_S, "a login at the other sentinel")
         wait_until(lambda: bool(second.sentinels()), TIMEOUT_S, "the second sentinel knows the first")
         [known] = second.sentinels()
         assert (known["ip"], known["port"]) == ("localhost", str(announced))
-        assert second.ask("SENTINEL", "SET", MASTER_NAME, "notification-script", "/bin/true") == "OK"
+        assert second.execute("SENTINEL", "SET", MASTER_NAME, "notification-script", "/bin/true") == "OK"
 
 
 def test_a_master_that_reloads_its_data_is_replaced_with_renamed_commands(tmp_path: Path) -> None:
@@ -152,7 +154,7 @@ def test_a_master_that_reloads_its_data_is_replaced_with_renamed_commands(tmp_pa
         wait_until(lambda: all(each.follows(master.address) for each in fleet.servers[1:]), TIMEOUT_S, "replication")
         with master.client() as client:
             client.mset({f"key{number}": os.urandom(2000) for number in range(1000)})
-        wait_until(lambda: bool(master.try_to_ask("SAVE")), TIMEOUT_S, "no replica's transfer is in the way")
+        wait_until(lambda: bool(master.try_execute("SAVE")), TIMEOUT_S, "no replica's transfer is in the way")
         sentinel.start()
         fleet.ready()
         events = stack.enter_context(sentinel.events())

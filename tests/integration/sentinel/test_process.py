@@ -14,7 +14,7 @@ import pytest
 import redis
 import trustme
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, DataServer, Fleet, SentinelNode, client, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, SentinelNode, client, why_no
 from tests.support.snippets import snippet
 
 pytestmark = pytest.mark.skipif(bool(why_no(REDIS)), reason=why_no(REDIS))
@@ -40,9 +40,9 @@ def test_scripts_hear_of_a_failover(tmp_path: Path) -> None:
         old.kill()
         new = fleet.switched(old)
         moved = [old.host, str(old.port), new.host, str(new.port)]
-        wait_until(lambda: ["+switch-master", " ".join([MASTER_NAME, *moved])] in said(), PATIENCE, "the script runs")
+        wait_until(lambda: ["+switch-master", " ".join([MASTER_NAME, *moved])] in said(), TIMEOUT_S, "the script runs")
         assert ["+odown", f"master {MASTER_NAME} {old.host} {old.port} #quorum 1/1"] in said()
-        wait_until(lambda: [MASTER_NAME, "leader", "start", *moved] in said(), PATIENCE, "the other script runs")
+        wait_until(lambda: [MASTER_NAME, "leader", "start", *moved] in said(), TIMEOUT_S, "the other script runs")
 
 
 def test_the_program_in_the_documentation(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -62,10 +62,10 @@ def test_who_is_gone_for_good_is_forgotten(tmp_path: Path) -> None:
         fleet.servers[1].kill()
         fleet.sentinels[2].kill()
         for one in fleet.sentinels[:2]:
-            wait_until(lambda one=one: (len(one.replicas()), len(one.sentinels())) == (0, 1), PATIENCE, "two are gone")  # type: ignore[misc]
+            wait_until(lambda one=one: (len(one.replicas()), len(one.sentinels())) == (0, 1), TIMEOUT_S, "two are gone")  # type: ignore[misc]
         # two are left, of which one is no majority
         fleet.sentinels[1].kill()
-        wait_until(lambda: "s_down" in fleet.sentinels[0].sentinels()[0]["flags"], PATIENCE, "the other is down")
+        wait_until(lambda: "s_down" in fleet.sentinels[0].sentinels()[0]["flags"], TIMEOUT_S, "the other is down")
         with fleet.sentinels[0].events() as events:
             fleet.servers[0].kill()
             events.wait_for("+sdown", "master")
@@ -78,16 +78,18 @@ def test_a_redis_sentinel_goes_on_with_what_ours_wrote_and_the_other_way_round(t
         old.kill()
         new = fleet.switched(old)
         node = fleet.sentinels[0]
-        ident = node.ask("SENTINEL", "MYID")
+        ident = node.execute("SENTINEL", "MYID")
         for kind in (REDIS, OURS):
             node.stop()
             node.kind = kind
             node.process.command = node.command()
             node.start()
-            assert node.ask("SENTINEL", "MYID") == ident
-            assert node.names() == new.address
+            assert node.execute("SENTINEL", "MYID") == ident
+            assert node.master_address() == new.address
             assert len(node.sentinels()) == 2
-            wait_until(lambda: node.ask("SENTINEL", "CKQUORUM", MASTER_NAME).startswith("OK 3"), PATIENCE, "quorum")
+            wait_until(
+                lambda: node.execute("SENTINEL", "CKQUORUM", MASTER_NAME).startswith("OK 3"), TIMEOUT_S, "quorum"
+            )
 
 
 @pytest.fixture(scope="module")
@@ -144,9 +146,9 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
         for node in nodes:
             node.start(wait=False)
         for node in nodes:
-            wait_until(agreed(node), PATIENCE, f"{node.kind} finds the other sentinel")
+            wait_until(agreed(node), TIMEOUT_S, f"{node.kind} finds the other sentinel")
         with pytest.raises((redis.RedisError, OSError)):
-            nodes[0].ask("PING")
+            nodes[0].execute("PING")
         with pytest.raises((redis.RedisError, ssl.SSLError, OSError)), client(*nodes[0].address, ssl=True, ssl_ca_certs=f"{certificates}/ca.pem") as other:  # fmt: skip
             other.ping()
     finally:
@@ -170,22 +172,22 @@ def test_prometheus_finds_the_masters(tmp_path: Path) -> None:
 def test_it_starts_in_the_background_and_ends_by_shutdown(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel", "daemonize yes", "pidfile the.pid", "logfile log.txt", "loglevel notice")
     (other,) = free_ports(1)
-    done = subprocess.run([*node.command(), "--port", str(other)], capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run([*node.command(), "--port", str(other)], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
     node.port = other
     pid = node.folder / "the.pid"
-    wait_until(node.answers, PATIENCE, "it answers")
+    wait_until(node.responds, TIMEOUT_S, "it answers")
     number = int(pid.read_text())
     assert os.getsid(number) == number
     log = node.folder / "log.txt"
     assert f"{number}:X " in log.read_text()
     # a program that rotates logs has moved the file
     log.rename(node.folder / "log.1")
-    assert node.ask("SENTINEL", "MONITOR", "m", "127.0.0.1", "1", "1") == "OK"
+    assert node.execute("SENTINEL", "MONITOR", "m", "127.0.0.1", "1", "1") == "OK"
     assert "# +monitor master m 127.0.0.1 1 quorum 1" in log.read_text()
     with node.client() as connection, pytest.raises(redis.ConnectionError):
         connection.execute_command("SHUTDOWN")
-    wait_until(lambda: not pid.exists(), PATIENCE, "it has ended")
+    wait_until(lambda: not pid.exists(), TIMEOUT_S, "it has ended")
 
 
 def test_what_cannot_be_saved_is_told(tmp_path: Path) -> None:
@@ -196,9 +198,9 @@ def test_what_cannot_be_saved_is_told(tmp_path: Path) -> None:
         os.unlink(node.config)
         node.config.mkdir()
         with pytest.raises(redis.ResponseError, match="Failed to save config file"):
-            node.ask("SENTINEL", "FLUSHCONFIG")
+            node.execute("SENTINEL", "FLUSHCONFIG")
         node.config.rmdir()
-        assert node.ask("SENTINEL", "FLUSHCONFIG") == "OK"
+        assert node.execute("SENTINEL", "FLUSHCONFIG") == "OK"
         assert "sentinel myid" in node.config.read_text()
     finally:
         node.kill()

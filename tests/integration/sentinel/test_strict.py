@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, VALKEY, Fleet, server_command, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, server_command, why_no
 
 pytestmark = pytest.mark.parametrize("kind", [REDIS, pytest.param(VALKEY, marks=pytest.mark.soak)])
 
@@ -33,13 +33,13 @@ def test_a_write_error_holds_up_the_failover(kind: str, tmp_path: Path) -> None:
         shutil.rmtree(folder)  # a write error that root gets, too
         old.kill()
         wait_until(
-            lambda: "cannot save its fence" in sentinel.log() or sentinel.names() != old.address,
-            PATIENCE,
+            lambda: "cannot save its fence" in sentinel.log() or sentinel.master_address() != old.address,
+            TIMEOUT_S,
             "the sentinel decides",
         )
-        assert sentinel.names() == old.address
+        assert sentinel.master_address() == old.address
         folder.mkdir()
-        assert fleet.switched(old).ask("GET", "key") == "value"
+        assert fleet.switched(old).execute("GET", "key") == "value"
 
 
 def test_a_server_without_a_file_is_warned_of_early_and_promoted(kind: str, tmp_path: Path) -> None:
@@ -52,6 +52,6 @@ def test_a_server_without_a_file_is_warned_of_early_and_promoted(kind: str, tmp_
         written(fleet)
         assert f"{replica.host}:{replica.port} {warning}" in sentinel.log()
         old.kill()
-        assert fleet.switched(old).ask("GET", "key") == "value"
+        assert fleet.switched(old).execute("GET", "key") == "value"
         assert sentinel.log().count(f"{replica.port} {warning}") == 1
         assert f"{old.port} {warning}" not in sentinel.log()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, why_no
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", [REDIS, VALKEY])]
 
@@ -25,42 +25,42 @@ def test_no_write_is_lost_and_no_data_is_copied(kind: str, rights: str, tmp_path
         old, counts = fleet.ready(), []
 
         def write() -> None:
-            while count := old.try_to_ask("INCR", "count"):
+            while count := old.try_execute("INCR", "count"):
                 counts.append(count)
 
         writer = threading.Thread(target=write, daemon=True)
         writer.start()
-        wait_until(lambda: bool(fleet.servers[1].ask("GET", "count")), PATIENCE, "writes reach the replica")
-        assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME, "COORDINATED") == "OK"
+        wait_until(lambda: bool(fleet.servers[1].execute("GET", "count")), TIMEOUT_S, "writes reach the replica")
+        assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME, "COORDINATED") == "OK"
         new = fleet.switched(old)
         fleet.ready()
-        writer.join(PATIENCE)
-        assert int(new.ask("GET", "count")) >= counts[-1]
+        writer.join(TIMEOUT_S)
+        assert int(new.execute("GET", "count")) >= counts[-1]
         assert new.info("stats")["sync_full"] == 0
 
 
 def test_the_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> None:
     with watched(tmp_path, kind, "-client|pause") as fleet, fleet.sentinels[0].events() as events:
         old = fleet.ready()
-        fleet.servers[1].freeze()
-        assert old.ask("INCR", "count") == 1
-        assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+        fleet.servers[1].pause()
+        assert old.execute("INCR", "count") == 1
+        assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
         events.wait_for("-failover-abort-slave-timeout")
-        fleet.servers[1].thaw()
-        wait_until(lambda: old.info().get("role") == "master", PATIENCE, "the old master takes writes again")
-        assert fleet.ready().ask("GET", "count") == "1"
+        fleet.servers[1].resume()
+        wait_until(lambda: old.info().get("role") == "master", TIMEOUT_S, "the old master takes writes again")
+        assert fleet.ready().execute("GET", "count") == "1"
 
 
 def test_lost_offsets_are_logged(kind: str, tmp_path: Path) -> None:
     with watched(tmp_path, kind, "") as fleet:
         old, sentinel = fleet.ready(), fleet.sentinels[0]
-        old.ask("ACL", "SETUSER", "watcher", "off")
-        old.ask("CLIENT", "KILL", "USER", "watcher")
-        old.ask("ACL", "SETUSER", "default", "-ping", "-info")
+        old.execute("ACL", "SETUSER", "watcher", "off")
+        old.execute("CLIENT", "KILL", "USER", "watcher")
+        old.execute("ACL", "SETUSER", "default", "-ping", "-info")
         new = fleet.switched(old)
-        old.ask("SET", "lost", "x" * 10_000)
-        old.ask("ACL", "SETUSER", "default", "+@all")
-        wait_until(lambda: "are lost" in sentinel.log(), PATIENCE, "the sentinel reports the loss")
+        old.execute("SET", "lost", "x" * 10_000)
+        old.execute("ACL", "SETUSER", "default", "+@all")
+        wait_until(lambda: "are lost" in sentinel.log(), TIMEOUT_S, "the sentinel reports the loss")
         first, last = map(int, re.findall(r"from offset (\d+) to (\d+)", sentinel.log())[0])
         assert first == new.info()["second_repl_offset"]
         assert last - first > 10_000

@@ -1,7 +1,7 @@
 """Failovers on a virtual network without faults: events in the original's order, one failover for one failure, and nothing lost that must not be."""
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND

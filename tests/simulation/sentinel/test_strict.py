@@ -1,7 +1,7 @@
 """``consistency strict`` on a virtual network: single ways in which a failover could lose what WAIT promised, or never end."""
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.strict import FENCE_ADDRESS
 from quorate.sentinel.monitor.switchover import FENCED

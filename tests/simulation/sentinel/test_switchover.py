@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND

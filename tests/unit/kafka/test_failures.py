@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.compat.kafka.cases.place import codes
+from tests.compat.kafka.cases.harness import codes
 from tests.support.kafka_nodes import Client
 from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, values
 from tests.unit.kafka.test_fetch import one_node, wanted

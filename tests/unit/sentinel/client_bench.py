@@ -14,7 +14,7 @@ from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
 
 
-class Wire:
+class FakeConnection:
     """A client and its connection: what it sends, and what it was sent."""
 
     certificate = b""
@@ -67,14 +67,14 @@ class Wire:
         assert self.reading, "nothing is read from it"
         self.handler.received(b"".join(one if isinstance(one, bytes) else command(*one.split(" ")) for one in requests))
 
-    def heard(self) -> list[Value]:
+    def read_replies(self) -> list[Value]:
         """What came since this was asked last."""
         data, self.sent = self.sent, b""
         return self._replies.feed(data)
 
-    def ask(self, *requests: str) -> list[Value]:
+    def execute(self, *requests: str) -> list[Value]:
         self.send(*requests)
-        return self.heard()
+        return self.read_replies()
 
 
 class Bench:
@@ -101,8 +101,8 @@ class Bench:
     def _save(self, done: Callable[[str], None]) -> None:
         self.saves.append(done)
 
-    def client(self, host: str = "127.0.0.1") -> Wire:
-        return Wire(self, host)
+    def client(self, host: str = "127.0.0.1") -> FakeConnection:
+        return FakeConnection(self, host)
 
     def saved(self) -> None:
         """The disk has everything."""

@@ -1,7 +1,7 @@
 """The small parts of the monitor: INFO, versions, parameters, names, and the settings that change while it runs."""
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.address import is_address
 from quorate.sentinel.commands.sentinel_set import set_options

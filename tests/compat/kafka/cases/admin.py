@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.compat.kafka.cases.place import NO_ID, PATIENCE, UNKNOWN_ID, Case, Place, topic
+from tests.compat.kafka.cases.harness import NO_ID, PATIENCE, UNKNOWN_ID, Case, Place, topic
 from tests.support.processes import wait_until
 
 TOPIC, BROKER = 2, 4
@@ -16,7 +16,7 @@ def created(*topics: Any, version: int = 7, validate_only: bool = True) -> Any:
 
 
 def asked(api: str, version: int, node: int = 1, **fields: Any) -> Any:
-    return lambda place: place.ask(api, version, node, **fields)
+    return lambda place: place.request(api, version, node, **fields)
 
 
 def more(name: str, count: int, *assignments: list[int], twice: bool = False) -> Any:

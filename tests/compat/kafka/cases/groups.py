@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.compat.kafka.cases.place import Case, Place, codes
+from tests.compat.kafka.cases.harness import Case, Place, codes
 
 METADATA = b"\0\0\0\0\0\1\0\6events\xff\xff\xff\xff"
 """A subscription to ``events``."""
@@ -26,9 +26,9 @@ def joined(group: str, version: int = 5, member: str = "", **fields: Any) -> Any
 def _coordinated(place: Place, group: str, api: str, version: int, **fields: Any) -> Any:
     """Asked of the group's coordinator, as soon as it has loaded the group."""
     while True:
-        found = place.ask("FindCoordinator", 2, key=group, key_type=0)
+        found = place.request("FindCoordinator", 2, key=group, key_type=0)
         if not found["error_code"]:
-            answer = place.ask(api, version, found["node_id"], **fields)
+            answer = place.request(api, version, found["node_id"], **fields)
             if not {14, 15, 16} & set(codes(answer)):
                 return answer
 
@@ -87,12 +87,12 @@ def _life(place: Place) -> Any:
 
 
 CASES = [
-    Case("coordinator of what is neither group nor transaction", (42,), lambda place: place.ask("FindCoordinator", 3, key="x", key_type=9)),
+    Case("coordinator of what is neither group nor transaction", (42,), lambda place: place.request("FindCoordinator", 3, key="x", key_type=9)),
     Case("join: the member needs an id", (79,), joined("joining")),
     Case("join: a session too short", (26,), joined("joining", session_timeout_ms=5)),
     Case("join: a session too long", (26,), joined("joining", session_timeout_ms=1 << 30)),
     Case("join: unknown member", (25,), joined("joining", member="stranger")),
-    Case("join: no group id", (24,), lambda place: place.ask("JoinGroup", 5, group_id="", session_timeout_ms=10_000, rebalance_timeout_ms=10_000, member_id="", protocol_type="consumer", protocols=PROTOCOLS)),
+    Case("join: no group id", (24,), lambda place: place.request("JoinGroup", 5, group_id="", session_timeout_ms=10_000, rebalance_timeout_ms=10_000, member_id="", protocol_type="consumer", protocols=PROTOCOLS)),
     Case("join: no protocols", (23,), joined("joining", protocols=[])),
     Case("sync: unknown group", (25,), in_group("SyncGroup", 3, "nobody", generation_id=1, member_id="x", assignments=[])),
     Case("heartbeat: unknown group", (25,), in_group("Heartbeat", 3, "nobody", generation_id=1, member_id="x")),
@@ -106,6 +106,6 @@ CASES = [
     Case("commit: a generation of an unknown group", (22,), lambda place: _committed(place, "nobody", 1, generation=3, member="x")),
     Case("commit: alone", (), _commits),
     Case("a member's life", (79, 22, 25, 25, 22, 23, 23, 68, 86, 25), _life),
-    Case("groups of a state", (), lambda place: place.ask("ListGroups", 5, states_filter=["Dead"], types_filter=[])),
-    Case("a producer's id with a timeout that is too long", (50,), lambda place: place.ask("InitProducerId", 4, transactional_id="t", transaction_timeout_ms=1 << 30)),
+    Case("groups of a state", (), lambda place: place.request("ListGroups", 5, states_filter=["Dead"], types_filter=[])),
+    Case("a producer's id with a timeout that is too long", (50,), lambda place: place.request("InitProducerId", 4, transactional_id="t", transaction_timeout_ms=1 << 30)),
 ]  # fmt: skip

@@ -5,7 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from kafka.record.default_records import DefaultRecordBatch
-from tests.compat.kafka.cases.place import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Place, batch, patched
+from tests.compat.kafka.cases.harness import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Place, batch, patched
 from tests.support.raw_batches import LENGTHS, MALFORMED, framed, record
 
 HOUR = 3_600_000
@@ -28,12 +28,12 @@ def offsets(topic: str, *timestamps: int, **fields: Any) -> Any:
 def epochs(topic: str, epoch: int, current: int = -1, partition: int = 0, node: int = 1) -> Any:
     asked = {"partition": partition, "current_leader_epoch": current, "leader_epoch": epoch}
     topics = [{"topic": topic, "partitions": [asked]}]
-    return lambda place: place.ask("OffsetForLeaderEpoch", 4, node, replica_id=-1, topics=topics)
+    return lambda place: place.request("OffsetForLeaderEpoch", 4, node, replica_id=-1, topics=topics)
 
 
 def deleted(topic: str, offset: int, partition: int = 0, node: int = 1) -> Any:
     topics = [{"name": topic, "partitions": [{"partition_index": partition, "offset": offset}]}]
-    return lambda place: place.ask("DeleteRecords", 2, node, topics=topics, timeout_ms=30_000)
+    return lambda place: place.request("DeleteRecords", 2, node, topics=topics, timeout_ms=30_000)
 
 
 def _lying(place: int, form: str, value: int) -> bytearray:
@@ -66,7 +66,7 @@ def _with_unreadable_payload() -> bytearray:
 def _producer_id(place: Place) -> int:
     """Drawn anew until the broker has a block of them."""
     while True:
-        answer = place.ask("InitProducerId", 4, transactional_id=None, transaction_timeout_ms=0)
+        answer = place.request("InitProducerId", 4, transactional_id=None, transaction_timeout_ms=0)
         if answer["error_code"] == 0:
             found: int = answer["producer_id"]
             return found
@@ -95,7 +95,7 @@ def _stranger(place: Place) -> Any:
 def _fetch_by_id(place: Place, id: UUID | None = None) -> Any:
     asked = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
     topics = [{"topic_id": id or place.id("events"), "partitions": [asked]}]
-    return place.ask("Fetch", 13, max_wait_ms=0, min_bytes=0, topics=topics)
+    return place.request("Fetch", 13, max_wait_ms=0, min_bytes=0, topics=topics)
 
 
 def _session(place: Place) -> Any:
@@ -103,7 +103,7 @@ def _session(place: Place) -> Any:
 
     def fetch(session: int, epoch: int, *topics: Any) -> Any:
         limits = {"max_wait_ms": 0, "min_bytes": 0}
-        return place.ask("Fetch", 12, session_id=session, session_epoch=epoch, topics=list(topics), **limits)
+        return place.request("Fetch", 12, session_id=session, session_epoch=epoch, topics=list(topics), **limits)
 
     asked = {"partition": 0, "fetch_offset": 4, "partition_max_bytes": 1 << 20}
     answers = [fetch(123456, 1), fetch(0, 0, {"topic": "events", "partitions": [asked]})]
@@ -215,5 +215,5 @@ CASES = [
     Case("delete records: beyond the end", (1,), deleted("events", 99)),
     Case("delete records: not the leader", (6,), deleted("events", 0, partition=1)),
     Case("delete records, and fetch them", (1,), lambda place: (deleted("moved", 1, node=2)(place), place.fetch("moved", 0, node=2), place.offsets("moved", -2, node=2))),
-    Case("producers of a partition", (3,), lambda place: place.ask("DescribeProducers", 0, topics=[{"name": "nope", "partition_indexes": [0]}])),
+    Case("producers of a partition", (3,), lambda place: place.request("DescribeProducers", 0, topics=[{"name": "nope", "partition_indexes": [0]}])),
 ]  # fmt: skip

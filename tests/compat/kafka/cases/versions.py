@@ -3,7 +3,7 @@
 import struct
 from typing import Any
 
-from tests.compat.kafka.cases.place import Case, Place
+from tests.compat.kafka.cases.harness import Case, Place
 
 API_VERSIONS = 18
 
@@ -23,7 +23,7 @@ def by_hand(frame: bytes) -> Any:
         except ConnectionError:
             place.forget()
             return "closed"
-        return [answer, place.ask("Metadata", 9, topics=[])]
+        return [answer, place.request("Metadata", 9, topics=[])]
 
     return ask
 

@@ -11,7 +11,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from tests.support import corruption
 from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
-from tests.support.kafkawire import Fields, Wire
+from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import METADATA_OFFSET
@@ -40,7 +40,7 @@ def client(cluster: Cluster) -> dict[str, str | int | float | bool]:
 
 def ask(node: Node, api: str, version: int, **fields: object) -> Fields:
     with Wire(node.host, node.port) as wire:
-        return wire.ask(api, version, **fields)
+        return wire.request(api, version, **fields)
 
 
 def state(node: Node, topic: str) -> Fields:

@@ -1,6 +1,6 @@
 """Writes one new key after the other through redis-py's client, and notes each acknowledged write: its number and the time.
 
-python -m tests.integration.sentinel.sentinelclients.blocking OUT PREFIX HOST:PORT,HOST:PORT
+python -m tests.integration.sentinel.clients.blocking OUT PREFIX HOST:PORT,HOST:PORT
 """
 
 import os

@@ -1,7 +1,7 @@
 """An epoch beyond the bound is refused, logged and never saved. After an epoch at the bound, failovers go on."""
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.election import EPOCH_LEAP, FORCED_VOTE_TIMEOUT
 from quorate.sentinel.monitor.epochs import highest_epoch

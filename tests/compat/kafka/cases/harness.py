@@ -11,7 +11,7 @@ import cramjam
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.util import calc_crc32c
 from tests.support.kafka import Cluster
-from tests.support.kafkawire import Fields, Wire
+from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import wait_until
 
 PATIENCE = 60
@@ -90,10 +90,10 @@ class Place:
             self._wires[node] = Wire("127.0.0.1", self.cluster.node(node).port)
         return self._wires[node]
 
-    def ask(self, api: str, version: int, node: int = 1, **fields: Any) -> Any:
+    def request(self, api: str, version: int, node: int = 1, **fields: Any) -> Any:
         """The answer's fields, or "closed" if the connection was closed instead."""
         try:
-            return self.wire(node).ask(api, version, **fields)
+            return self.wire(node).request(api, version, **fields)
         except ConnectionError:
             self.forget(node)
             return "closed"
@@ -104,7 +104,7 @@ class Place:
 
     def id(self, topic: str) -> UUID:
         if topic not in self._ids:
-            (found,) = self.ask("Metadata", 12, topics=[{"name": topic, "topic_id": NO_ID}])["topics"]
+            (found,) = self.request("Metadata", 12, topics=[{"name": topic, "topic_id": NO_ID}])["topics"]
             self._ids[topic] = found["topic_id"]
         return self._ids[topic]
 
@@ -120,24 +120,26 @@ class Place:
         acks: int = -1,
     ) -> Any:
         topics = [{"name": topic, "partition_data": [{"index": partition, "records": data}]}]
-        return self.ask("Produce", version, node, acks=acks, timeout_ms=10_000, topic_data=topics)
+        return self.request("Produce", version, node, acks=acks, timeout_ms=10_000, topic_data=topics)
 
     def fetch(
         self, topic: str, offset: int = 0, partition: int = 0, version: int = 12, node: int = 1, **fields: Any
     ) -> Any:
         asked = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": 1 << 20, **fields}
         topics = [{"topic": topic, "partitions": [asked]}]
-        return self.ask("Fetch", version, node, max_wait_ms=0, min_bytes=0, topics=topics)
+        return self.request("Fetch", version, node, max_wait_ms=0, min_bytes=0, topics=topics)
 
     def offsets(
         self, topic: str, timestamp: int, partition: int = 0, version: int = 7, node: int = 1, epoch: int = -1
     ) -> Any:
         asked = {"partition_index": partition, "timestamp": timestamp, "current_leader_epoch": epoch}
         topics = [{"name": topic, "partitions": [asked]}]
-        return self.ask("ListOffsets", version, node, replica_id=-1, isolation_level=0, topics=topics)
+        return self.request("ListOffsets", version, node, replica_id=-1, isolation_level=0, topics=topics)
 
     def create(self, *topics: Fields, version: int = 7, validate_only: bool = False) -> Any:
-        return self.ask("CreateTopics", version, topics=list(topics), timeout_ms=30_000, validate_only=validate_only)
+        return self.request(
+            "CreateTopics", version, topics=list(topics), timeout_ms=30_000, validate_only=validate_only
+        )
 
     def prepare(self) -> None:
         """Make TOPICS, with some records in ``events`` and ``moved``."""
@@ -159,7 +161,7 @@ class Place:
 
         def condition() -> bool:
             for node in (1, 2):
-                (found,) = self.ask("Metadata", 9, node, topics=[{"name": name}])["topics"]
+                (found,) = self.request("Metadata", 9, node, topics=[{"name": name}])["topics"]
                 if found["error_code"] or found["partitions"][partition]["leader_id"] != leader:
                     return False
             return codes(self.offsets(name, -1, partition, node=leader)) == ()
@@ -169,11 +171,11 @@ class Place:
     def move(self) -> None:
         partitions = [{"partition_index": 0, "replicas": [2, 1]}]
         topics = [{"name": "moved", "partitions": partitions}]
-        assert codes(self.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=topics)) == ()
+        assert codes(self.request("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=topics)) == ()
 
         def condition() -> bool:
             chosen = [{"topic": "moved", "partitions": [0]}]
-            answer = self.ask("ElectLeaders", 1, election_type=0, topic_partitions=chosen, timeout_ms=30_000)
+            answer = self.request("ElectLeaders", 1, election_type=0, topic_partitions=chosen, timeout_ms=30_000)
             return codes(answer) in ((), (84,))
 
         wait_until(condition, PATIENCE, "the preferred leader leads")

@@ -1,6 +1,6 @@
 """Writes one new key after the other through redis-py's asyncio client, and notes each acknowledged write: its number and the time.
 
-python -m tests.integration.sentinel.sentinelclients.asynchronous OUT PREFIX HOST:PORT,HOST:PORT
+python -m tests.integration.sentinel.clients.asynchronous OUT PREFIX HOST:PORT,HOST:PORT
 """
 
 import asyncio

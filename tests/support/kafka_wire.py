@@ -1,7 +1,7 @@
 """Single Kafka requests, encoded and decoded by kafka-python's schemas: neither side of a comparison is judged by a codec of ours.
 
 with Wire("127.0.0.1", 9092) as wire:
-    wire.ask("Metadata", 9, topics=[{"name": "orders"}])["topics"][0]["error_code"]
+    wire.request("Metadata", 9, topics=[{"name": "orders"}])["topics"][0]["error_code"]
 """
 
 import importlib
@@ -64,10 +64,10 @@ class Wire:
         self._stream.close()
         self._socket.close()
 
-    def ask(self, api: str, version: int, **fields: Any) -> Fields:
+    def request(self, api: str, version: int, **fields: Any) -> Fields:
         """The answer's fields, by kafka-python's names; bytes stay bytes. Raises ConnectionError if the other side closes instead."""
         self.send(api, version, **fields)
-        return self.answer(api, version)
+        return self.response(api, version)
 
     def send(self, api: str, version: int, **fields: Any) -> None:
         request = _filled(_messages()[f"{api}Request"], fields, version)
@@ -75,7 +75,7 @@ class Wire:
         request.with_header(correlation_id=self._correlation, client_id="wire")
         self._socket.sendall(request.encode(header=True, framed=True))
 
-    def answer(self, api: str, version: int) -> Fields:
+    def response(self, api: str, version: int) -> Fields:
         response = _messages()[f"{api}Response"].decode(self.frame(), version=version, header=True)
         fields: Fields = response.to_dict(json=False)
         return fields

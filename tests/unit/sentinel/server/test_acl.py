@@ -127,22 +127,22 @@ def test_the_acl_file_is_taken_whole_or_not_at_all() -> None:
 def test_refusals_are_logged_and_repeated_ones_counted() -> None:
     bench = Bench(SentinelConfig(acllog_max_len=2))
     admin, client = bench.client(), bench.client()
-    admin.ask("acl setuser u on >x +ping")
-    assert client.ask("auth u x", "info", "info", "role", "info") == [
+    admin.execute("acl setuser u on >x +ping")
+    assert client.execute("auth u x", "info", "info", "role", "info") == [
         "OK",
         ReplyError("NOPERM this user has no permissions to run the 'info' command"),
         ReplyError("NOPERM this user has no permissions to run the 'info' command"),
         ReplyError("NOPERM this user has no permissions to run the 'role' command"),
         ReplyError("NOPERM this user has no permissions to run the 'info' command"),
     ]
-    admin.ask("hello 3")
-    (log,) = admin.ask("acl log")
+    admin.execute("hello 3")
+    (log,) = admin.execute("acl log")
     assert isinstance(log, list)
     assert [(entry[b"object"], entry[b"count"]) for entry in log if isinstance(entry, dict)] == [
         (b"info", 3),
         (b"role", 1),
     ]
-    client.ask("auth u y")
-    (log,) = admin.ask("acl log")
+    client.execute("auth u y")
+    (log,) = admin.execute("acl log")
     assert isinstance(log, list)
     assert [entry[b"reason"] for entry in log if isinstance(entry, dict)] == [b"auth", b"command"]

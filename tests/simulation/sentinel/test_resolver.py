@@ -1,7 +1,7 @@
 """Sentinels that know their master by name, in the simulator, while name look-ups are slow or fail."""
 
 import pytest
-from tests.unit.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import S_DOWN
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND

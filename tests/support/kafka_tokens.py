@@ -12,7 +12,7 @@ from typing import Any
 import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.kafka import CLUSTER_ID, OURS, java
-from tests.support.kafkawire import Wire
+from tests.support.kafka_wire import Wire
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
@@ -107,7 +107,7 @@ class TokenNode:
         assert self._process.alive, self._process.output()[-3000:]
         try:
             with Wire(HOST, self._inside) as wire:
-                return bool(wire.ask("Metadata", 9, topics=[])["brokers"])
+                return bool(wire.request("Metadata", 9, topics=[])["brokers"])
         except OSError:
             return False
 

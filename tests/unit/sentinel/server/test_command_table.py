@@ -14,7 +14,7 @@ def test_every_command_can_be_run() -> None:
 
 def test_clients_count_15_commands_and_72_names() -> None:
     client = Bench().client()
-    count, names = client.ask("command count", "command list")
+    count, names = client.execute("command count", "command list")
     assert count == 15
     assert isinstance(names, list)
     assert len(names) == 72
@@ -22,9 +22,9 @@ def test_clients_count_15_commands_and_72_names() -> None:
 
 def test_newer_names_are_understood_though_not_listed() -> None:
     client = Bench().client()
-    old = client.ask("sentinel master m", "sentinel get-master-addr-by-name m", "sentinel masters")
-    assert client.ask("sentinel primary m", "sentinel get-primary-addr-by-name m", "sentinel primaries") == old
-    assert client.ask("client setinfo lib-name x", "client setinfo lib-name é", "client setinfo x y") == [
+    old = client.execute("sentinel master m", "sentinel get-master-addr-by-name m", "sentinel masters")
+    assert client.execute("sentinel primary m", "sentinel get-primary-addr-by-name m", "sentinel primaries") == old
+    assert client.execute("client setinfo lib-name x", "client setinfo lib-name é", "client setinfo x y") == [
         "OK",
         ReplyError("ERR lib-name cannot contain spaces, newlines or special characters."),
         ReplyError("ERR Unrecognized option 'x'"),
@@ -34,12 +34,12 @@ def test_newer_names_are_understood_though_not_listed() -> None:
 def test_help_and_docs_come_from_the_table() -> None:
     client = Bench().client()
     for container in ("acl", "client", "command", "sentinel"):
-        (lines,) = client.ask(f"{container} help")
+        (lines,) = client.execute(f"{container} help")
         assert isinstance(lines, list)
         listed = [one for one in COMMANDS[container].subcommands.values() if one.listed]
         assert len(lines) == 1 + 2 * len(listed)
-    client.ask("hello 3")
-    (docs,) = client.ask("command docs sentinel|set")
+    client.execute("hello 3")
+    (docs,) = client.execute("command docs sentinel|set")
     assert isinstance(docs, dict)
     assert docs[b"sentinel|set"][b"arguments"][1] == {  # type: ignore[index, call-overload]
         b"name": b"option_value",
@@ -51,7 +51,7 @@ def test_help_and_docs_come_from_the_table() -> None:
 
 def test_info_has_the_sections_of_a_sentinel() -> None:
     client = Bench().client()
-    (text,) = client.ask("info")
+    (text,) = client.execute("info")
     assert isinstance(text, bytes)
     assert [line for line in text.split(b"\r\n") if line.startswith(b"#")] == [
         b"# Server",
