@@ -1,13 +1,13 @@
-"""A versioned key-value store with optimistic locking, carried by Multi-Paxos.
+"""A multi-version key-value store with optimistic locking, replicated by Multi-Paxos.
 
-``protocol.commands``
-    what changes the store, and what comes of it, as bytes;
-``store.mvcc``, ``store.state_machine``, ``store.snapshot``
-    the state: keys with their versions and past, leases, sessions; the same on every member;
-``protocol.wire``, ``server.connections``, ``server.server``
-    clients: their bytes, their connections, their requests;
+``protocol``
+    The wire protocol, and the encoding of commands and results.
+``store``
+    The replicated state of a shard: versioned keys, leases, sessions and intents.
+``server``
+    Client connections, request handling, watches, expiry and cluster administration.
 ``client``
-    for Python, async and sync;
-``config``, ``server.admin``
-    a node's file, and the administration of a cluster.
+    The Python clients, for asyncio and for blocking code.
+
+The configuration file is described in ``quorate.node.config``.
 """

@@ -1,4 +1,6 @@
-"""Retries for optimistic locking, whoever's it is: one decorator for our own store, ZooKeeper, SQLAlchemy, PostgreSQL and MariaDB.
+"""Retries for optimistic locking: one decorator for Quorate's store, ZooKeeper, SQLAlchemy, PostgreSQL and MariaDB.
+
+Example::
 
     from quorate.optimistic import retry
 
@@ -8,9 +10,9 @@
             ...
 
 ``conflicts``
-    which exceptions say that somebody else was faster;
+    Recognizes the exceptions that mean a conflict with a concurrent transaction.
 ``retry``
-    the decorator, its pauses, its deadline and its counters.
+    The decorator, with its backoff, deadline and counters.
 """
 
 from quorate.optimistic.conflicts import is_conflict

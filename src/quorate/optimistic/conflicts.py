@@ -1,31 +1,39 @@
-"""Which exceptions say that a transaction lost to another and may well succeed if it is done again from its beginning.
+"""Recognizes the exceptions that mean that a transaction conflicted with another and may succeed if it is retried.
 
-Nothing is imported for that: an exception is known by what its class and its attributes are called, so that whoever does not use a database
-does not need its driver. Wrapped ones (SQLAlchemy's ``orig``, causes, groups) are looked into.
+An exception is recognized by the names of its class and attributes, so no database driver is imported or required.
+Wrapped exceptions (SQLAlchemy's ``orig``, causes and groups) are inspected too.
 
-Sources: PostgreSQL 15, 13.5 and appendix A (40001, 40P01); MariaDB's error codes (1213 a deadlock, 1020 a record that changed since it was read, 1205 a
-lock that was waited for in vain); SQLAlchemy, "Configuring a Version Counter"; ZooKeeper's BadVersion.
+Sources: PostgreSQL 15, section 13.5 and appendix A (40001, 40P01); MariaDB's error codes (1213: deadlock, 1020: record
+changed since it was read, 1205: lock wait timeout); SQLAlchemy, "Configuring a Version Counter"; ZooKeeper's
+BadVersion.
 """
 
 from collections.abc import Iterator
 
 SQLSTATES = frozenset(("40001", "40P01"))
-"""Serialization failures and deadlocks of PostgreSQL: psycopg 3 and asyncpg say ``sqlstate``, psycopg2 ``pgcode``."""
+"""PostgreSQL's serialization failure and deadlock. psycopg 3 and asyncpg use ``sqlstate``, psycopg2 ``pgcode``."""
 MYSQL_CODES = frozenset((1213, 1020))
-"""Of MariaDB and MySQL: the whole transaction was rolled back."""
+"""The errors of MariaDB and MySQL after which the whole transaction is rolled back."""
 LOCK_WAIT_TIMEOUT = 1205
-"""Of MariaDB and MySQL. By default only the statement was rolled back: a conflict only where the function rolls back whatever happens."""
+"""The lock wait timeout of MariaDB and MySQL.
+
+By default only the statement is rolled back, so it is safe to retry only if the function always rolls back on errors.
+"""
 _CODED_MODULES = ("pymysql", "MySQLdb", "mariadb", "mysql", "aiomysql", "asyncmy")
 _NAMED = frozenset((("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError")))
 _PARTICIPANT = ("quorate.transactions.errors", "ParticipantError")
-"""Its ``code`` is what the database said, whichever it is."""
+"""The error of a transaction's participant. Its ``code`` is the database's error code, for any database."""
 _DEPTH = 8
 
 
 def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> bool:
-    """Whether ``error``, or what it was raised for, is a conflict. ``lock_wait_timeout``: so is MariaDB's error 1205.
+    """Return True if an exception, or one that it wraps, is an optimistic locking conflict.
 
-    An exception of your own is one if its class has an attribute ``__optimistic_conflict__`` that is true.
+    To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class.
+
+    Args:
+        error: The exception. Its ``orig``, its ``__cause__`` and the members of a group are inspected too.
+        lock_wait_timeout: If true, MariaDB's error 1205 also counts as a conflict.
     """
     codes = MYSQL_CODES | {LOCK_WAIT_TIMEOUT} if lock_wait_timeout else MYSQL_CODES
     return any(_is_one(found, codes) for found in _related(error, _DEPTH))
@@ -38,7 +46,7 @@ def _is_one(error: BaseException, codes: frozenset[int]) -> bool:
     if any((base.__module__.partition(".")[0], base.__name__) in _NAMED for base in kind.__mro__):
         return True
     if any((base.__module__, base.__name__) == _PARTICIPANT for base in kind.__mro__):
-        # what one of a transaction's databases said, of which the transaction was aborted
+        # A database's error that made a distributed transaction abort.
         said = getattr(error, "code", "")
         return said in SQLSTATES or said in {str(code) for code in codes}
     state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
@@ -53,7 +61,7 @@ def _is_one(error: BaseException, codes: frozenset[int]) -> bool:
 
 
 def _related(error: BaseException, depth: int) -> Iterator[BaseException]:
-    """The exception, what it wraps, and what it was raised for."""
+    """Yield the exception, and recursively the exceptions that it wraps or was caused by."""
     yield error
     if depth == 0:
         return

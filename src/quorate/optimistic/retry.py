@@ -1,9 +1,10 @@
-"""A decorator that does a function again when it lost an optimistic race: exponential back-off with full jitter, a deadline, counters.
+"""A decorator that retries a function after a conflict, with exponential backoff, a deadline and counters.
 
-The *whole* function is done again: it must read, compute, write and commit, in a transaction of its own, so that nothing of a lost attempt is
-left. What is no conflict passes through at once, and so does a cancellation.
+The *whole* function is retried. It must read, compute, write and commit in its own transaction, so that a failed
+attempt leaves nothing behind. Other exceptions, including cancellation, propagate immediately.
 
-Source of the pauses: Brooker, "Exponential Backoff And Jitter" (2015): each pause is a random part of a bound that doubles.
+Source of the backoff: Brooker, "Exponential Backoff And Jitter" (2015). With "full jitter", each pause is a random
+fraction of a bound that doubles.
 """
 
 import asyncio
@@ -21,14 +22,19 @@ Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
 
 ATTEMPTS_SHOWN = 32
-"""Successes that took so many attempts or more are counted together."""
+"""Successes that took this many attempts or more share one counter."""
 
 
 _DOUBLINGS = 30
 
 
 class RetriesExhaustedError(QuorateError):
-    """It lost until the deadline, or as often as was allowed; the last conflict is the ``__cause__``."""
+    """Every attempt conflicted until the deadline or the attempt limit. ``__cause__`` is the last conflict.
+
+    Attributes:
+        attempts: The number of attempts.
+        elapsed: The time since the start of the call, in seconds.
+    """
 
     def __init__(self, what: str, attempts: int, elapsed: float) -> None:
         self.attempts = attempts
@@ -37,7 +43,15 @@ class RetriesExhaustedError(QuorateError):
 
 
 class Metrics:
-    """What a ``Retry`` has seen. ``successes[n]``: calls that succeeded at the n-th attempt."""
+    """The counters of a ``Retry``.
+
+    Attributes:
+        calls: Calls of the wrapped functions, not counting retries.
+        conflicts: Attempts that failed with a conflict.
+        given_up: Calls that raised ``RetriesExhaustedError``.
+        successes: ``successes[n]`` counts the calls that succeeded at attempt n. The last entry includes all later
+            attempts.
+    """
 
     __slots__ = ("calls", "conflicts", "given_up", "successes")
 
@@ -48,19 +62,35 @@ class Metrics:
         self.successes = [0] * (ATTEMPTS_SHOWN + 1)
 
     def succeeded(self, attempts: int) -> None:
+        """Count a call that succeeded after this many attempts."""
         self.successes[min(attempts, ATTEMPTS_SHOWN)] += 1
 
     def retries_per_success(self) -> float:
+        """Return the mean number of retries of the successful calls, or 0.0 if there were none."""
         done = sum(self.successes)
         return sum((attempts - 1) * count for attempts, count in enumerate(self.successes)) / done if done else 0.0
 
 
 class Retry:
-    """How to retry, and what came of it; one may serve many functions. Times are seconds.
+    """A retry policy with its counters. It is a decorator, and may be shared by many functions.
 
-    ``deadline``: from the beginning of a call, None for none; ``attempts``: at most, None for any number. ``first_pause`` bounds the first pause, and
-    each bound is twice the one before, up to ``longest_pause``. ``on_conflict(attempt, error, pause)`` is called before each pause.
-    ``classify`` says what is a conflict, besides cancellations, which never are. Raises UsageError for settings that cannot be.
+    Args:
+        deadline: The time limit from the start of a call in seconds, or None for no limit.
+        attempts: The maximum number of attempts, or None for no limit.
+        first_pause: The upper bound of the first pause, in seconds. The bound doubles after each conflict.
+        longest_pause: The maximum of that bound, in seconds.
+        classify: Returns True if an exception is a conflict. Cancellation is never retried.
+        on_conflict: Called before each pause with the attempt number (from 1), the exception, and the pause in seconds.
+        clock: Returns a monotonic time in seconds.
+        sleep: Pauses a blocking function.
+        async_sleep: Pauses an async function.
+        chance: Returns a random number from 0 to 1, for the jitter.
+
+    Attributes:
+        metrics: The counters of all calls.
+
+    Raises:
+        UsageError: A limit or a pause is out of range.
     """
 
     def __init__(
@@ -98,9 +128,16 @@ class Retry:
     def call(
         self, function: Callable[Parameters, Value], *arguments: Parameters.args, **named: Parameters.kwargs
     ) -> Value:
-        """Call the function until it meets no conflict. Raises GaveUp, and every exception of the function's that is no conflict.
+        """Call a function with the given arguments until it completes without a conflict.
 
-        If the function returns something that has to be awaited, so does this: the conflicts that show there count as well.
+        Returns:
+            The function's result. If that is awaitable, so is the result of this method, and conflicts that are raised
+            while awaiting it are retried too.
+
+        Raises:
+            RetriesExhaustedError: The deadline or the attempt limit was reached.
+            TypeError: The function returned an async generator.
+            Exception: Any exception of the function that is not a conflict.
         """
         self.metrics.calls += 1
         began = self._clock()
@@ -118,16 +155,16 @@ class Retry:
         if inspect.isawaitable(value):
             again = functools.partial(function, *arguments, **named)
             awaited = self._awaited(function, again, attempt, began, value)
-            # a task is under way whether it is awaited or not
+            # A task runs whether or not it is awaited, so its retries must run too.
             found: Any = asyncio.ensure_future(awaited) if asyncio.isfuture(value) else awaited
-            return found  # type: ignore[no-any-return]  # Value is the awaitable here, and stays one
+            return found  # type: ignore[no-any-return]  # Value is the awaitable here
         self.metrics.succeeded(attempt)
         return value
 
     async def acall(
         self, function: Callable[Parameters, Awaitable[Value]], *arguments: Parameters.args, **named: Parameters.kwargs
     ) -> Value:
-        """The same for what has to be awaited."""
+        """Await an async function until it completes without a conflict. See ``call``."""
         self.metrics.calls += 1
         again = functools.partial(function, *arguments, **named)
         value: Value = await self._awaited(function, again, 1, self._clock())
@@ -141,7 +178,7 @@ class Retry:
         began: float,
         pending: Any = None,
     ) -> Any:
-        """``pending``: what the function returned at this attempt, if it was called already."""
+        """Retry an async function. ``pending`` is the awaitable of the current attempt, if that has started."""
         while True:
             try:
                 value = await (again() if pending is None else pending)
@@ -154,7 +191,10 @@ class Retry:
             attempt += 1
 
     def _pause(self, function: Callable[..., object], attempt: int, began: float, error: Exception) -> float:
-        """How long to wait before the next attempt. Raises ``error`` if it is no conflict, GaveUp if there is no next attempt."""
+        """Return the seconds to wait before the next attempt.
+
+        Raises ``error`` if it is not a conflict, and RetriesExhaustedError if no attempt is left.
+        """
         if not self._classify(error):
             raise error
         self.metrics.conflicts += 1
@@ -171,9 +211,13 @@ class Retry:
         return pause
 
     def __call__(self, function: Callable[Parameters, Value]) -> Callable[Parameters, Value]:
-        """As a decorator. Raises TypeError for a generator: its caller would have seen a part of it before the conflict shows."""
-        # of an object that can be called, its method tells what kind of function it is
-        kinds = (function, getattr(function, "__call__", None))  # noqa: B004  # what is looked at is the method
+        """Wrap a plain or async function so that it is retried.
+
+        Raises:
+            TypeError: The function is a generator. Its caller would see some items before a conflict appears.
+        """
+        # For a callable object, its ``__call__`` method shows which kind of function it is.
+        kinds = (function, getattr(function, "__call__", None))  # noqa: B004  # the method itself is inspected
         if any(inspect.isgeneratorfunction(kind) or inspect.isasyncgenfunction(kind) for kind in kinds):
             raise _is_generator(function)
         if any(inspect.iscoroutinefunction(kind) for kind in kinds):
@@ -182,7 +226,7 @@ class Retry:
             async def awaited(*arguments: Parameters.args, **named: Parameters.kwargs) -> Any:
                 return await self.acall(function, *arguments, **named)  # type: ignore[arg-type]  # see below
 
-            return awaited  # type: ignore[return-value]  # Value is the awaitable here, and stays one
+            return awaited  # type: ignore[return-value]  # Value is the awaitable here
 
         @functools.wraps(function)
         def called(*arguments: Parameters.args, **named: Parameters.kwargs) -> Value:
@@ -198,7 +242,7 @@ def _name(function: Callable[..., object]) -> str:
 
 
 def _is_generator(function: Callable[..., object]) -> TypeError:
-    return TypeError(f"{_name(function)} is a generator, which cannot be done again as a whole")
+    return TypeError(f"{_name(function)} is a generator, which cannot be retried as a whole")
 
 
 @overload
@@ -210,5 +254,13 @@ def retry(**settings: Any) -> Retry: ...
 
 
 def retry(function: Callable[..., Any] | None = None, /, **settings: Any) -> Any:
-    """``@retry`` with the usual settings, or ``@retry(deadline=…, attempts=…, …)`` with those of ``Retry``."""
+    """Retry a function on conflicts. Use it as ``@retry``, or with settings as ``@retry(deadline=5, attempts=10)``.
+
+    Args:
+        function: The function, when the decorator is used without parentheses.
+        **settings: The arguments of ``Retry``.
+
+    Returns:
+        The wrapped function, or a ``Retry`` if no function is given.
+    """
     return Retry(**settings) if function is None else Retry()(function)

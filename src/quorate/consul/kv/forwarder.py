@@ -12,7 +12,7 @@ from typing import Any
 
 from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
-from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consul.http.blocking_query import HOLD, PAUSE
 from quorate.kv.protocol import coordinator_auth, wire
@@ -113,8 +113,8 @@ class Forwarder:
             channel.close()
 
 
-class _Channel:
-    """A connection to another member's client port. Implements ``common.environment.Handler``."""
+class _Channel(BaseHandler):
+    """A connection to another member's client port. The number of open HTTP requests bounds its write queue."""
 
     def __init__(self, env: Environment, keys: Keys) -> None:
         self.is_closed = False
@@ -182,12 +182,6 @@ class _Channel:
                 waiting[0](wire.UNAVAILABLE if status in (wire.NOT_LEADER, wire.BUSY) else status, body)
         if self.is_closed and not self._waiting:
             self.close()
-
-    def writing_paused(self) -> None:
-        """Do nothing: the number of open HTTP requests bounds the queue."""
-
-    def writing_resumed(self) -> None:
-        """Do nothing; see ``writing_paused``."""
 
     def closed(self, reason: str) -> None:
         self.is_closed = True

@@ -1,4 +1,8 @@
-"""Clients of the key-value store: ``aio.Client`` for asyncio, ``sync.Client`` for everyone else; conditions, writes and errors by name."""
+"""Clients of the key-value store.
+
+Use ``aio.Client`` with asyncio and ``sync.Client`` in blocking code. This package exports the conditions, writes,
+results and errors that both clients share.
+"""
 
 from quorate.kv.client.errors import (
     CompactedError,

@@ -1,16 +1,18 @@
-"""The client for asyncio.
+"""The asyncio client of the key-value store.
+
+Example::
 
     async with Client("127.0.0.1:7002") as kv:
         await kv.put("greeting", b"hello")
         item = await kv.get("greeting")
         await kv.put("greeting", b"hello again", version=item.version)
 
-A write has exactly one effect, even if its answer is lost and the client sends it again (a session names it). A read is
-linearizable unless the caller allows ``staleness``. Every call has a time limit: ``timeout`` seconds, or the client's
-own limit if none is given.
+A write takes effect exactly once, even if its response is lost and the client resends it, because the client's session
+gives it a unique id. A read is linearizable unless the caller allows ``staleness``. Every call has a time limit:
+``timeout`` seconds, or the client's default if ``timeout`` is None.
 
-Keys may be part of an unfinished transaction over shards (``quorate.transactions``). Readers see a committed decision
-immediately. A write waits for the decision, and raises Locked if that takes too long.
+A key may be locked by an unfinished cross-shard transaction (``quorate.transactions``). Readers see a committed
+decision immediately. A write waits for the decision, and raises ``LockedError`` if that takes too long.
 """
 
 import asyncio
@@ -68,7 +70,15 @@ _EVENTS_MAX = 10_000
 
 
 class Metrics:
-    """Of a client's transactions."""
+    """Counters of a client's ``transact`` calls.
+
+    Attributes:
+        attempts: Runs of a transaction function, including retries.
+        committed: Transactions that succeeded.
+        conflicts: Attempts that failed with a conflict.
+        turns: Turns that the leader granted after repeated conflicts.
+        given_up: Transactions that reached their deadline while retrying.
+    """
 
     __slots__ = ("attempts", "committed", "conflicts", "given_up", "turns")
 
@@ -81,10 +91,16 @@ class Metrics:
 
 
 class Lease:
-    """Keeps keys for as long as its client lives.
+    """A lease: its keys exist for as long as the client keeps it alive.
 
-    ``lost`` is set when the lease is over. That happens before another client can take the keys, even if no member can
-    be reached.
+    Use it with ``async with`` to revoke it at the end of the block.
+
+    Attributes:
+        id: The lease id.
+        group: The Paxos group of the lease's shard.
+        ttl: The time to live, in seconds.
+        lost: An event that is set when the lease has ended. It is set before another client can take the keys, even if
+            no member is reachable.
     """
 
     def __init__(self, client: "Client", group: int, id_: int, ttl: float) -> None:
@@ -95,19 +111,26 @@ class Lease:
         self._client = client
 
     async def revoke(self, timeout: float | None = None) -> None:
-        """End it: its keys are deleted."""
+        """Revoke the lease and delete its keys. See ``Client.revoke``."""
         await self._client.revoke(self, timeout)
 
     async def __aenter__(self) -> "Lease":
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        # in the child of a fork the lease is still its parent's
+        # In a forked child, the lease still belongs to the parent.
         if self._client.keeps(self):
             await self.revoke()
 
 
 class Client:
+    """A client of the key-value store for asyncio. Use it with ``async with``, or call ``close``.
+
+    Attributes:
+        timeout: The default time limit of a call, in seconds.
+        metrics: The counters of ``transact``.
+    """
+
     def __init__(
         self,
         addresses: str | Sequence[str],
@@ -116,8 +139,19 @@ class Client:
         tls: ssl.SSLContext | None = None,
         key: str | os.PathLike[str] = "",
     ) -> None:
-        """``addresses``: of one member or more, ``host:port``; the others are found. ``tls``: for members with a ``[tls]`` table
-        (``ssl.create_default_context(cafile=…)``). ``key``: the file with the key for coordinators, for a client that a coordinator uses. Raises UsageError."""
+        """Create a client. It connects on first use.
+
+        Args:
+            addresses: The "host:port" of one or more members, as a sequence or separated by commas. The client
+                discovers the other members.
+            timeout: The default time limit of a call, in seconds.
+            tls: The context for members that have a ``[tls]`` table, such as
+                ``ssl.create_default_context(cafile="ca.pem")``.
+            key: The path of the coordinators' key. Only a client that a transaction coordinator uses needs it.
+
+        Raises:
+            UsageError: An address is invalid, or the key file is unusable.
+        """
         self.timeout = timeout
         if key:
             read_keys(os.fspath(key))
@@ -132,7 +166,7 @@ class Client:
         self._resolver = IntentResolver(self)
 
     def forked(self) -> None:
-        """In the child of a fork: sessions, leases and connections are the parent's, and this client opens its own."""
+        """Leave the sessions, leases and connections to the parent after a fork. The child opens its own."""
         fork.leave_to_parent((self._keep_alive, self._sessions))
         self._router.forked()
         self._begin()
@@ -146,7 +180,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close sessions, as far as that can be done at once, and connections."""
+        """Close the connections. Sessions are closed too, if their leader is connected and responds quickly."""
         await self._keep_alive.close()
         for session in self._sessions.values():
             channel = self._router.leading(self._router.current(session.group)) if session.id else None
@@ -158,23 +192,37 @@ class Client:
         await self._router.close()
 
     def _deadline(self, timeout: float | None) -> tuple[float, float]:
-        """In the loop's time, and in seconds from now."""
+        """Return the deadline in loop time, and the time limit in seconds."""
         seconds = self.timeout if timeout is None else timeout
         return asyncio.get_running_loop().time() + seconds, seconds
 
     async def group_of(self, key: bytes, deadline: float) -> int:
+        """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
         if not self._router.shards:
             await self._router.ready(deadline)
         return self._router.shard_of(key).group
 
-    # ---- reads
+    # ---- Reads
 
     async def get(
         self, key: Key, *, revision: int = 0, staleness: float = 0.0, timeout: float | None = None
     ) -> Item | None:
-        """The key now, or as it was at ``revision``; None if it does not exist. ``staleness``: seconds by which the answer may be old.
+        """Read a key.
 
-        Raises DeadlineExceeded, Compacted, Refused, UsageError.
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            revision: The revision to read at, or 0 for the current state.
+            staleness: The number of seconds by which the result may be out of date. 0 makes the read linearizable.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The item, or None if the key does not exist.
+
+        Raises:
+            CompactedError: ``revision`` has been compacted.
+            DeadlineExceededError: No response arrived in time.
+            RequestRejectedError: The store rejected the request, for example for a future revision.
+            UsageError: The key is empty or too long.
         """
         deadline, seconds = self._deadline(timeout)
         data = key_bytes(key)
@@ -187,7 +235,7 @@ class Client:
                     if status == wire.DONE and not response[8] & wire.HAS_INTENT:
                         return Item(items.unpack_item(response, 9)[0]) if response[8] & wire.FOUND else None
                 except (ConnectionLostError, TimeoutError):
-                    """Asked again below."""
+                    """The general path below retries the request."""
         item = (await self.read(data, revision, deadline, seconds, staleness)).item
         return None if item is None else Item(item)
 
@@ -200,13 +248,16 @@ class Client:
         staleness: float = 0.0,
         leader: bool = False,
     ) -> GetResponse:
-        """The key, after what was decided about it. ``leader``: ask the leader even if any member would do."""
+        """Read a key, after resolving any decided intent on it.
+
+        With ``leader``, the request goes to the leader even if any member could serve it.
+        """
         group = await self.group_of(key, deadline)
         while True:
             found = await self.read_once("get", group, key, revision, deadline, seconds, staleness, leader)
             if not found.lockers or not await self._resolver.settle("get", group, found.lockers, deadline, seconds):
                 return found
-            # a member that lags behind may not know yet
+            # A lagging member may not have applied the resolution yet.
             staleness = 0.0
 
     async def read_once(
@@ -220,8 +271,8 @@ class Client:
         staleness: float = 0.0,
         leader: bool = False,
     ) -> GetResponse:
-        """What there is, whatever may have been decided about it."""
-        # what was at a revision that somebody has seen stays so: there is nobody to ask
+        """Read a key without resolving intents."""
+        # The state at a revision that a client has already seen never changes, so no quorum is needed.
         stale = _STALE if revision else int(staleness * 1e9)
         body = wire.GET_HEAD.pack(stale, revision) + key
         _, response = await self._router.call(
@@ -248,7 +299,10 @@ class Client:
         keys_only: bool = False,
         leader: bool = False,
     ) -> Page:
-        """Up to ``limit`` keys from ``start`` on (0: as many as the store likes), after what was decided about any of the range within the shard."""
+        """Read one page of a range in one shard, after resolving the decided intents in that range.
+
+        The page has at most ``limit`` keys. A limit of 0 lets the server choose.
+        """
         group = await self.group_of(start, deadline)
         while True:
             stale = _STALE if revision else int(staleness * 1e9)
@@ -283,9 +337,25 @@ class Client:
         keys_only: bool = False,
         timeout: float | None = None,
     ) -> Sequence[Item]:
-        """The keys that begin with ``prefix``, or those from ``start`` to before ``end``, in order; at most ``limit`` (0: all).
+        """List the keys with a prefix, or in a range.
 
-        Within a shard it is one state of the store; read at a ``revision`` for the same over several calls.
+        The keys of one shard come from one consistent state. Pass ``revision`` to read the same state in several calls.
+
+        Args:
+            prefix: The prefix of the keys. If it is not empty, ``start`` and ``end`` are ignored.
+            start: The first key of the range, or empty for no lower bound.
+            end: The key after the range (exclusive), or empty for no upper bound.
+            revision: The revision to read at, or 0 for the current state.
+            limit: The maximum number of items, or 0 for all.
+            staleness: The number of seconds by which the result may be out of date.
+            keys_only: If true, the items have empty values.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The items, in ascending order of their keys' bytes.
+
+        Raises:
+            KvError: As for ``get``.
         """
         deadline, seconds = self._deadline(timeout)
         first, last = _range(prefix, start, end)
@@ -302,7 +372,7 @@ class Client:
                 return found
             first, pinned = page.next, pinned or page.revision
 
-    # ---- writes
+    # ---- Writes
 
     async def put(
         self,
@@ -314,9 +384,27 @@ class Client:
         lease: "Lease | int" = 0,
         timeout: float | None = None,
     ) -> int:
-        """Set the key; its new version. With ``version`` (0: it must not exist) or ``revision`` (of its last change) only if it has that.
+        """Set a key, optionally as a compare-and-set.
 
-        Raises Conflict, Locked, DeadlineExceeded, OutcomeUnknown, LeaseExpired, Refused, UsageError.
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            value: The value, at most 1 MiB.
+            version: Write only if the key has this version. 0 means that the key must not exist.
+            revision: Write only if the key was last modified at this revision.
+            lease: The lease, or its id, to attach the key to. 0 means none.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The key's new version.
+
+        Raises:
+            ConflictError: ``version`` or ``revision`` does not match. Nothing was written.
+            LockedError: An undecided transaction locked the key until the deadline. Nothing was written.
+            DeadlineExceededError: No response arrived in time. See its ``maybe_done``.
+            OutcomeUnknownError: The session expired, so the write may or may not have been applied.
+            LeaseExpiredError: The lease no longer exists.
+            RequestRejectedError: The store rejected the request.
+            UsageError: The key or the value has an invalid size.
         """
         data = key_bytes(key)
         id_ = lease.id if isinstance(lease, Lease) else lease
@@ -338,7 +426,11 @@ class Client:
     async def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
     ) -> bool:
-        """Whether there was such a key. Raises as ``put`` does."""
+        """Delete a key. The arguments and errors are those of ``put``.
+
+        Returns:
+            True if the key existed.
+        """
         data = key_bytes(key)
         write = Write(commands.DELETE, data)
         return bool(
@@ -353,13 +445,25 @@ class Client:
         timeout: float | None = None,
         transaction: str = "",
     ) -> Committed:
-        """Do all writes if all conditions hold, else none and raise Conflict. All keys are of one shard. ``transaction``: the one that this decides about:
-        it does not wait long for older ones that are not decided.
+        """Apply all writes atomically if all conditions hold.
 
-        Raises as ``put`` does.
+        Args:
+            conditions: Conditions from ``version_is``, ``modified_at``, ``exists``, ``absent`` and ``value_is``.
+            writes: Writes from ``put``, ``delete`` and ``delete_prefix``. All keys of the commit must be in one shard.
+            timeout: The time limit in seconds, or None for the client's default.
+            transaction: For coordinators, the id of the transaction that this commit decides. The commit then waits
+                only briefly for older undecided transactions.
+
+        Returns:
+            The revision of the commit, and a result for each write.
+
+        Raises:
+            ConflictError: A condition does not hold. Nothing was written.
+            RequestRejectedError: The commit is empty, or its keys are in several shards.
+            KvError: As for ``put``.
         """
         if not conditions and not writes:
-            raise RequestRejectedError("a commit without conditions and writes")
+            raise RequestRejectedError("a commit needs at least one condition or write")
         key = conditions[0].key if conditions else writes[0].key
         return await self._commit("commit", key, conditions, writes, timeout, transaction.encode())
 
@@ -391,7 +495,7 @@ class Client:
             for key in [*[condition.key for condition in conditions], *[write.key for write in writes]]:
                 if self._router.shard_of(key).group != group:
                     raise RequestRejectedError(
-                        f"{operation}: the keys are in several shards: that takes a transaction (quorate.transactions)"
+                        f"{operation}: the keys are in several shards, which requires a transaction (quorate.transactions)"
                     )
         body = commit_body(conditions, writes)
         result = await self._session(group).write(operation, commands.COMMIT, body, deadline, seconds, turn)
@@ -411,7 +515,10 @@ class Client:
         seconds: float,
         own_intent: bytes = b"",
     ) -> Result:
-        """The command's result once nothing is in its way any more; ``result``: of the first time. Raises Conflict, Locked."""
+        """Return the command's final result, retrying it while intents block it.
+
+        ``result`` is the result of the first attempt. Raises ConflictError or LockedError.
+        """
         if result.status == commands.LOCKED:
             result = await self._resolver.execute(
                 operation, group, kind, body, deadline, seconds, own_intent=own_intent, first=result
@@ -425,7 +532,10 @@ class Client:
     async def submit(
         self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
     ) -> Result:
-        """A command's result: OK, CONFLICT or LOCKED. Raises DeadlineExceeded, OutcomeUnknown, LeaseExpired, Refused."""
+        """Submit a command once, and return its result, whose status is OK, CONFLICT or LOCKED.
+
+        Raises the errors of ``Session.write``.
+        """
         before = AS_COORDINATOR.set(AS_COORDINATOR.get() or kind in commands.COORDINATORS)
         try:
             return await self._session(group).write(operation, kind, body, deadline, seconds)
@@ -433,7 +543,7 @@ class Client:
             AS_COORDINATOR.reset(before)
 
     async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
-        """Have an intent finished if its transaction is decided; whether it is finished now."""
+        """Have a member finish an intent if its transaction is decided. Return True if the intent is finished."""
         body = wire.U32.pack(group) + id_
         _, response = await self._router.call("settle", group, wire.SETTLE, body, deadline, seconds, write=False)
         return response == b"\1"
@@ -445,9 +555,21 @@ class Client:
         return session
 
     async def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
-        """Forget, in the shard of ``key``, what only reads of revisions before this one need; the oldest revision that can be read.
+        """Discard the history before a revision, in one shard.
 
-        Raises Refused for a revision that there is not yet, DeadlineExceeded, OutcomeUnknown.
+        Args:
+            revision: The oldest revision that must stay readable.
+            key: Any key of the shard. The default selects the first shard.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The oldest revision that can still be read.
+
+        Raises:
+            RequestRejectedError: The store has not reached ``revision`` yet.
+            DeadlineExceededError: No response arrived in time.
+            OutcomeUnknownError: The session expired.
+            UsageError: ``revision`` is negative or does not fit in 63 bits.
         """
         if not 0 <= revision < 1 << 63:
             raise UsageError(f"a compaction at revision {revision}, expected a number of 63 bits")
@@ -456,10 +578,10 @@ class Client:
         body = commands.numbers_body([revision])
         return (await self._session(group).write("compact", commands.COMPACT, body, deadline, seconds)).numbers[0]
 
-    # ---- transactions over shards, for quorate.transactions
+    # ---- Cross-shard transactions, for quorate.transactions
 
     async def decisions(self, call: str, *arguments: Any, **named: Any) -> Any:
-        """``get``, ``list`` or ``commit`` for a coordinator: only so the decisions of transactions are read and changed."""
+        """Call ``get``, ``list`` or ``commit`` as a coordinator. This is the only way to access decision records."""
         before = AS_COORDINATOR.set(True)
         try:
             return await getattr(self, call)(*arguments, **named)
@@ -467,7 +589,7 @@ class Client:
             AS_COORDINATOR.reset(before)
 
     async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
-        """The shard of each of the keys; without keys all shards."""
+        """Return the group of each key's shard, or the groups of all shards if ``keys`` is empty."""
         deadline, _ = self._deadline(timeout)
         await self._router.ready(deadline)
         if not keys:
@@ -486,9 +608,24 @@ class Client:
         at_once: bool = False,
         timeout: float | None = None,
     ) -> tuple[int, int]:
-        """Keep a commit in this shard for ``finish``, if its conditions hold; ``at_once``: commit it, and remember that. What became of it
-        (``commands.PREPARED`` or COMMITTED), and the revision. ``decision``: the key of the decision, "" if that lies elsewhere; ``until``: its deadline
-        in seconds since 1970. Raises Conflict, Locked, and as ``put`` does; Refused also if it was aborted before.
+        """Prepare a commit in one shard: check its conditions, and store it as an intent until ``finish``.
+
+        Args:
+            group: The group of the shard.
+            id_: The intent's id, ``<transaction>/<participant>``.
+            decision: The key of the transaction's decision, or "" if the decision log is elsewhere.
+            until: The transaction's deadline, in seconds since the Unix epoch.
+            conditions: The conditions, as for ``commit``.
+            writes: The puts and deletes.
+            at_once: If true, commit in one phase and record the outcome.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The state (``commands.PREPARED`` or ``commands.COMMITTED``), and the commit revision or 0.
+
+        Raises:
+            RequestRejectedError: The intent was aborted before, or the store rejected it for another reason.
+            KvError: As for ``put``.
         """
         deadline, seconds = self._deadline(timeout)
         name = id_.encode()
@@ -501,15 +638,21 @@ class Client:
     async def finish(
         self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
     ) -> tuple[int, int]:
-        """What became of it: ``commands.COMMITTED`` and the revision, ABORTED, or UNDECIDED if nothing is known of it. An abort of what is not prepared yet
-        keeps it from being prepared."""
+        """Commit or abort an intent. Aborting an intent that is not prepared yet prevents it from being prepared.
+
+        The other arguments are those of ``prepare``.
+
+        Returns:
+            The state (``commands.COMMITTED``, ``commands.ABORTED``, or ``commands.UNDECIDED`` if the shard does not
+            know the intent), and the commit revision or 0.
+        """
         deadline, seconds = self._deadline(timeout)
         body = commands.finish_body(id_.encode(), commit, int(until * 1000))
         result = await self.submit("finish", group, commands.FINISH, body, deadline, seconds)
         return result.numbers[0], result.numbers[1]
 
     async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
-        """All that is prepared in this shard."""
+        """Return all prepared intents of a shard."""
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         body = wire.U32.pack(group)
@@ -519,7 +662,10 @@ class Client:
         return [PreparedIntent(group, locker) for locker in lockers]
 
     async def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
-        """As ``finish``, or ``commands.PREPARED``."""
+        """Return an intent's state and commit revision, as ``finish`` does.
+
+        The state may also be ``commands.PREPARED``.
+        """
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         body = wire.U32.pack(group) + id_.encode()
@@ -528,20 +674,40 @@ class Client:
         return kind, revision
 
     async def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
-        """Forget outcomes of ids with this prefix whose deadline was before then; how many."""
+        """Delete the recorded outcomes of old intents, and return their number.
+
+        Args:
+            group: The group of the shard.
+            prefix: The prefix of the intents' ids.
+            before: Only outcomes with an earlier deadline are deleted. In seconds since the Unix epoch.
+            timeout: The time limit in seconds, or None for the client's default.
+        """
         deadline, seconds = self._deadline(timeout)
         body = commands.tidy_body(prefix.encode(), int(before * 1000))
         return (await self.submit("tidy", group, commands.TIDY, body, deadline, seconds)).numbers[0]
 
-    # ---- transactions
+    # ---- Optimistic transactions
 
     async def transact(
         self, function: Callable[[AsyncTransaction], Awaitable[Value]], *, timeout: float | None = None
     ) -> Value:
-        """Call ``function`` with a transaction and commit what it wrote, again and again until nothing that it read was changed
-        meanwhile; what it returned then. It may run several times, so it must not do anything but through the transaction.
+        """Run a function as a serializable transaction in one shard, and retry it on conflicts.
 
-        Raises DeadlineExceeded, and whatever the function raises.
+        The method uses optimistic concurrency control (Kung and Robinson, 1981). Retries back off exponentially with
+        full jitter. After three failed attempts, the client requests a turn from the leader, which holds back competing
+        commits.
+
+        Args:
+            function: An async function that reads and writes through the transaction that it is given. It may run
+                several times, so it must have no other side effects.
+            timeout: The time limit for all attempts in seconds, or None for the client's default.
+
+        Returns:
+            The function's result from the attempt that committed.
+
+        Raises:
+            DeadlineExceededError: No attempt committed in time.
+            Exception: Any exception of ``function`` is passed on, and nothing is written.
         """
         deadline, seconds = self._deadline(timeout)
         metrics = self.metrics
@@ -549,11 +715,12 @@ class Client:
         turn = 0
         while True:
             metrics.attempts += 1
-            # after a loss it is known to write, and so to be checked: its reads need not ask a quorum
+            # After a conflict, the commit is known to validate the reads, so they need no quorum.
             transaction = AsyncTransaction(self, deadline, seconds, local=conflicts > 0)
             try:
                 value = await function(transaction)
-                # what is prepared in the shard may be decided, and may be finished between two reads: then they are checked as well
+                # An intent in the shard may be decided, and finished between two reads. Then even a read-only
+                # transaction is validated.
                 if transaction.writes or (transaction.revision and (transaction.local or transaction.preparing)):
                     await self._commit_in(
                         "transaction",
@@ -567,24 +734,24 @@ class Client:
                 metrics.committed += 1
                 return value
             except CompactedError:
-                """What it reads was compacted under it: it begins anew, at the present."""
+                """The read revision was compacted. Start again at the current revision."""
             except ConflictError:
                 metrics.conflicts += 1
             conflicts += 1
             loop = asyncio.get_running_loop()
             if loop.time() >= deadline:
                 metrics.given_up += 1
-                raise DeadlineExceededError("transaction", seconds, False, f"it lost {conflicts} times") from None
+                raise DeadlineExceededError("transaction", seconds, False, f"{conflicts} attempts failed") from None
             turn = 0
             if conflicts >= _CONFLICTS_BEFORE_TURN:
                 turn = await self._turn(transaction, deadline, seconds)
             if not turn:
-                # full jitter: those that collided are spread over the whole of the pause
+                # Full jitter spreads the conflicting clients over the whole pause.
                 pause = random.random() * min(_BACK_OFF * 2**conflicts, _BACK_OFF_MAX)
                 await asyncio.sleep(min(pause, max(deadline - loop.time(), 0)))
 
     async def _turn(self, transaction: AsyncTransaction, deadline: float, seconds: float) -> int:
-        """Wait for a turn on the transaction's keys. Returns the turn's id, or 0 if there is no turn."""
+        """Wait for a turn on the transaction's keys. Return the turn's id, or 0 if none was granted."""
         keys = transaction.keys()[: commands.PARTS_MAX]
         channel = self._router.leading(self._router.current(transaction.group)) if keys else None
         if channel is None:
@@ -600,10 +767,20 @@ class Client:
         self.metrics.turns += 1
         return id_
 
-    # ---- leases
+    # ---- Leases
 
     async def lease(self, ttl: float, *, key: Key = b"\0", timeout: float | None = None) -> Lease:
-        """A lease of ``ttl`` seconds in the shard of ``key``, kept alive as long as this client is open and its loop runs."""
+        """Create a lease. The client renews it for as long as it is open and its event loop runs.
+
+        Args:
+            ttl: The time to live, in seconds.
+            key: Any key of the shard in which the lease is used. The default selects the first shard.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Raises:
+            DeadlineExceededError: No response arrived in time.
+            OutcomeUnknownError: The session expired.
+        """
         deadline, seconds = self._deadline(timeout)
         group = await self.group_of(key_bytes(key), deadline)
         body = commands.grant_lease_body(0, int(ttl * 1000))
@@ -614,6 +791,7 @@ class Client:
         return lease
 
     async def revoke(self, lease: Lease, timeout: float | None = None) -> None:
+        """Revoke a lease, delete its keys, and set ``lease.lost``. The errors are those of ``lease``."""
         deadline, seconds = self._deadline(timeout)
         self._keep_alive.untrack(lease.group, lease.id)
         body = commands.numbers_body([lease.id])
@@ -621,17 +799,31 @@ class Client:
         lease.lost.set()
 
     def keeps(self, lease: Lease) -> bool:
+        """Return True if this client is renewing the lease."""
         return self._keep_alive.tracks(lease.group, lease.id)
 
-    # ---- watches
+    # ---- Watches
 
     async def watch(
         self, prefix: Key = b"", *, key: Key = b"", start: Key = b"", end: Key = b"", after: int | None = None
     ) -> AsyncIterator[Event]:
-        """The changes of a key, of the keys with a prefix, or of a range, after the revision ``after`` (now if not given), in order, each once,
-        whatever happens to connections and members meanwhile. All within one shard.
+        """Watch a key, a prefix or a range in one shard.
 
-        Raises Compacted if what follows ``after`` is not kept any more, Refused.
+        Every change is delivered once and in order, also across reconnects and leader changes.
+
+        Args:
+            prefix: The prefix to watch.
+            key: A single key to watch. It takes precedence over the other selectors.
+            start: The first key of the range, used if there is no key or prefix.
+            end: The key after the range (exclusive), or empty for no upper bound.
+            after: Deliver the changes after this revision. None means the current revision.
+
+        Yields:
+            An event for each change.
+
+        Raises:
+            CompactedError: The changes after ``after`` have been compacted.
+            RequestRejectedError: The range spans several shards, or the store rejected the watch.
         """
         if key:
             first = key_bytes(key)
@@ -643,7 +835,7 @@ class Client:
         shard = self._router.shard_of(first)
         stop = self._router.shard_end(shard)
         if stop and (not last or last > stop):
-            raise RequestRejectedError("a watch is of one shard, and this range is in several")
+            raise RequestRejectedError("a watch must stay within one shard, but this range spans several")
         if after is None:
             deadline, seconds = self._deadline(None)
             after = (await self.page(first, first + b"\0", 1, 0, deadline, seconds)).revision
@@ -659,14 +851,14 @@ class Client:
                         yield event
                     after = max(after, revision)
             except ConnectionLostError:
-                """Go on after what was told."""
+                """Resume after the last revision that was delivered."""
             finally:
                 channel.unwatch(id_)
 
     async def _open_watch(
         self, group: int, after: int, first: bytes, last: bytes, events: "asyncio.Queue[tuple[int, bytes]]"
     ) -> tuple[Channel, int] | None:
-        """None if it has to be tried again."""
+        """Open a watch on the leader. Return None if the caller should retry."""
         body = wire.WATCH_HEAD.pack(group, after) + wire.pack_range(first, last)
         try:
             channel = await self._router.leader(self._router.current(group))
@@ -689,7 +881,7 @@ class Client:
         return channel, id_
 
     async def status(self, timeout: float | None = None) -> dict[str, Any]:
-        """Of the member that this client happens to be connected to."""
+        """Return the status of a connected member: its id, the cluster's members, and each shard's counters."""
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         group = self._router.shards[0].group
@@ -703,7 +895,10 @@ class Client:
 async def _events(
     channel: Channel, events: "asyncio.Queue[tuple[int, bytes]]"
 ) -> AsyncIterator[tuple[int, Event | None]]:
-    """(revision up to which all was told, event); raises ConnectionLost, Compacted."""
+    """Yield pairs of the last fully delivered revision and an event, or None for progress.
+
+    Raises ConnectionLostError or CompactedError.
+    """
     while True:
         if events.qsize() > _EVENTS_MAX:
             channel.pause_reading()
@@ -722,7 +917,7 @@ def _unpack(status: int, body: bytes) -> list[tuple[int, Event | None]]:
         raise CompactedError(wire.U64.unpack(body)[0])
     revision, count = wire.EVENTS_HEAD.unpack_from(body)
     items, _ = wire.unpack_items(body, wire.EVENTS_HEAD.size, count)
-    # only the last event of a revision says that all of it was told: what is cut off within one is told again whole
+    # A revision is complete only after its last event. One that is cut off is delivered again in full.
     found: list[tuple[int, Event | None]] = [(item.modified - 1, Event(item)) for item in items]
     found.append((revision, None))
     return found

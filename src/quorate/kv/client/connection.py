@@ -1,8 +1,10 @@
-"""One connection to a member, on asyncio. Requests have ids, and all requests of one turn of the loop are one write.
+"""An asyncio connection to one member.
 
-A member may fall silent without closing its connections: it is stopped, or the network is cut. So when a caller waits
-and nothing comes, the client greets the member once more. A member answers a greeting at once, however busy it is. If
-no answer comes, the client gives the connection up.
+Requests have ids, so they can be pipelined. All requests of one event loop iteration are sent in one write.
+
+A member may stop responding without closing its connections, because it is suspended or the network is partitioned. So
+if a caller waits and nothing arrives, the client sends HELLO again as a ping. A member responds to HELLO immediately,
+however busy it is. If no response arrives, the client closes the connection.
 """
 
 import asyncio
@@ -16,34 +18,36 @@ from quorate.kv.protocol import wire
 from quorate.runtime.process import fork
 
 WatchCallback = Callable[[int, bytes], None]
-"""Called with the status and body of each answer to a watch; with (LOST, b"") when the connection is gone."""
+"""Called with the status and body of each watch response, and with ``(LOST, b"")`` when the connection closes."""
 LOST = -1
 RESPONSE_MAX = 64 << 20
 AS_COORDINATOR = ContextVar("quorate-kv-decides", default=False)
-"""Whether what is asked for now is a coordinator's: it may decide transactions."""
+"""True while the current task acts as a coordinator, which may access transaction decisions."""
 _DECIDING = frozenset((wire.WRITE, wire.GET, wire.LIST))
 GREETING = wire.MAGIC + bytes((wire.VERSION,))
 SILENT_SECONDS = 0.5
-"""Without anything from a member that owes an answer; it is asked whether it is there."""
+"""The time without data from a member that owes a response, after which it is pinged."""
 LOST_SECONDS = 1.0
-"""After that without an answer the connection is given up."""
+"""The time without a response to the ping, after which the connection is closed."""
 IDLE_SECONDS = 5.0
-"""Instead of SILENT_SECONDS where nothing but watches waits, which may well have nothing to tell."""
+"""Replaces ``SILENT_SECONDS`` when only watches are open, because they may have no events."""
 _POLL_SECONDS = 0.02
 _POLL_IDLE_SECONDS = 0.5
 
 
 class ConnectionLostError(Exception):
-    """The answer will not come over this connection."""
+    """The connection closed, or could not be opened, before the response arrived."""
 
 
 class Channel(asyncio.Protocol):
+    """A connection that matches responses to requests, and enforces their deadlines."""
+
     def __init__(self, lost: Callable[[], None]) -> None:
-        """``lost()`` is called when there is no connection any more."""
+        """Create a channel that calls ``lost`` when the connection closes."""
         self.loop = asyncio.get_running_loop()
         self.open = False
         self.proof: Callable[[], bytes] | None = None
-        """Makes what proves to the member that this is a coordinator's connection, where that has to be proved and was not yet."""
+        """Computes the coordinator's proof. None if the member needs no proof or has received it."""
         self._lost = lost
         self._frames = wire.Frames(RESPONSE_MAX)
         self._transport: asyncio.Transport | None = None
@@ -52,14 +56,14 @@ class Channel(asyncio.Protocol):
         self._next = 0
         self._out: list[bytes] = []
         self._deadlines: list[tuple[float, int]] = []
-        """A heap of (deadline, id): one timer for all, and not one for each."""
+        """A heap of (deadline, request id), so that one timer serves all requests."""
         self._timer: asyncio.TimerHandle | None = None
         self._idle = False
-        """The timer looks for silence alone."""
+        """True if no request is pending, and the timer only checks liveness."""
         self._silent_since = 0.0
-        """Since when the member is silent: it said something, or was asked for the first time after it had answered all."""
+        """The loop time of the last data from the member, or of the first request after an idle period."""
         self._ping_sent = False
-        """It was asked whether it is there."""
+        """True while a ping is outstanding."""
 
     # ---- asyncio.Protocol
 
@@ -92,23 +96,27 @@ class Channel(asyncio.Protocol):
         for waiting in pending.values():
             if not waiting.done():
                 waiting.set_exception(ConnectionLostError())
-                waiting.exception()  # looked at, in case nobody waits any more
+                waiting.exception()  # Mark it as retrieved, in case the caller has stopped waiting.
         watches, self._watches = self._watches, {}
         for events in watches.values():
             events(LOST, b"")
 
-    # ---- requests
+    # ---- Requests
 
     def new_id(self) -> int:
+        """Return a request id that is not zero and not in use."""
         while True:
             self._next = (self._next + 1) & 0xFFFFFFFF
             if self._next and self._next not in self._pending and self._next not in self._watches:
                 return self._next
 
     def request(self, op: int, body: bytes, deadline: float, id_: int = 0) -> "asyncio.Future[tuple[int, bytes]]":
-        """The answer's status and body; it raises TimeoutError some 20 ms after ``deadline`` (in the loop's time) at the latest.
+        """Send a request, and return a future of the response's status and body.
 
-        Raises ConnectionLost.
+        The future fails with TimeoutError at most about 20 ms after ``deadline``, which is in loop time.
+
+        Raises:
+            ConnectionLostError: The channel is closed.
         """
         if not self.open:
             raise ConnectionLostError
@@ -129,7 +137,11 @@ class Channel(asyncio.Protocol):
         return waiting
 
     def _prove(self, deadline: float) -> None:
-        """Without a key, or with one that is refused, the next request is refused with a sentence. The one after it tries again."""
+        """Send the coordinator's proof, if it is due.
+
+        If there is no key or the proof is rejected, the member rejects the next request with a reason. The request
+        after that tries again.
+        """
         make = self.proof
         proof = make() if make is not None else b""
         if not proof:
@@ -143,18 +155,19 @@ class Channel(asyncio.Protocol):
         self.request(wire.PROVE, proof, deadline).add_done_callback(proved)
 
     def watch(self, id_: int, events: WatchCallback) -> None:
-        """What comes with this id after the first answer goes to ``events``."""
+        """Pass all responses with this id, except the first, to ``events``."""
         self._watches[id_] = events
         if self._timer is None:
             self._schedule_poll()
 
     def unwatch(self, id_: int) -> None:
+        """Cancel a watch."""
         if self._watches.pop(id_, None) is not None and self.open:
             cancelled = self.request(wire.CANCEL, wire.U32.pack(id_), self.loop.time() + 10)
             cancelled.add_done_callback(lambda done: done.exception())
 
     def _poll(self) -> None:
-        """Give up those whose time is over."""
+        """Fail the requests whose deadline has passed, and check that the member is alive."""
         now = self.loop.time()
         deadlines, pending = self._deadlines, self._pending
         while deadlines and (deadlines[0][0] <= now or deadlines[0][1] not in pending):
@@ -176,7 +189,7 @@ class Channel(asyncio.Protocol):
         self._timer = self.loop.call_later(_POLL_IDLE_SECONDS if self._idle else _POLL_SECONDS, self._poll)
 
     def _check_liveness(self, now: float) -> None:
-        """Notice a member that has fallen silent."""
+        """Ping a silent member, and close the connection if it stays silent."""
         silent = now - self._silent_since
         if self._ping_sent:
             if silent >= LOST_SECONDS:
@@ -205,7 +218,7 @@ class Channel(asyncio.Protocol):
             self._transport.abort()
 
     def leave_to_parent(self) -> None:
-        """In the child of a fork, where the event loop is the parent's, too."""
+        """Give up the connection in a forked child. The socket and the event loop belong to the parent."""
         transport, self._transport = self._transport, None
         self.open = False
         if transport is not None:

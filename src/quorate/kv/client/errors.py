@@ -1,4 +1,4 @@
-"""The errors that a client of the store raises, besides UsageError."""
+"""The errors of the key-value clients. They also raise ``quorate.errors.UsageError`` for invalid arguments."""
 
 from collections.abc import Sequence
 
@@ -7,14 +7,18 @@ from quorate.kv.protocol.results import KeyConflict, Locker
 
 
 class KvError(QuorateError):
-    """Base of the errors of a client."""
+    """The base class of the client's errors."""
 
 
 class ConflictError(KvError):
-    """Nothing was written, for some conditions did not hold; ``conflicts`` says which, and the keys' present versions."""
+    """A condition did not hold, so nothing was written.
+
+    Attributes:
+        conflicts: A ``KeyConflict`` for each failed condition, with the key and its current version.
+    """
 
     __optimistic_conflict__ = True
-    """Known to ``quorate.optimistic`` without an import of this module."""
+    """Lets ``quorate.optimistic`` recognize this error without importing this module."""
 
     def __init__(self, conflicts: Sequence[KeyConflict]) -> None:
         self.conflicts = list(conflicts)
@@ -29,35 +33,49 @@ class ConflictError(KvError):
 
 
 class DeadlineExceededError(KvError):
-    """The time was up. ``maybe_done``: the write may have been done, or may still be."""
+    """The call did not complete within its time limit.
+
+    Attributes:
+        maybe_done: True if the write may have been applied, or may still be.
+    """
 
     def __init__(self, operation: str, seconds: float, maybe_done: bool, reason: str = "") -> None:
         self.maybe_done = maybe_done
-        outcome = "; it may be done or not" if maybe_done else ""
+        outcome = "; the write may or may not have been applied" if maybe_done else ""
         why = f" ({reason})" if reason else ""
-        super().__init__(f"{operation}: not answered within {seconds:g} s{why}{outcome}")
+        super().__init__(f"{operation}: timed out after {seconds:g} s{why}{outcome}")
 
 
 class LockedError(DeadlineExceededError):
-    """The time was up, and keys were still locked by transactions that are not decided, or of which that could not be learned; nothing was done."""
+    """The keys stayed locked until the deadline, so nothing was written.
+
+    The transactions that hold the locks are undecided, or their decisions could not be read.
+
+    Attributes:
+        transactions: The ids of those transactions.
+    """
 
     def __init__(self, operation: str, seconds: float, lockers: Sequence[Locker]) -> None:
         self.transactions = list(dict.fromkeys(locker.transaction for locker in lockers))
         shown = ", ".join(self.transactions[:3]) + (", …" if len(self.transactions) > 3 else "")
-        elsewhere = "" if all(locker.decision for locker in lockers) else ", whose decision lies elsewhere"
+        elsewhere = "" if all(locker.decision for locker in lockers) else ", whose decision is stored elsewhere"
         super().__init__(operation, seconds, False, f"keys are locked by transaction {shown}{elsewhere}")
 
 
 class OutcomeUnknownError(KvError):
-    """The write was sent, and cannot be asked about any more: the session that named it is gone."""
+    """The write was sent, but its session has expired, so its outcome can no longer be determined."""
 
 
 class LeaseExpiredError(KvError):
-    """The lease is gone, and its keys with it."""
+    """The lease has expired or was revoked, and its keys were deleted."""
 
 
 class CompactedError(KvError):
-    """The past up to ``revision`` is not kept any more."""
+    """The requested revision has been compacted.
+
+    Attributes:
+        revision: The oldest revision that can still be read.
+    """
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
@@ -65,4 +83,4 @@ class CompactedError(KvError):
 
 
 class RequestRejectedError(KvError):
-    """The store says why."""
+    """The store or the client rejected the request. The message gives the reason."""

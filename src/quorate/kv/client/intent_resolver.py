@@ -1,4 +1,4 @@
-"""What a client does about the intents that it meets: a member finishes them, as was decided (``resolving``)."""
+"""Runs ``kv.protocol.intent_resolver`` for a client: a member finishes each decided intent that is in the way."""
 
 import asyncio
 import random
@@ -36,7 +36,7 @@ class IntentResolver:
     async def settle(
         self, operation: str, group: int, lockers: Sequence[Locker], deadline: float, seconds: float
     ) -> bool:
-        """Whether one of them was finished, so that what was read may not be what there is now."""
+        """Resolve the intents. Return True if any was finished, in which case the caller must read again."""
         work = intent_resolver.settle_all(lockers, group)
         left = await self.run(operation, work, lockers, deadline, seconds)
         return len(left) < len(lockers)
@@ -53,7 +53,7 @@ class IntentResolver:
         own_intent: bytes = b"",
         first: Result | None = None,
     ) -> Result:
-        """LOCKED if the time was up before all that was in the way was finished."""
+        """Submit a command until no intent blocks it. The result is LOCKED if time runs out first."""
         left = max(deadline - asyncio.get_running_loop().time(), 0.0)
         work = intent_resolver.execute(kind, body, group, left - min(left / 4, _RESERVE_SECONDS), own_intent, first)
         return await self.run(operation, work, [] if first is None else first.lockers, deadline, seconds)
@@ -61,7 +61,11 @@ class IntentResolver:
     async def run(
         self, operation: str, work: Work[Value], lockers: Sequence[Locker], deadline: float, seconds: float
     ) -> Value:
-        """``deadline``: in the loop's time; ``lockers``: those that are in the way. Raises Locked if it cannot be learned in time what became of them."""
+        """Run ``work`` until ``deadline``, which is in loop time.
+
+        Raises:
+            LockedError: The outcome of the blocking intents, ``lockers``, could not be determined in time.
+        """
         value: object = None
         error: Exception | None = None
         while True:
@@ -77,19 +81,27 @@ class IntentResolver:
                 elif isinstance(step, Submit):
                     value = await self._client.submit(operation, step.group, step.kind, step.body, deadline, seconds)
                 elif isinstance(step, Pause):
-                    # full jitter, but not so short that it is none
+                    # Jitter, with a lower bound so that the pause is never close to zero.
                     await asyncio.sleep(step.seconds * (0.5 + random.random() / 2))
                 else:
                     value = time.time()
             except DeadlineExceededError as raised:
-                # what the caller wants done may be; what is done about others is not his concern
+                # The caller's own command may have been applied. A timeout while resolving other intents only means
+                # that the keys are still locked.
                 error = raised if isinstance(step, Submit) else LockedError(operation, seconds, lockers)
             except Exception as raised:
                 error = raised
 
 
 class GetResponse:
-    """What a GET told. ``preparing``: something is prepared in the shard; ``lockers``: what concerns the key."""
+    """A parsed response to GET.
+
+    Attributes:
+        revision: The shard's revision.
+        item: The item, or None if the key does not exist.
+        preparing: True if the shard has any intent.
+        lockers: The intent that may change this key, if there is one.
+    """
 
     __slots__ = ("item", "lockers", "preparing", "revision")
 

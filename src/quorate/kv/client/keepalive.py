@@ -1,8 +1,8 @@
-"""The sessions and leases of a client: they are renewed in time, and the client notices when they are lost.
+"""Renews a client's sessions and leases, and detects when they are lost.
 
-The store ends a lease when it has not heard of it for its TTL. A client that reaches no member cannot be told so, and
-goes by its own clock: a lease is over one TTL after the client *sent* the last renewal that was answered. That is
-before the store ends the lease, so no other client holds it yet.
+The store ends a lease that has not been renewed for its TTL. It cannot notify a client that reaches no member, so the
+client uses its own clock: it considers a lease lost one TTL after it *sent* the last successful renewal. That is before
+the store ends the lease, so no other client can hold it yet.
 """
 
 import asyncio
@@ -17,13 +17,19 @@ from quorate.kv.protocol import commands, wire
 log = logging.getLogger(__name__)
 
 SAFE_TTL_FRACTION = 0.99
-"""Of a TTL: the clocks of client and store may differ by the rest."""
+"""The part of a TTL that the client relies on. The rest allows for clock drift between client and store."""
 _ROUNDS = 3
-"""Renewals in a TTL."""
+"""The number of renewals per TTL."""
 
 
 class TrackedLease:
-    """``ttl`` is seconds, ``until`` the loop's time; ``on_lost`` is called once, unless it was let go."""
+    """A lease or session that is being renewed.
+
+    Attributes:
+        ttl: The time to live, in seconds.
+        until: The loop time at which it is considered lost.
+        on_lost: Called once when it is lost, unless it was untracked before.
+    """
 
     __slots__ = ("group", "id", "on_lost", "ttl", "until")
 
@@ -36,15 +42,17 @@ class TrackedLease:
 
 
 class KeepAlive:
+    """The background task that renews leases and sessions."""
+
     def __init__(self, router: Router) -> None:
         self._router = router
         self._leases: dict[tuple[int, int], TrackedLease] = {}
-        """By group and id."""
+        """The tracked leases, by group and id."""
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
     def track(self, group: int, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
-        """Renew it from now on. ``sent``: when it was asked for, in the loop's time."""
+        """Start renewing a lease. ``sent`` is the loop time at which it was requested."""
         lease = self._leases[group, id_] = TrackedLease(group, id_, ttl, sent, on_lost)
         asyncio.get_running_loop().call_at(lease.until, self._check, lease)
         self._changed.set()
@@ -58,7 +66,7 @@ class KeepAlive:
         return (group, id_) in self._leases
 
     async def close(self) -> None:
-        """Nothing is renewed any more, and nothing told."""
+        """Stop all renewals, without calling any callback."""
         self._leases.clear()
         if self._task is not None:
             self._task.cancel()
@@ -82,7 +90,7 @@ class KeepAlive:
         began = loop.time()
         while True:
             shortest = min((lease.ttl for lease in self._leases.values()), default=float("inf"))
-            # what is new may make the next round earlier, never later
+            # A new lease may make the next round earlier, but never later.
             due = began + shortest / _ROUNDS
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(due if self._leases else None):
@@ -91,7 +99,7 @@ class KeepAlive:
                 continue
             began = loop.time()
             groups = {lease.group for lease in self._leases.values()}
-            # side by side: a group that does not answer holds up no other
+            # Renew concurrently, so that an unresponsive group does not delay the others.
             await asyncio.gather(*[self._renew(group, shortest / _ROUNDS) for group in groups])
 
     async def _renew(self, group: int, seconds: float) -> None:

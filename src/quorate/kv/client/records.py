@@ -1,4 +1,4 @@
-"""The values that a client takes and returns: keys are text or bytes, values bytes."""
+"""The values that the clients take and return. Keys are text or bytes, and values are bytes."""
 
 from collections.abc import Iterable
 
@@ -12,7 +12,7 @@ Key = str | bytes
 
 
 def key_bytes(key: Key) -> bytes:
-    """Raises UsageError for a key that cannot be one."""
+    """Return a key as bytes. Raises UsageError if it is empty or too long."""
     data = key.encode("utf-8", "surrogateescape") if isinstance(key, str) else bytes(key)
     if not 1 <= len(data) <= commands.KEY_MAX:
         raise UsageError(f"a key of {len(data)} bytes, expected 1 to {commands.KEY_MAX}")
@@ -20,6 +20,7 @@ def key_bytes(key: Key) -> bytes:
 
 
 def value_bytes(value: bytes) -> bytes:
+    """Return a value as bytes. Raises UsageError if it is too long."""
     data = bytes(value)
     if len(data) > commands.VALUE_MAX:
         raise UsageError(f"a value of {len(data)} bytes, expected at most {commands.VALUE_MAX}")
@@ -27,14 +28,23 @@ def value_bytes(value: bytes) -> bytes:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The end of the range of all keys that begin with ``prefix``; b"" if there is none."""
+    """Return the exclusive end of the range of keys with this prefix, or ``b""`` if it is unbounded."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else b""
 
 
 class Item:
-    """A key as it was read. ``key``: its text (bytes that are no UTF-8 come as surrogates); ``version``: 1 at its creation, +1 at each change;
-    ``created``, ``modified``: revisions of the store; ``lease``: 0 for none."""
+    """A key with its value and versions, as it was read.
+
+    Attributes:
+        key: The key as text. Bytes that are not UTF-8 appear as surrogates.
+        value: The value.
+        version: 1 when the key is created, and incremented by each change.
+        created: The revision at which the key was created.
+        modified: The revision of the last change.
+        lease: The id of the key's lease, or 0.
+        flags: The 64-bit flags that Consul's API stores with the key.
+    """
 
     __slots__ = ("created", "flags", "key", "lease", "modified", "value", "version")
 
@@ -52,7 +62,13 @@ class Item:
 
 
 class Event:
-    """A change that a watch saw: ``item`` as it is now, None for a deletion."""
+    """A change that a watch delivers.
+
+    Attributes:
+        key: The key as text.
+        revision: The revision of the change.
+        item: The item after the change, or None for a deletion.
+    """
 
     __slots__ = ("item", "key", "revision")
 
@@ -66,8 +82,14 @@ class Event:
 
 
 class Page:
-    """Some of a list. ``next``: the key to go on with, b"" if that was all; ``revision``: of the store when it was read; ``preparing``: something is
-    prepared in the shard."""
+    """One page of a listing.
+
+    Attributes:
+        items: The items, in key order.
+        next: The first key of the next page, or ``b""`` if this is the last page.
+        revision: The shard's revision at the time of the read.
+        preparing: True if the shard has any intent.
+    """
 
     __slots__ = ("items", "next", "preparing", "revision")
 
@@ -79,7 +101,13 @@ class Page:
 
 
 class Committed:
-    """``versions``: of each put its key's new version, of each deletion how many keys were deleted."""
+    """The result of a successful commit.
+
+    Attributes:
+        revision: The shard's revision after the commit.
+        versions: A number for each write: the key's new version for a put, or the number of deleted keys for a
+            deletion.
+    """
 
     __slots__ = ("revision", "versions")
 
@@ -92,8 +120,14 @@ class Committed:
 
 
 class PreparedIntent:
-    """An intent: what a transaction over shards has prepared. ``id``: ``<transaction>/<participant>``; ``decision``: the key of its decision, "" if that lies
-    in no store of ours; ``deadline``: seconds since 1970; ``group``: the shard's."""
+    """An intent: the writes that a cross-shard transaction has prepared in one shard.
+
+    Attributes:
+        id: ``<transaction>/<participant>``.
+        decision: The key of the transaction's decision, or "" if the decision log is not in this store.
+        deadline: The transaction's deadline, in seconds since the Unix epoch.
+        group: The group of the shard.
+    """
 
     __slots__ = ("deadline", "decision", "group", "id")
 
@@ -107,45 +141,52 @@ class PreparedIntent:
         return f"PreparedIntent({self.id!r}, group={self.group}, deadline={self.deadline})"
 
 
-# ---- conditions and writes, by name
+# ---- Conditions and writes for ``Client.commit``
 
 
 def version_is(key: Key, version: int) -> Condition:
-    """0: the key does not exist."""
+    """Return the condition that the key has this version. Version 0 means that the key does not exist."""
     return Condition(commands.VERSION, key_bytes(key), version)
 
 
 def modified_at(key: Key, revision: int) -> Condition:
+    """Return the condition that the key was last modified at this revision. 0 means that it does not exist."""
     return Condition(commands.MODIFIED, key_bytes(key), revision)
 
 
 def exists(key: Key) -> Condition:
+    """Return the condition that the key exists."""
     return Condition(commands.EXISTS, key_bytes(key))
 
 
 def absent(key: Key) -> Condition:
+    """Return the condition that the key does not exist."""
     return Condition(commands.ABSENT, key_bytes(key))
 
 
 def value_is(key: Key, value: bytes) -> Condition:
+    """Return the condition that the key exists and has this value."""
     return Condition(commands.VALUE, key_bytes(key), 0, value_bytes(value))
 
 
 def put(key: Key, value: bytes, *, lease: int = 0) -> Write:
+    """Return a write that sets the key, and attaches it to the lease with the id ``lease`` unless that is 0."""
     return Write(commands.PUT, key_bytes(key), value_bytes(value), lease=lease, options=commands.KEEP_FLAGS)
 
 
 def delete(key: Key) -> Write:
+    """Return a write that deletes the key, if it exists."""
     return Write(commands.DELETE, key_bytes(key))
 
 
 def delete_prefix(prefix: Key) -> Write:
+    """Return a write that deletes all keys with this prefix."""
     start = key_bytes(prefix)
     return Write(commands.DELETE_RANGE, start, prefix_end(start))
 
 
 def expected(key: bytes, version: int | None, revision: int | None) -> Iterable[Condition]:
-    """What a single operation expects of its key."""
+    """Yield the conditions of a single-key compare-and-set."""
     if version is not None:
         yield Condition(commands.VERSION, key, version)
     if revision is not None:

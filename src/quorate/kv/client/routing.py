@@ -1,9 +1,9 @@
-"""Finds the right member for each request, and retries until a deadline.
+"""Routes each request to the right member, and retries it until a deadline.
 
 The router keeps one connection to each member, and knows the shards and their leaders.
 
-A request that cannot have an effect twice (a read, or a write that its session names) is sent again until it is
-answered: to the leader that a member names, or to the next member if one does not answer.
+An idempotent request (a read, or a write with a session and a sequence number) is resent until it gets a response. It
+goes to the leader that a member names, or to the next member if one does not respond.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from quorate.runtime.process import fork
 
 CONNECT_SECONDS = 2.0
 CONNECT_AGAIN_SECONDS = 0.25
-"""To an address that did not answer just now."""
+"""The connect timeout for an address that has failed recently."""
 _JUST_NOW_SECONDS = 10.0
 _PAUSE = 0.005
 _PAUSE_MAX = 0.2
 
 
 class Shard:
-    """``leader``: the member that leads as far as we know, 0 if we don't."""
+    """A shard: its first key, its group, and the member id of its last known leader, or 0."""
 
     __slots__ = ("group", "leader", "start")
 
@@ -44,13 +44,13 @@ class Shard:
 
 
 def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
-    """``host:port``, several with commas between or as a sequence. Raises UsageError."""
+    """Parse "host:port" addresses, given as a sequence or separated by commas. Raises UsageError."""
     texts = addresses.split(",") if isinstance(addresses, str) else list(addresses)
     found = []
     for text in texts:
         address = text.strip()
         if not is_host_port(address):
-            raise UsageError(f"{text!r} is no address of a member, expected host:port")
+            raise UsageError(f"{text!r} is not a valid member address, expected host:port")
         found.append(split_host_port(address))
     return found
 
@@ -58,14 +58,16 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 def _reason(error: Exception) -> str:
     if isinstance(error, ConnectionLostError):
         return "it closed the connection without a greeting, expected the port for the store's clients"
-    # asyncio puts words of its own in the place of the system's
+    # asyncio replaces the operating system's message with its own.
     number = getattr(error, "errno", None) or 0
-    return os.strerror(number).lower() if number > 1 else str(error) or "no answer"
+    return os.strerror(number).lower() if number > 1 else str(error) or "no response"
 
 
 class Router:
+    """A client's connections and its view of the cluster. Deadlines are in loop time."""
+
     def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None = None, key: str = "") -> None:
-        """``key``: the file of the key for coordinators, or of the cluster's."""
+        """Create a router. ``key`` is the path of the coordinators' key or of the cluster key."""
         self._seeds = addresses
         self._tls = tls
         self._key = key
@@ -76,7 +78,7 @@ class Router:
         self._channels: dict[tuple[str, int], Channel] = {}
         self._connecting: dict[tuple[str, int], asyncio.Task[Channel]] = {}
         self._failed: dict[tuple[str, int], float] = {}
-        """When a connection to an address was lost or not to be had, in the loop's time; until there is one again."""
+        """The loop time of each address's last failure. An entry is removed when a connection succeeds."""
         self._turn = 0
         self._closed = False
 
@@ -89,16 +91,19 @@ class Router:
         await asyncio.gather(*self._connecting.values(), return_exceptions=True)
 
     def forked(self) -> None:
-        """For the child of a fork: forget the parent's connections, and keep what is known of the cluster."""
+        """Drop the parent's connections in a forked child, and keep the view of the cluster."""
         for channel in self._channels.values():
             channel.leave_to_parent()
         fork.leave_to_parent(self._connecting)
         self._channels, self._connecting = {}, {}
 
-    # ---- connections
+    # ---- Connections
 
     async def channel(self, address: tuple[str, int]) -> Channel:
-        """A connection to this address that has been greeted. Raises ConnectionLost, Refused."""
+        """Return a connection to this address that has completed HELLO.
+
+        Raises ConnectionLostError or RequestRejectedError.
+        """
         found = self._channels.get(address)
         if found is not None and found.open:
             return found
@@ -147,7 +152,7 @@ class Router:
         return channel
 
     def _lost(self, address: tuple[str, int]) -> None:
-        """A connection broke. The leader may have changed, so the next request goes to another member first."""
+        """Handle a lost connection. The leader may have changed, so the next request tries another member first."""
         self._failed[address] = asyncio.get_running_loop().time()
         for shard in self.shards:
             if self.members.get(shard.leader) == address:
@@ -173,23 +178,23 @@ class Router:
         self._groups = {shard.group: shard for shard in self.shards}
 
     def _candidate(self) -> tuple[str, int]:
-        """The next member to ask: each in its turn, but first those that have not just failed."""
+        """Return the next member to try, in round-robin order, preferring those that have not failed recently."""
         found = list(dict.fromkeys([*self.members.values(), *self._seeds]))
         self._turn += 1
         turn = self._turn % len(found)
         return min([*found[turn:], *found[:turn]], key=lambda address: self._failed.get(address, 0.0))
 
     async def _any(self) -> Channel:
-        """A connection to any member: the one we have, or the next that can be had. Raises ConnectionLost."""
+        """Return an open connection to any member, or open one. Raises ConnectionLostError."""
         for channel in self._channels.values():
             if channel.open:
                 return channel
         return await self.channel(self._candidate())
 
-    # ---- shards
+    # ---- Shards
 
     async def ready(self, deadline: float) -> None:
-        """The shards are known."""
+        """Wait until the shards are known. Raises DeadlineExceededError."""
         pause = _PAUSE
         seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         while not self.shards:
@@ -204,27 +209,28 @@ class Router:
                 pause = min(pause * 2, _PAUSE_MAX)
 
     def shard_of(self, key: bytes) -> Shard:
-        """``ready`` came before."""
+        """Return the shard of a key. ``ready`` must have returned before."""
         shards = self.shards
         return shards[0] if len(shards) == 1 else shards[bisect_right(self._starts, key) - 1]
 
     def shard_end(self, shard: Shard) -> bytes:
+        """Return the exclusive end of a shard's range, or ``b""`` for the last shard."""
         at = self.shards.index(shard) + 1
         return self.shards[at].start if at < len(self.shards) else b""
 
     def current(self, group: int) -> Shard:
         return self._groups[group]
 
-    # ---- requests
+    # ---- Requests
 
     def leading(self, shard: Shard) -> Channel | None:
-        """The open connection to the shard's leader, if there is one."""
+        """Return the open connection to the shard's leader, or None."""
         address = self.members.get(shard.leader)
         channel = None if address is None else self._channels.get(address)
         return channel if channel is not None and channel.open else None
 
     async def leader(self, shard: Shard) -> Channel:
-        """A connection to the shard's leader, or to a member that may know the leader. Raises ConnectionLost."""
+        """Return a connection to the shard's leader, or to a member that may know it. Raises ConnectionLostError."""
         channel = self.leading(shard)
         if channel is not None:
             return channel
@@ -250,10 +256,23 @@ class Router:
         leader: bool = True,
         sent: bool = False,
     ) -> tuple[int, bytes]:
-        """Ask until it is answered with DONE (or a status that the caller knows). ``write``: if the time is up it may be done all the same,
-        once it was sent; ``sent``: it was before.
+        """Send a request until it succeeds, and return the status (DONE) and the body.
 
-        Raises DeadlineExceeded, Refused, Compacted.
+        Args:
+            operation: The name of the call, for error messages.
+            group: The group of the shard.
+            op: The request's op code.
+            body: The request's body.
+            deadline: The deadline, in loop time.
+            seconds: The time limit, for error messages.
+            write: True if the request may take effect although it times out.
+            leader: False if any member can serve the request.
+            sent: True if the caller has already sent the request once.
+
+        Raises:
+            DeadlineExceededError: The deadline passed.
+            RequestRejectedError: The member rejected the request.
+            CompactedError: The requested revision has been compacted.
         """
         pause = _PAUSE
         reason = ""
@@ -268,7 +287,7 @@ class Router:
             except ConnectionLostError as error:
                 reason = str(error) or "the connection was lost"
             except TimeoutError:
-                raise DeadlineExceededError(operation, seconds, write, "no answer") from None
+                raise DeadlineExceededError(operation, seconds, write, "no response") from None
             if status == wire.DONE:
                 return status, response
             if status == wire.REFUSED:
@@ -277,20 +296,20 @@ class Router:
                 raise CompactedError(wire.U64.unpack(response)[0])
             if status == wire.NOT_LEADER:
                 before, shard.leader = shard.leader, wire.U16.unpack(response)[0]
-                reason = "nobody leads"
+                reason = "there is no leader"
                 if shard.leader and shard.leader != before:
                     if shard.leader not in self.members:
                         await self._refresh()
                     continue
             elif status in (wire.UNKNOWN, wire.BUSY):
-                reason = "the leader changed" if status == wire.UNKNOWN else "too much is under way"
+                reason = "the leader changed" if status == wire.UNKNOWN else "the member is overloaded"
             if asyncio.get_running_loop().time() + pause >= deadline:
                 raise DeadlineExceededError(operation, seconds, write and sent, reason)
             await asyncio.sleep(pause * (0.5 + random.random() / 2))
             pause = min(pause * 2, _PAUSE_MAX)
 
     async def _refresh(self) -> None:
-        """Learn the members anew."""
+        """Reload the members and shards from a connected member."""
         for channel in self._channels.values():
             if channel.open:
                 try:

@@ -1,6 +1,7 @@
-"""A client's session with one shard: names its commands, so that each has one effect however often it is sent.
+"""A client's session with one shard, which makes each command take effect once, however often it is sent.
 
-Sources: the request ids of RIFL (Lee and others, 2015): a number for each command, and the first one not answered with each.
+Source: the request ids of RIFL (Lee et al., 2015). Each command carries its sequence number, and the lowest sequence
+number that still has no response.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ _OPEN_SECONDS = 10.0
 
 
 class Session:
-    """``id`` is 0 until it is opened."""
+    """A session that is opened on first use. ``id`` is 0 until then."""
 
     def __init__(self, router: Router, keep_alive: KeepAlive, group: int) -> None:
         self.id = 0
@@ -48,7 +49,7 @@ class Session:
         self._keep_alive.track(self.group, id_, TTL_MS / 1000, began, lambda: self.lost(id_))
 
     def lost(self, id_: int) -> None:
-        """The store does not know it any more: another one is opened for the next command."""
+        """Forget a session that the store has ended. The next command opens a new one."""
         self._keep_alive.untrack(self.group, id_)
         if self.id == id_:
             self.id = 0
@@ -56,13 +57,16 @@ class Session:
     async def write(
         self, operation: str, kind: int, body: bytes, deadline: float, seconds: float, turn: int = 0
     ) -> Result:
-        """Carry out a command once. Raises DeadlineExceeded, OutcomeUnknown, LeaseExpired, Refused."""
+        """Execute a command exactly once, and return its result.
+
+        Raises DeadlineExceededError and the errors of ``result``.
+        """
         return self.result(operation, await self.submit(operation, kind, body, deadline, seconds, turn))
 
     async def submit(
         self, operation: str, kind: int, body: bytes, deadline: float, seconds: float, turn: int = 0
     ) -> bytes:
-        """The same; the result as bytes, for ``result``."""
+        """Execute a command as ``write`` does, but return the encoded result."""
         if not self.id:
             await self._opened()
         seq = self._next
@@ -80,24 +84,27 @@ class Session:
                     if status == wire.DONE:
                         return response
                 except (ConnectionLostError, TimeoutError):
-                    """Asked again below, with the same name."""
+                    """The general path below resends it with the same sequence number."""
             sent = channel is not None
             _, response = await router.call(
                 operation, self.group, wire.WRITE, data, deadline, seconds, write=True, sent=sent
             )
             return response
         finally:
-            # also when the time is up: nobody will ask for its answer again
+            # This also applies after a timeout, because the command will not be resent.
             del in_flight[seq]
 
     def result(self, operation: str, response: bytes) -> Result:
-        """OK, CONFLICT or LOCKED. Raises OutcomeUnknown, LeaseExpired, Refused."""
+        """Decode a result whose status is OK, CONFLICT or LOCKED.
+
+        For any other status, raise OutcomeUnknownError, LeaseExpiredError or RequestRejectedError.
+        """
         result = unpack_result(response)
         if result.status in (commands.OK, commands.CONFLICT, commands.LOCKED):
             return result
         if result.status in (commands.NO_SESSION, commands.ALREADY_ACKED):
             self.lost(self.id)
-            raise OutcomeUnknownError(f"{operation}: the session expired, so whether it was done is not known")
+            raise OutcomeUnknownError(f"{operation}: the session expired, so the outcome of the write is unknown")
         if result.status == commands.NO_LEASE:
             raise LeaseExpiredError(f"{operation}: {commands.MESSAGES[commands.NO_LEASE]}")
         raise RequestRejectedError(f"{operation}: {commands.MESSAGES[result.status]}")

@@ -1,11 +1,15 @@
-"""The client without asyncio: the same calls, blocking. Any thread may use a client; each client's loop has a thread.
+"""The blocking client of the key-value store.
+
+Example::
 
     with Client("127.0.0.1:7002") as kv:
         kv.put("greeting", b"hello")
         print(kv.get("greeting").value)
 
-After a fork, the child can use the client too: it opens its own connections. Leases and watches stay with the process
-that began them.
+The client has the same methods as ``aio.Client``, which it runs on a background thread. It is thread-safe.
+
+A forked child can use the client too, and opens its own connections. Leases and watches stay with the process that
+created them.
 """
 
 import asyncio
@@ -27,7 +31,7 @@ Value = TypeVar("Value")
 
 
 class Transaction:
-    """As ``client.transaction.Transaction``, for functions that block."""
+    """The transaction that ``Client.transact`` passes to its function. See ``transaction.AsyncTransaction``."""
 
     def __init__(self, client: "Client", inner: AsyncTransaction) -> None:
         self._client = client
@@ -35,23 +39,31 @@ class Transaction:
 
     @property
     def revision(self) -> int:
+        """The revision at which the transaction reads, or 0 before the first read."""
         return self._inner.revision
 
     def get(self, key: Key) -> Item | None:
+        """Return the key's item, or None. See ``AsyncTransaction.get``."""
         return self._client.run(self._inner.get(key))
 
     def list(self, prefix: Key) -> Sequence[Item]:
+        """Return the items with this prefix. See ``AsyncTransaction.list``."""
         return self._client.run(self._inner.list(prefix))
 
     def put(self, key: Key, value: bytes, *, lease: int = 0) -> None:
+        """Set the key when the transaction commits. See ``AsyncTransaction.put``."""
         self._client.run(self._inner.put(key, value, lease=lease))
 
     def delete(self, key: Key) -> None:
+        """Delete the key when the transaction commits."""
         self._client.run(self._inner.delete(key))
 
 
 class Lease:
-    """As ``aio.Lease``."""
+    """A lease: its keys exist for as long as the client keeps it alive. See ``aio.Lease``.
+
+    Use it with ``with`` to revoke it at the end of the block.
+    """
 
     def __init__(self, client: "Client", inner: aio.Lease) -> None:
         self.id = inner.id
@@ -61,9 +73,11 @@ class Lease:
 
     @property
     def lost(self) -> bool:
+        """True once the lease has ended. It becomes true before another client can take the keys."""
         return self.inner.lost.is_set()
 
     def revoke(self, timeout: float | None = None) -> None:
+        """Revoke the lease and delete its keys."""
         self._client.run(self.inner.revoke(timeout))
 
     def __enter__(self) -> "Lease":
@@ -74,7 +88,10 @@ class Lease:
 
 
 class Client:
-    """See ``aio.Client`` for what the calls do and raise."""
+    """A blocking client of the key-value store. Use it with ``with``, or call ``close``.
+
+    The arguments, results and errors of the constructor and of all methods are those of ``aio.Client``.
+    """
 
     def __init__(
         self,
@@ -97,19 +114,27 @@ class Client:
 
     @property
     def metrics(self) -> aio.Metrics:
+        """The counters of ``transact``."""
         return self._inner.metrics
 
     def run(self, work: Coroutine[Any, Any, Value]) -> Value:
-        """Carry out ``work`` on this client's loop. Raises Refused if the client is closed."""
+        """Run a coroutine on the client's event loop, and return its result.
+
+        Raises:
+            RequestRejectedError: The client is closed.
+        """
         return self._thread.run(work)
 
     def close(self) -> None:
+        """Close the sessions and connections, and stop the background thread."""
         self._thread.close(self._inner.close)
 
     def get(self, key: Key, *, revision: int = 0, staleness: float = 0.0, timeout: float | None = None) -> Item | None:
+        """Return the key's item, or None if it does not exist. See ``aio.Client.get``."""
         return self.run(self._inner.get(key, revision=revision, staleness=staleness, timeout=timeout))
 
     def list(self, prefix: Key = b"", **options: Any) -> Sequence[Item]:
+        """Return the items with a prefix or in a range, in key order. See ``aio.Client.list``."""
         return self.run(self._inner.list(prefix, **options))
 
     def put(
@@ -122,12 +147,14 @@ class Client:
         lease: Lease | int = 0,
         timeout: float | None = None,
     ) -> int:
+        """Set a key, and return its new version. See ``aio.Client.put``."""
         of = lease.inner if isinstance(lease, Lease) else lease
         return self.run(self._inner.put(key, value, version=version, revision=revision, lease=of, timeout=timeout))
 
     def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
     ) -> bool:
+        """Delete a key, and return True if it existed. See ``aio.Client.delete``."""
         return self.run(self._inner.delete(key, version=version, revision=revision, timeout=timeout))
 
     def commit(
@@ -138,12 +165,15 @@ class Client:
         timeout: float | None = None,
         transaction: str = "",
     ) -> Committed:
+        """Apply all writes atomically if all conditions hold. See ``aio.Client.commit``."""
         return self.run(self._inner.commit(conditions, writes, timeout=timeout, transaction=transaction))
 
     def decisions(self, call: str, *arguments: Any, **named: Any) -> Any:
+        """Access decision records as a coordinator. See ``aio.Client.decisions``."""
         return self.run(self._inner.decisions(call, *arguments, **named))
 
     def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
+        """Return the group of each key's shard. See ``aio.Client.groups``."""
         return self.run(self._inner.groups(keys, timeout=timeout))
 
     def prepare(
@@ -158,6 +188,7 @@ class Client:
         at_once: bool = False,
         timeout: float | None = None,
     ) -> tuple[int, int]:
+        """Prepare an intent in one shard. See ``aio.Client.prepare``."""
         return self.run(
             self._inner.prepare(group, id_, decision, until, conditions, writes, at_once=at_once, timeout=timeout)
         )
@@ -165,22 +196,30 @@ class Client:
     def finish(
         self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
     ) -> tuple[int, int]:
+        """Commit or abort an intent. See ``aio.Client.finish``."""
         return self.run(self._inner.finish(group, id_, commit, until, timeout=timeout))
 
     def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
+        """Return all prepared intents of a shard."""
         return self.run(self._inner.held(group, timeout=timeout))
 
     def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
+        """Return an intent's state and commit revision. See ``aio.Client.outcome``."""
         return self.run(self._inner.outcome(group, id_, timeout=timeout))
 
     def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
+        """Delete the recorded outcomes of old intents. See ``aio.Client.tidy``."""
         return self.run(self._inner.tidy(group, prefix, before, timeout=timeout))
 
     def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
+        """Discard the history before a revision. See ``aio.Client.compact``."""
         return self.run(self._inner.compact(revision, key=key, timeout=timeout))
 
     def transact(self, function: Callable[[Transaction], Value], *, timeout: float | None = None) -> Value:
-        """``function`` blocks, so it runs on a thread of its own."""
+        """Run a function as a serializable transaction, and return its result. See ``aio.Client.transact``.
+
+        ``function`` blocks, so it runs in a worker thread.
+        """
 
         async def attempt(transaction: AsyncTransaction) -> Value:
             return await asyncio.to_thread(function, Transaction(self, transaction))
@@ -188,17 +227,21 @@ class Client:
         return self.run(self._inner.transact(attempt, timeout=timeout))
 
     def lease(self, ttl: float, *, key: Key = b"\0", timeout: float | None = None) -> Lease:
+        """Create a lease of ``ttl`` seconds, which the client renews until it is closed. See ``aio.Client.lease``."""
         return Lease(self, self.run(self._inner.lease(ttl, key=key, timeout=timeout)))
 
     def watch(self, prefix: Key = b"", **options: Any) -> Iterator[Event]:
-        """Blocks between events; closing the iterator ends the watch."""
+        """Yield the changes of a key, a prefix or a range. See ``aio.Client.watch``.
+
+        The iterator blocks between events. Closing it cancels the watch.
+        """
         events = self._inner.watch(prefix, **options)
         process = os.getpid()
         try:
             while True:
                 if os.getpid() != process:
                     raise RequestRejectedError(
-                        "this watch was begun by the process that this one was forked from; begin another one"
+                        "this watch belongs to the process that this one was forked from; start a new watch"
                     )
                 try:
                     yield self.run(_next(events))
@@ -209,6 +252,7 @@ class Client:
                 self.run(_close(events))
 
     def status(self, timeout: float | None = None) -> dict[str, Any]:
+        """Return the status of a connected member. See ``aio.Client.status``."""
         return self.run(self._inner.status(timeout))
 
 

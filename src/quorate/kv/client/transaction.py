@@ -1,8 +1,9 @@
-"""Optimistic transactions: reads are remembered with their revisions, writes are kept back until the commit.
+"""Optimistic transactions: reads are recorded with their revisions, and writes are buffered until the commit.
 
-The commit succeeds only if nothing that was read has changed. Everything a transaction reads is as of one revision,
-that of its first read. So it sees one state of the store, and a transaction that only reads needs no commit. Kung and
-Robinson, "On Optimistic Methods for Concurrency Control" (1981).
+The commit succeeds only if nothing that was read has changed. All reads use one revision, that of the first read. So a
+transaction sees a consistent snapshot, and a read-only transaction needs no commit.
+
+Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981).
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,7 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 
 UNBOUNDED = 1e9
-"""Seconds of staleness that are as good as any."""
+"""A staleness, in seconds, that is so large that any state satisfies it."""
 
 
 class ReadClient(Protocol):
@@ -42,17 +43,24 @@ class ReadClient(Protocol):
 
 
 class AsyncTransaction:
-    """Given to the function of ``transact``; nothing is written until that returns."""
+    """The transaction that ``Client.transact`` passes to its function. Nothing is written until that returns.
+
+    All keys must be in one shard.
+    """
 
     def __init__(self, client: ReadClient, deadline: float, seconds: float, local: bool = False) -> None:
-        """``local``: the first read need not be linearizable, for the commit will check all reads, even if nothing is written."""
+        """Create a transaction.
+
+        With ``local``, the first read need not be linearizable, because the commit validates all reads even if nothing
+        is written.
+        """
         self.revision = 0
-        """As of which it reads; 0 before the first read."""
+        """The revision at which the transaction reads, or 0 before the first read."""
         self.group = 0
-        """The shard that it is in; 0 before the first key."""
+        """The group of the transaction's shard, or 0 before the first key is used."""
         self.local = local
         self.preparing = False
-        """Something was prepared in the shard while it read: what was decided before it began may be missing from its state."""
+        """True if the shard had an intent during a read. The snapshot may then lack a decided transaction."""
         self._client = client
         self._deadline = deadline
         self._seconds = seconds
@@ -64,13 +72,20 @@ class AsyncTransaction:
         group = await self._client.group_of(key, self._deadline)
         if self.group not in (0, group):
             raise UsageError(
-                f"the key {key!r} is in another shard than the keys before it: a transaction over shards takes quorate.transactions"
+                f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a cross-shard transaction"
             )
         self.group = group
 
     async def get(self, key: Key) -> Item | None:
-        """The key as of the transaction's revision, None if it did not exist. Keys that were put here are not read back: they have no
-        version yet (UsageError)."""
+        """Read a key at the transaction's revision.
+
+        Returns:
+            The item, or None if the key did not exist.
+
+        Raises:
+            UsageError: This transaction has written the key, which has no version before the commit, or the key is in
+                another shard.
+        """
         data = key_bytes(key)
         if data in self._writes:
             raise UsageError(f"the key {key!r} was written by this transaction: it has no version before the commit")
@@ -84,7 +99,16 @@ class AsyncTransaction:
         return None if item is None else Item(item)
 
     async def list(self, prefix: Key) -> Sequence[Item]:
-        """All keys that begin with ``prefix``, as of the transaction's revision. Keys that others add to them are a conflict, too."""
+        """Read all keys with a prefix at the transaction's revision.
+
+        A key that another client adds under the prefix before the commit also causes a conflict.
+
+        Returns:
+            The items, in key order.
+
+        Raises:
+            UsageError: The prefix is in another shard, or spans several shards.
+        """
         start = key_bytes(prefix)
         end = prefix_end(start)
         await self._enter(start)
@@ -106,27 +130,34 @@ class AsyncTransaction:
         return found
 
     async def put(self, key: Key, value: bytes, *, lease: int = 0) -> None:
+        """Set the key when the transaction commits. ``lease`` is a lease id, or 0 for none.
+
+        Raises:
+            UsageError: The key is in another shard, or the key or the value has an invalid size.
+        """
         write = put(key, value, lease=lease)
         await self._enter(write.key)
         self._writes[write.key] = write
 
     async def delete(self, key: Key) -> None:
+        """Delete the key when the transaction commits. The errors are those of ``put``."""
         write = delete(key)
         await self._enter(write.key)
         self._writes[write.key] = write
 
-    # ---- for the client
+    # ---- For the client
 
     @property
     def writes(self) -> Sequence[Write]:
+        """The buffered writes."""
         return tuple(self._writes.values())
 
     def conditions(self) -> Sequence[Condition]:
-        """That nothing which was read has changed."""
+        """Return the conditions that nothing in the read set has changed."""
         found = [Condition(commands.MODIFIED, key, modified) for key, modified in self._reads.items()]
         found += [Condition(commands.UNCHANGED, start, self.revision, end) for start, end in self._ranges]
         return found
 
     def keys(self) -> Sequence[bytes]:
-        """Those that it may conflict on."""
+        """Return the keys on which the transaction may conflict."""
         return tuple(dict.fromkeys([*self._reads, *self._writes]))

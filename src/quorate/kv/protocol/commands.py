@@ -1,19 +1,19 @@
-"""The commands that change the store, and their results, as bytes. Integers are big-endian and unsigned.
+"""The encoding of the commands that change the store. Integers are big-endian and unsigned.
 
-A log entry holds a batch: commands one after the other, each ``u32 length of the body, u8 kind, u64 session, u64 seq,
-u64 acked, body``. ``session`` and ``seq`` name the command for good: if it comes again, it has no second effect and
-gets the first one's result. A command with ``session`` 0 has no name. Every seq below ``acked`` is known to be
-answered.
+A log entry holds a batch of commands, each ``u32 body length, u8 kind, u64 session, u64 seq, u64 acked,
+body``. ``session`` and ``seq`` identify the command: a duplicate has no effect and gets the result of the original. A
+command with ``session`` 0 is not deduplicated. The client has received the result of every seq below ``acked``.
 
-A COMMIT holds conditions and writes: if all conditions hold, all writes are done, else none. A SEQUENCE holds commits,
-each of which sees the writes of those before it: all of them are done, at one revision, or none.
+A COMMIT holds conditions and writes. If all conditions hold, all writes are applied; otherwise none is. A SEQUENCE
+holds commits, each of which sees the writes of the earlier ones. Either all of them are applied, at one revision, or
+none is.
 
-A PREPARE keeps a commit as an *intent* and locks its keys (``kv.store.intents``). A FINISH with the same id carries the intent
-out or drops it. A TIDY forgets the outcomes of transactions whose deadline is long past.
+A PREPARE stores a commit as an *intent* and locks its keys (``kv.store.intents``). A FINISH with the same id applies or
+drops the intent. A TIDY deletes the outcomes of transactions whose deadline is long past.
 
-Each kind of body has one function that packs it, ``…_body``, and one that reads it, ``…_of``. The second raises
-RemoteProtocolError or struct.error unless the body is exactly one of that kind. ``validation`` checks the limits, once,
-where a command comes in; ``kv.store.state_machine`` carries the command out.
+Each kind of body has an encoder, ``..._body``, and a decoder, ``..._of``. The decoder raises RemoteProtocolError or
+struct.error unless the body is exactly one of that kind. ``validation`` checks the limits once, when a command arrives,
+and ``kv.store.state_machine`` executes the command.
 """
 
 from collections.abc import Sequence
@@ -26,11 +26,11 @@ KEY_MAX: Final = 4096
 VALUE_MAX: Final = 1 << 20
 COMMAND_MAX: Final = 4 << 20
 PARTS_MAX: Final = 4096
-"""Conditions, and writes, and reads, of one commit."""
+"""The maximum number of conditions, of writes, and of reads in one commit."""
 RANGES_MAX: Final = 64
 META_MAX: Final = 4096
 READ_MAX: Final = 32 << 20
-"""Bytes of the items that one commit or sequence reads."""
+"""The maximum size, in bytes, of the items that one commit or sequence reads."""
 
 HEAD: Final = Struct(">IBQQQ")
 COMMIT: Final = 1
@@ -45,7 +45,7 @@ PREPARE: Final = 9
 FINISH: Final = 10
 TIDY: Final = 11
 COORDINATORS: Final = frozenset((PREPARE, FINISH, TIDY))
-"""Only coordinators of transactions may send these."""
+"""The commands that only transaction coordinators may send."""
 
 VERSION: Final = 1
 MODIFIED: Final = 2
@@ -55,24 +55,36 @@ VALUE: Final = 5
 HELD_BY: Final = 6
 UNCHANGED: Final = 7
 ABSENT_OR_MODIFIED: Final = 8
-"""Kinds of conditions: the key's version (0: it does not exist), the revision of its last change (0: the same), that it exists or does not,
-its value, the lease that holds its lock; that no key of a range was changed after a revision; and that it does not exist, or was last changed at a revision."""
+"""The kinds of conditions.
+
+- VERSION: the key has this version (0: it does not exist).
+- MODIFIED: the key was last changed at this revision (0: it does not exist).
+- EXISTS, ABSENT: the key exists, or does not.
+- VALUE: the key has this value.
+- HELD_BY: this lease holds the key's lock.
+- UNCHANGED: no key of a range was changed after this revision.
+- ABSENT_OR_MODIFIED: the key does not exist, or was last changed at this revision.
+"""
 PUT: Final = 1
 DELETE: Final = 2
 DELETE_ALL: Final = 3
 ACQUIRE: Final = 4
 RELEASE: Final = 5
 DELETE_RANGE: Final = 6
-"""DELETE_RANGE leaves the decisions of transactions alone. DELETE_ALL does not: it is in older logs, and older clients send it."""
+"""DELETE_RANGE skips transaction decisions. DELETE_ALL does not; older logs contain it, and older clients send it."""
 RANGES: Final = frozenset((DELETE_RANGE, DELETE_ALL))
-"""Kinds of writes whose value is the end of a range."""
+"""The kinds of writes whose value is the end of a range."""
 KEEP_LEASE: Final = 1
 KEEP_FLAGS: Final = 2
 KEEP_EQUAL: Final = 4
-"""Options of PUT: the key's lease stays, its flags stay, and the whole item stays as it was if nothing in it would change."""
+"""The options of PUT: keep the key's lease, keep its flags, and skip the write if it would change nothing."""
 
 DELETE_KEYS, RELEASE_LOCKS, DELETE_LOCKED = range(3)
-"""What becomes of a lease's keys at its end: those put with it are deleted in any case; locks are released, or their keys deleted as well."""
+"""The behaviours of a lease at its end.
+
+Keys that were put with the lease are always deleted. Its locks are released, or with DELETE_LOCKED their keys are
+deleted too.
+"""
 
 OK: Final = 0
 CONFLICT: Final = 1
@@ -91,30 +103,30 @@ TOO_LARGE: Final = 13
 MESSAGES: Final = {
     LOCKED: "keys are locked by a transaction that is not finished",
     FENCED: "the transaction was aborted before it was prepared",
-    LEASED: "a key belongs to a lease, or its lock is held: it cannot be in a transaction over shards",
+    LEASED: "a key belongs to a lease, or its lock is held: it cannot be in a cross-shard transaction",
     FULL: "too many transactions are prepared here, or too many outcomes are kept",
-    OTHER_INTENT: "something else is prepared here under the same name",
-    TOO_LARGE: f"what the commit reads is too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
+    OTHER_INTENT: "a different intent with the same id is already prepared",
+    TOO_LARGE: f"the result of the commit's reads is too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
     NO_SESSION: "there is no such session: it was closed, or expired",
-    ALREADY_ACKED: "the command was answered before, and the answer is not kept any more",
-    TOO_MANY: "the session has too many commands under way",
+    ALREADY_ACKED: "the command was already acknowledged, and its result is no longer stored",
+    TOO_MANY: "the session has too many commands in flight",
     NO_LEASE: "there is no such lease: it was revoked, or expired",
-    LEASE_EXISTS: "there is a lease of this number already",
+    LEASE_EXISTS: "a lease with this id already exists",
     NO_SUCH_REVISION: "the store has no such revision",
 }
 
 UNDECIDED, COMMITTED, ABORTED, PREPARED = range(4)
-"""What became of an intent, in the results of PREPARE and FINISH: (one of these, the revision it was committed at). UNDECIDED: nothing is known of it."""
+"""The states of an intent. PREPARE and FINISH return one, with the commit revision. UNDECIDED means unknown."""
 ID_MAX: Final = 128
-"""Of an intent's id: ``<transaction>/<participant>``, names as of X/Open XA."""
+"""The maximum size of an intent's id, ``<transaction>/<participant>``, whose parts are X/Open XA names."""
 DECISION_KEY_MAX: Final = 256
 RESERVED: Final = b"quorate/txn/"
-"""What begins so are decisions (``decisions``): they cannot be in a PREPARE, and clients get at them by an operation of their own."""
+"""The prefix of decision records (``decisions``). They cannot be in a PREPARE, and need the DECISION op."""
 RESERVED_END: Final = b"quorate/txn0"
 SESSION_CHOSEN: Final = 1 << 62
-"""The number of a session that its client has chosen is this or greater. The store chooses smaller ones, so that no two clients share a session."""
+"""The lowest session id that a client may choose. The store assigns smaller ids, so the two never collide."""
 INTENTS_LISTED_MAX: Final = 64
-"""Intents listed in one LOCKED. A client that has resolved these meets the others the next time."""
+"""The maximum number of intents in a LOCKED result. A client that has resolved these gets the others next time."""
 
 COUNTS: Final = Struct(">HHH")
 KIND_KEY: Final = Struct(">BH")
@@ -127,29 +139,32 @@ GRANT: Final = Struct(">QQBI")
 PREPARE_HEAD: Final = Struct(">HHQB")
 FINISH_HEAD: Final = Struct(">HBQ")
 _first: Final = Struct(">IBQQQHHHBH").unpack_from
-"""A COMMIT up to the key of its first part: HEAD, COUNTS and KIND_KEY at once."""
+"""Unpacks a COMMIT up to the key of its first part: HEAD, COUNTS and KIND_KEY in one call."""
 _FIRST_SIZE: Final = 38
 _number_key: Final = Struct(">QBH").unpack_from
-"""The number of a condition, and the next part up to its key."""
+"""Unpacks a condition's number, and the next part up to its key."""
 _size: Final = U32.unpack_from
 _put_tail: Final = PUT_TAIL.unpack_from
 
 Put = tuple[bytes, bytes, int, int, int, int]
-"""Key, value, flags and options; the kind and number of the condition, 0 and 0 if there is none."""
+"""Key, value, flags, options, condition kind and condition number. The last two are 0 without a condition."""
 PutCommand = tuple[int, int, int, int, Put]
 Command = PutCommand | tuple[int, int, int, int, bytes]
-"""Kind, session, seq, acked, and the body. That of most COMMITs is read when they come in, and then not again: see ``put_at``."""
+"""Kind, session, seq, acked and body. Most COMMIT bodies are decoded only once, on arrival: see ``put_at``."""
 
 
-# ---- batches
+# ---- Batches
 
 
 def put_at(data: bytes, at: int, end: int) -> tuple[PutCommand, int] | None:
-    """The command at ``at``, and where it ends, if it is a commit of one put without a lease, on the condition at most that its own key has a version
-    or was changed at a revision, and is within the limits. None for any other."""
+    """Decode the command at ``at`` on the fast path, and return it with its end offset.
+
+    The fast path covers a commit of one put that has no lease, is within the limits, and has at most one VERSION or
+    MODIFIED condition on its own key. Return None for any other command.
+    """
     if end - at < _FIRST_SIZE:
         return None
-    # compiled, numbers whose type is told cost a fraction
+    # In compiled code, annotated integers are much cheaper.
     first: tuple[int, int, int, int, int, int, int, int, int, int] = _first(data, at)
     length, kind, session, seq, acked, conditions, writes, reads, part, size = first
     if kind != COMMIT or writes != 1 or conditions > 1 or reads:
@@ -184,7 +199,7 @@ def put_at(data: bytes, at: int, end: int) -> tuple[PutCommand, int] | None:
 
 
 def batch_of(payload: bytes) -> list[Command]:
-    """The commands of an entry of the log. Raises RemoteProtocolError or struct.error if they do not end with it."""
+    """Decode the commands of a log entry. Raises RemoteProtocolError or struct.error if they do not fill it exactly."""
     found: list[Command] = []
     at, end = 0, len(payload)
     while at < end:
@@ -203,20 +218,27 @@ def batch_of(payload: bytes) -> list[Command]:
 
 
 def parts_of(put: Put) -> "Parts":
-    """As ``commit_of`` would read it."""
+    """Return a fast-path put in the form that ``commit_of`` returns."""
     key, value, flags, options, condition, number = put
     conditions = [Condition(condition, key, number)] if condition else []
     return conditions, [Write(PUT, key, value, flags=flags, options=options)], []
 
 
-# ---- commits
+# ---- Commits
 
 Read = tuple[bytes, bytes | None]
-"""A range, start and end; an end of None means that key alone."""
+"""The start and end of a range to read. An end of None means the single key ``start``."""
 
 
 class Condition:
-    """``kind`` as above; ``number``: the version, revision or lease; ``value``: the value, or the end of UNCHANGED's range."""
+    """A condition of a commit.
+
+    Attributes:
+        kind: VERSION, MODIFIED or another kind of condition.
+        key: The key, or the start of the range for UNCHANGED.
+        number: The version, revision or lease id.
+        value: The value, or the end of the range for UNCHANGED.
+    """
 
     __slots__ = ("key", "kind", "number", "value")
 
@@ -228,7 +250,7 @@ class Condition:
 
 
 class Write:
-    """``value`` is the end of DELETE_RANGE's range, b"" for no end."""
+    """A write of a commit. For DELETE_RANGE, ``value`` is the end of the range, or ``b""`` if it is unbounded."""
 
     __slots__ = ("flags", "key", "kind", "lease", "options", "value")
 
@@ -248,7 +270,7 @@ def pack_command(kind: int, body: bytes, session: int = 0, seq: int = 0, acked: 
 
 
 def commit_body(conditions: Sequence[Condition], writes: Sequence[Write], reads: Sequence[Read] = ()) -> bytes:
-    """Of a COMMIT; ``reads`` are ranges (start, end) whose items are wanted as they are after it; an end of None means that key alone."""
+    """Encode a COMMIT. ``reads`` are the ranges whose items are returned, as they are after the commit."""
     pieces = [COUNTS.pack(len(conditions), len(writes), len(reads))]
     for condition in conditions:
         kind = condition.kind
@@ -299,14 +321,14 @@ def commit_of(body: bytes) -> Parts:
 
 
 def _sized(length: Struct, body: bytes, at: int) -> tuple[bytes, int]:
-    """Bytes after their length, and where they end. That may be past the end of the body: the caller has to check it."""
+    """Return a length-prefixed field and its end offset. The caller must check that the end is within the body."""
     (size,) = length.unpack_from(body, at)
     start = at + length.size
     return body[start : start + size], start + size
 
 
 def _not_whole(body: bytes, at: int) -> RemoteProtocolError:
-    """``at``: where the body should end."""
+    """Return the error for a body that does not end at the expected offset ``at``."""
     left = len(body) - at
     return RemoteProtocolError(
         f"a command with {left} bytes too many" if left > 0 else f"a command that lacks {-left} bytes"
@@ -381,15 +403,15 @@ def _reads_of(body: bytes, at: int, count: int) -> tuple[list[Read], int]:
 
 
 def is_conditional(command: bytes) -> bool:
-    """Whether a checked command is a commit with conditions."""
+    """Return True if a validated command is a commit with conditions."""
     return command[4] == COMMIT and command[HEAD.size : HEAD.size + 2] != b"\0\0"
 
 
-# ---- other commands
+# ---- Other commands
 
 
 def sequence_body(commits: Sequence[bytes]) -> bytes:
-    """Of a SEQUENCE; ``commits``: the bodies of COMMITs."""
+    """Encode a SEQUENCE from the bodies of COMMITs."""
     return b"".join([U16.pack(len(commits)), *[piece for body in commits for piece in (U32.pack(len(body)), body)]])
 
 
@@ -406,12 +428,15 @@ def sequence_of(body: bytes) -> list[bytes]:
 
 
 def open_session_body(ttl_ms: int, id_: int = 0) -> bytes:
-    """``id_`` 0 lets the store choose the number. A client that chooses it knows that nobody else can guess it, and answer commands in its place."""
+    """Encode an OPEN_SESSION. With an ``id_`` of 0, the store assigns the id.
+
+    A client chooses a random id so that other clients cannot guess it and send commands in its session.
+    """
     return numbers_body([ttl_ms, id_] if id_ else [ttl_ms])
 
 
 def numbers_body(numbers: Sequence[int]) -> bytes:
-    """Of CLOSE_SESSIONS and REVOKE_LEASES (their ids) and COMPACT (one revision)."""
+    """Encode the ids of CLOSE_SESSIONS or REVOKE_LEASES, or the revision of COMPACT."""
     return b"".join(U64.pack(number) for number in numbers)
 
 
@@ -422,7 +447,7 @@ def numbers_of(body: bytes) -> list[int]:
 def grant_lease_body(
     lease: int, ttl_ms: int, behaviour: int = DELETE_KEYS, lock_delay_ms: int = 0, meta: bytes = b""
 ) -> bytes:
-    """``lease`` 0 lets the store choose the number; ``meta`` is kept and given back as it is."""
+    """Encode a GRANT_LEASE. With a ``lease`` of 0, the store assigns the id. ``meta`` is opaque to the store."""
     return GRANT.pack(lease, ttl_ms, behaviour, lock_delay_ms) + meta
 
 
@@ -432,7 +457,7 @@ def grant_of(body: bytes) -> tuple[int, int, int, int, bytes]:
 
 
 def keys_body(keys: Sequence[bytes]) -> bytes:
-    """Of END_DELAYS; also what ``wire`` asks for a turn with."""
+    """Encode the keys of END_DELAYS, or of a TURN request."""
     return b"".join(U16.pack(len(key)) + key for key in keys)
 
 
@@ -447,13 +472,20 @@ def keys_of(body: bytes) -> list[bytes]:
 
 
 def prepare_body(id_: bytes, decision: bytes, deadline_ms: int, commit: bytes, at_once: bool = False) -> bytes:
-    """``decision``: the key that the decision lies at, b"" if it lies in no store of ours; ``commit``: the body of a COMMIT; ``at_once``: commit it, and
-    remember that, instead of keeping it: where nobody else takes part."""
+    """Encode a PREPARE.
+
+    Args:
+        id_: The intent's id.
+        decision: The key of the transaction's decision, or empty if the decision log is not in this store.
+        deadline_ms: The transaction's deadline, in milliseconds since the Unix epoch.
+        commit: The body of a COMMIT.
+        at_once: If true, commit in one phase and record the outcome. This is for the only branch of a transaction.
+    """
     return b"".join((PREPARE_HEAD.pack(len(id_), len(decision), deadline_ms, at_once), id_, decision, commit))
 
 
 def prepare_of(body: bytes) -> tuple[bytes, bytes, int, bool, bytes]:
-    """As they were given to ``prepare_body``, the last two the other way round."""
+    """Decode a PREPARE into its id, decision key, deadline, ``at_once`` flag and commit."""
     size, decision_size, deadline_ms, at_once = PREPARE_HEAD.unpack_from(body)
     at = PREPARE_HEAD.size + size
     end = at + decision_size
@@ -461,7 +493,7 @@ def prepare_of(body: bytes) -> tuple[bytes, bytes, int, bool, bytes]:
 
 
 def finish_body(id_: bytes, commit: bool, until_ms: int) -> bytes:
-    """``until_ms``: the transaction's deadline: before it, what became of it is not forgotten."""
+    """Encode a FINISH. The outcome is kept at least until ``until_ms``, the transaction's deadline."""
     return FINISH_HEAD.pack(len(id_), commit, until_ms) + id_
 
 
@@ -474,12 +506,15 @@ def finish_of(body: bytes) -> tuple[bytes, bool, int]:
 
 def _flag(byte: int) -> bool:
     if byte > 1:
-        raise RemoteProtocolError(f"a command that says {byte}, expected 0 or 1")
+        raise RemoteProtocolError(f"a command with the flag value {byte}, expected 0 or 1")
     return byte == 1
 
 
 def tidy_body(prefix: bytes, before_ms: int) -> bytes:
-    """Forget what became of intents whose id begins with ``prefix`` and whose time was up before ``before_ms``; none of them can be prepared any more."""
+    """Encode a TIDY, which deletes the outcomes of intents with this id prefix and a deadline before ``before_ms``.
+
+    Such intents can no longer be prepared afterwards.
+    """
     return U64.pack(before_ms) + prefix
 
 

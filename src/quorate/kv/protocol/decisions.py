@@ -1,16 +1,16 @@
-"""The decisions of transactions as keys of the store.
+"""The layout of transaction decisions in the store.
 
-The decision log (``transactions.logs.kv``) writes them. Clients and members that meet an intent read them,
-and record that an overdue transaction is aborted (``intent_resolver``).
+The decision log (``transactions.logs.kv``) writes them. Clients and members that run into an intent read them, and
+record the abort of an overdue transaction (``intent_resolver``)::
 
-    quorate/txn/<space>/d/<gtid>    the decision's record, JSON (docs/formats.md)
-    quorate/txn/<space>/horizon     seconds since 1970: no transaction whose deadline is earlier gets a decision any more
-    quorate/txn/<space>/sweep       who swept last, and when
+    quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/formats.md)
+    quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
+    quorate/txn/<space>/sweep       the time and the coordinator of the last sweep
 
-A record is written once, on two conditions: no record exists, and the horizon is the one that the deadline was compared
-with. So the first writer decides. A transaction without a record whose deadline is before the horizon is aborted. To
-conclude that, a reader must read the horizon first and look for the record *afterwards*. In the other order, the record
-could be written, and the horizon raised past it, between the two reads.
+A record is written once, on two conditions: no record exists, and the horizon is still the one that the deadline was
+compared with. So the first writer decides. A transaction that has no record and a deadline before the horizon is
+aborted. To conclude that, a reader must read the horizon first and the record *afterwards*. In the other order, the
+record could be written, and the horizon raised past it, between the two reads.
 """
 
 import json
@@ -24,11 +24,11 @@ from quorate.kv.protocol.results import Locker
 ROOT = commands.RESERVED.decode()
 RECORD_VERSION = 1
 GRACE_SECONDS = 2.0
-"""How long after its deadline an undecided transaction is left alone, for clocks differ."""
+"""The time after its deadline for which an undecided transaction is left alone, to allow for clock skew."""
 
 
 def prefix_of(space: str) -> str:
-    """Of all keys of a space."""
+    """Return the prefix of all keys of a space."""
     return f"{ROOT}{space}/"
 
 
@@ -37,7 +37,7 @@ def key_of(prefix: str, gtid: str) -> str:
 
 
 class DecisionKeys:
-    """Where a transaction's decision lies, and the horizon that goes with it."""
+    """The keys of a transaction's decision record and of its space's horizon."""
 
     __slots__ = ("gtid", "horizon", "key")
 
@@ -48,7 +48,7 @@ class DecisionKeys:
 
 
 def decision_keys_of(locker: Locker) -> DecisionKeys | None:
-    """None if the decision lies in no store of ours."""
+    """Return the decision keys of an intent, or None if its decision log is not in this store."""
     try:
         decision, gtid = locker.decision.decode(), locker.transaction
     except UnicodeDecodeError:
@@ -60,15 +60,17 @@ def decision_keys_of(locker: Locker) -> DecisionKeys | None:
 
 
 def horizon_of(item: StoredItem | None) -> tuple[int, float]:
-    """The revision of its last change, and the horizon. Raises RemoteProtocolError."""
+    """Return the horizon's modification revision and its value. Raises RemoteProtocolError."""
     try:
         return (0, 0.0) if item is None else (item.modified, float(item.value))
     except ValueError:
-        raise RemoteProtocolError(f"{item and item.key!r}: {item and item.value[:40]!r} is no horizon") from None
+        raise RemoteProtocolError(
+            f"{item and item.key!r}: {item and item.value[:40]!r} is not a valid horizon"
+        ) from None
 
 
 def undecided(keys: DecisionKeys, horizon_revision: int) -> list[Condition]:
-    """On which a decision may be written."""
+    """Return the conditions under which a decision may be written."""
     return [
         Condition(commands.VERSION, keys.key, 0),
         Condition(commands.MODIFIED, keys.horizon, horizon_revision),
@@ -76,7 +78,7 @@ def undecided(keys: DecisionKeys, horizon_revision: int) -> list[Condition]:
 
 
 def is_commit(item: StoredItem) -> bool:
-    """Of a record. Raises RemoteProtocolError."""
+    """Return True if a decision record says commit. Raises RemoteProtocolError if it is invalid."""
     try:
         found = json.loads(item.value)
         if found["v"] != RECORD_VERSION or found["decision"] not in ("commit", "abort"):
@@ -87,7 +89,7 @@ def is_commit(item: StoredItem) -> bool:
 
 
 def abort(keys: DecisionKeys, at: float, by: str) -> Write:
-    """The record of an abort by a client or member that an intent kept waiting."""
+    """Return the write by which a client or member aborts an overdue transaction that blocks it."""
     found = {
         "v": RECORD_VERSION,
         "gtid": keys.gtid,

@@ -1,19 +1,20 @@
-"""How to get past an intent: learn the decision about its transaction, and finish the intent accordingly.
+"""Intent resolution: read the decision of an intent's transaction, and finish the intent accordingly.
 
 One record decides a transaction (``decisions``). Readers see a committed decision immediately, even in shards that have
-not heard of it: a reader that meets an intent looks for the record, finishes the intent, and goes on. So no reader sees
-one part of a transaction without the rest.
+not been notified: a reader that runs into an intent reads the record, finishes the intent, and continues. So no reader
+sees one part of a transaction without the rest.
 
-If there is no decision yet, a reader takes the value from before the transaction, for the decision will come after the
-read. A writer waits for a while; when the transaction's time is up, the first writer records that it is aborted.
+If there is no decision yet, a reader returns the value from before the transaction, because the decision will be
+ordered after the read. A writer waits. Once the transaction is past its deadline, the first writer records its abort.
 Percolator's readers do the same: Peng and Dabek, "Large-scale Incremental Processing Using Distributed Transactions and
 Notifications" (2010).
 
-Among transactions that wait for one another the younger one gives way, so that they do not wait in a ring: "wait-die",
+When transactions wait for one another, the younger one aborts, which prevents deadlocks. This is "wait-die":
 Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed Database Systems" (1978).
 
-The functions are generators that yield the requests they need. Members and the simulator each carry them out in their
-own way. A client asks a member to finish an intent (``Settle``), for only coordinators and members may decide.
+The functions are generators that yield the steps they need. Clients, members and the simulator each execute the steps
+in their own way. A client has a member finish the intent (``Settle``), because only coordinators and members may write
+decisions.
 """
 
 from collections.abc import Generator, Sequence
@@ -29,11 +30,11 @@ Value = TypeVar("Value")
 PAUSE_SECONDS = 0.002
 PAUSE_SECONDS_MAX = 0.1
 WAIT_DIE_SECONDS = 0.1
-"""So long a transaction waits for an older one, which most often is about to be finished."""
+"""The time for which a transaction waits for an older one, which is usually about to finish."""
 
 
 class Get:
-    """For a key; answered with its StoredItem or None, which is not older than the question, whatever intent is on it."""
+    """A step that reads a key linearizably, ignoring intents. Its result is the ``StoredItem`` or None."""
 
     __slots__ = ("key",)
 
@@ -42,7 +43,11 @@ class Get:
 
 
 class Submit:
-    """A command, to ``group``, or where that is 0 to the one that has ``key``; answered with its Result. ``own``: the one that all this is for."""
+    """A step that submits a command, and whose result is a ``Result``.
+
+    The command goes to ``group``, or to the shard of ``key`` if ``group`` is 0. ``own`` marks the caller's own command,
+    as opposed to one that resolves an intent.
+    """
 
     __slots__ = ("body", "group", "key", "kind", "own")
 
@@ -55,7 +60,7 @@ class Submit:
 
 
 class Pause:
-    """For about so many seconds."""
+    """A step that sleeps for about ``seconds``."""
 
     __slots__ = ("seconds",)
 
@@ -64,7 +69,7 @@ class Pause:
 
 
 class Settle:
-    """An intent in ``group``: finish it if its transaction is decided, as ``settle`` does. Answered with whether it is finished now."""
+    """A step that runs ``settle`` on an intent in ``group``. Its result is True if the intent is finished."""
 
     __slots__ = ("group", "locker")
 
@@ -74,7 +79,7 @@ class Settle:
 
 
 class Clock:
-    """Answered with the time in seconds since 1970. It decides only when something is tried, never what comes of it."""
+    """A step whose result is the Unix time in seconds. The time affects when an abort is tried, never safety."""
 
     __slots__ = ()
 
@@ -102,8 +107,11 @@ def _clock() -> Work[float]:
 
 
 def settle(locker: Locker, group: int, by: str) -> Work[bool]:
-    """Whether the intent, in this group, is finished now. ``by``: who writes an abort, if one has to be written. Raises RemoteProtocolError for what is no
-    decision."""
+    """Finish an intent if its transaction is decided or overdue. Return True if the intent is finished.
+
+    ``by`` names the author of the abort record, if one is written. Raises RemoteProtocolError for an invalid decision
+    record.
+    """
     keys = decisions.decision_keys_of(locker)
     if keys is None:
         return False
@@ -115,7 +123,7 @@ def settle(locker: Locker, group: int, by: str) -> Work[bool]:
 
 
 def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
-    """Whether the transaction is committed, None if nothing is decided."""
+    """Return True if the transaction is committed, False if it is aborted, and None if it is undecided."""
     while True:
         record = yield from _get(keys.key)
         if record is not None:
@@ -125,7 +133,7 @@ def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bo
             return None
         revision, horizon = decisions.horizon_of((yield from _get(keys.horizon)))
         if deadline < horizon:
-            # what there is now is all that there will be
+            # Below the horizon, no record can be written any more, so this read is final.
             record = yield from _get(keys.key)
             return record is not None and decisions.is_commit(record)
         body = commands.commit_body(decisions.undecided(keys, revision), [decisions.abort(keys, time, by)])
@@ -135,7 +143,7 @@ def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bo
 
 
 def settle_all(lockers: Sequence[Locker], group: int) -> Work[list[Locker]]:
-    """Those that cannot be finished yet."""
+    """Settle each intent, and return those that cannot be finished yet."""
     left = []
     for locker in lockers:
         if not (yield Settle(locker, group)):
@@ -146,9 +154,15 @@ def settle_all(lockers: Sequence[Locker], group: int) -> Work[list[Locker]]:
 def execute(
     kind: int, body: bytes, group: int, seconds: float, own_intent: bytes = b"", first: Result | None = None
 ) -> Work[Result]:
-    """The command's result, after what is in its way; LOCKED with those that cannot be finished if that took longer than ``seconds``.
+    """Submit a command, resolve the intents that block it, and return its result.
 
-    ``own_intent``: the id of the intent that it is to prepare, or to decide about: it gives way to older ones. ``first``: what came of it the first time.
+    Args:
+        kind: The kind of the command.
+        body: The body of the command.
+        group: The group of the shard.
+        seconds: The time limit. After it, the result is LOCKED and lists the unresolved intents.
+        own_intent: The id of the intent that the command prepares or decides. It yields to older intents.
+        first: The result of the first attempt, if the caller has made it.
     """
     began = yield from _clock()
     pause = PAUSE_SECONDS

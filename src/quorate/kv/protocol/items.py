@@ -1,4 +1,4 @@
-"""Items: a key with its value and versions, as the store keeps it, and its bytes in answers, results and snapshots."""
+"""Items (a key with its value and versions), and their encoding in responses, results and snapshots."""
 
 from struct import Struct
 from typing import Final
@@ -11,7 +11,7 @@ ITEM_SIZE: Final = _ITEM.size
 
 
 class StoredItem:
-    """The state of a key from one change to the next. It is never modified, only replaced. ``version`` 0 marks a deletion."""
+    """One version of a key. It is never modified, only replaced. A ``version`` of 0 marks a tombstone."""
 
     __slots__ = ("created", "flags", "holder", "key", "lease", "lock_index", "modified", "value", "version")
 
@@ -27,7 +27,10 @@ class StoredItem:
         lock_index: int = 0,
         holder: int = 0,
     ) -> None:
-        """``created``, ``modified``: revisions; ``holder``: the lease that holds the lock, 0 if none does."""
+        """Create an item.
+
+        ``created`` and ``modified`` are revisions. ``holder`` is the lease that holds its lock, or 0.
+        """
         self.key = key
         self.value = value
         self.version = version
@@ -39,7 +42,7 @@ class StoredItem:
         self.holder = holder
 
     def same_as(self, other: "StoredItem") -> bool:
-        """Whether both differ at most in when, and how often, they were written."""
+        """Return True if the two items differ at most in their versions and revisions."""
         return (
             self.value == other.value
             and self.flags == other.flags
@@ -76,7 +79,7 @@ def pack_item(item: StoredItem) -> bytes:
 
 
 def pieces_of(item: StoredItem) -> tuple[bytes, bytes, bytes]:
-    """The pieces that ``pack_item`` joins, for callers that avoid a copy of the value."""
+    """Return the pieces that ``pack_item`` joins, for callers that avoid copying the value."""
     head = _ITEM.pack(
         len(item.key),
         len(item.value),
@@ -92,7 +95,7 @@ def pieces_of(item: StoredItem) -> tuple[bytes, bytes, bytes]:
 
 
 def unpack_item(data: bytes, at: int) -> tuple[StoredItem, int]:
-    """The item at ``at``, and where it ends. Raises RemoteProtocolError."""
+    """Return the item at ``at`` and its end offset. Raises RemoteProtocolError."""
     if len(data) - at < _ITEM.size:
         raise RemoteProtocolError("an item that ends early")
     key_size, size, *numbers = _ITEM.unpack_from(data, at)

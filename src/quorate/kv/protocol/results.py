@@ -1,4 +1,4 @@
-"""The results of commands, as bytes."""
+"""The encoding of command results."""
 
 from collections.abc import Sequence
 from struct import Struct
@@ -16,7 +16,7 @@ _INTENT: Final = Struct(">HHQ")
 
 
 class Cursor:
-    """Reads bytes from outside, piece by piece, and nothing beyond their end."""
+    """A bounds-checked reader of untrusted bytes."""
 
     __slots__ = ("at", "data", "end")
 
@@ -37,8 +37,15 @@ class Cursor:
 
 
 class KeyConflict:
-    """What kept a commit from being done: ``part`` counts conditions, then writes, in a sequence its commits; ``version``, ``modified`` and
-    ``holder`` as they are, 0 if the key does not exist."""
+    """A condition or write that made a commit fail.
+
+    Attributes:
+        part: The index in the commit, counting conditions and then writes. In a sequence, the index of the commit.
+        key: The key.
+        version: The key's current version, or 0 if it does not exist.
+        modified: The revision of its last change, or 0.
+        holder: The lease that holds its lock, or 0.
+    """
 
     __slots__ = ("holder", "key", "modified", "part", "version")
 
@@ -54,7 +61,13 @@ class KeyConflict:
 
 
 class Locker:
-    """An intent as others are told of it. ``decision``: the key of its decision, b"" if that lies in no store of ours; ``deadline_ms``: since 1970."""
+    """The description of an intent that a blocked client receives.
+
+    Attributes:
+        id: ``<transaction>/<participant>``.
+        decision: The key of the transaction's decision, or empty if the decision log is not in this store.
+        deadline_ms: The transaction's deadline, in milliseconds since the Unix epoch.
+    """
 
     __slots__ = ("deadline_ms", "decision", "id")
 
@@ -77,7 +90,7 @@ def pack_locker(locker: Locker) -> bytes:
 
 
 def unpack_lockers(data: bytes, at: int, count: int) -> tuple[list[Locker], int]:
-    """Raises RemoteProtocolError."""
+    """Return ``count`` lockers from offset ``at``, and their end offset. Raises RemoteProtocolError."""
     cursor = Cursor(data, at, len(data))
     found = []
     for _ in range(count):
@@ -88,8 +101,18 @@ def unpack_lockers(data: bytes, at: int, count: int) -> tuple[list[Locker], int]
 
 
 class Result:
-    """``status`` OK: ``numbers`` are, of a COMMIT, the new version of each put and the number of keys of each deletion, of a PREPARE and a FINISH what
-    became of the intent and the revision, else the id that was asked for; ``items`` of each read. CONFLICT: ``conflicts``. LOCKED: ``lockers``."""
+    """The decoded result of a command.
+
+    Attributes:
+        status: OK, or an error status of ``commands``.
+        revision: The shard's revision after the command.
+        numbers: With OK. For a COMMIT, the new version of each put and the number of keys of each deletion. For a
+            PREPARE or FINISH, the intent's state and commit revision. Otherwise the id or number that the command
+            returns.
+        items: With OK, the items of each read.
+        conflicts: With CONFLICT, the failed conditions and writes.
+        lockers: With LOCKED, the blocking intents.
+    """
 
     __slots__ = ("conflicts", "items", "lockers", "numbers", "revision", "status")
 
@@ -110,7 +133,7 @@ class Result:
 
 
 def pack_done_one(revision: int, number: int) -> bytes:
-    """As ``pack_done`` of one number."""
+    """Encode an OK result with one number. This is the fast path of ``pack_done``."""
     return _one_done(OK, revision, 1, number, 0)
 
 
@@ -144,7 +167,7 @@ def pack_error(status: int, revision: int) -> bytes:
 
 
 def unpack_done_one(data: bytes) -> tuple[int, int] | None:
-    """Revision and number of what ``pack_done_one`` packed; None for any other result."""
+    """Return the revision and the number of a result of ``pack_done_one``, or None for any other result."""
     if len(data) != _ONE_DONE.size or data[0] != OK:
         return None
     _, revision, count, number, _ = _ONE_DONE.unpack(data)
@@ -152,7 +175,7 @@ def unpack_done_one(data: bytes) -> tuple[int, int] | None:
 
 
 def unpack_result(data: bytes) -> Result:
-    """Raises RemoteProtocolError."""
+    """Decode a result. Raises RemoteProtocolError."""
     cursor = Cursor(data, 0, len(data))
     status, revision, count = _DONE.unpack(cursor.take(_DONE.size, "a result"))
     result = Result(status, revision)

@@ -1,4 +1,4 @@
-"""The limits on commands that come from outside. They are checked here, once; later code relies on them."""
+"""The limits on untrusted commands. They are checked once, here, and later code relies on them."""
 
 import struct
 from collections.abc import Sequence
@@ -25,13 +25,14 @@ from quorate.kv.protocol.commands import (
 )
 
 Range = tuple[bytes, bytes]
-"""Start and end, half open; an end of b"" is none."""
+"""The start and the exclusive end of a range. An empty end means that it is unbounded."""
 
 
 def check(data: bytes) -> tuple[int, list[bytes], list[Range]]:
-    """Check one whole command from outside: its kind, and the keys and the ranges that it names.
+    """Validate one untrusted command, and return its kind and the keys and ranges that it names.
 
-    Raises RemoteProtocolError for anything that ``apply`` could not read, or that is beyond the limits.
+    Raises:
+        RemoteProtocolError: The state machine could not decode the command, or it exceeds a limit.
     """
     if not HEAD.size <= len(data) <= commands.COMMAND_MAX:
         raise RemoteProtocolError(f"a command of {len(data)} bytes, expected {HEAD.size} to {commands.COMMAND_MAX}")
@@ -48,14 +49,14 @@ def check(data: bytes) -> tuple[int, list[bytes], list[Range]]:
 
 
 def concerns_decisions(command: bytes, kind: int, keys: Sequence[bytes], ranges: Sequence[Range]) -> bool:
-    """Whether a command that was checked reads or changes the decisions of transactions. ``kind``, ``keys`` and ``ranges``: what ``check`` found."""
+    """Return True if a validated command reads or changes decision records. The other arguments come from ``check``."""
     for key in keys:
         if key.startswith(RESERVED):
             return True
     if kind not in (COMMIT, commands.SEQUENCE) or not any(overlaps_decisions(*found) for found in ranges):
         return False
     body = command[HEAD.size :]
-    # that nothing of a range has changed, and to delete it but for the decisions, is everybody's to ask
+    # Any client may use UNCHANGED on such a range, and DELETE_RANGE, which skips the decisions.
     return any(
         any(write.kind == commands.DELETE_ALL and overlaps_decisions(write.key, write.value) for write in writes)
         or any(end is not None and overlaps_decisions(start, end) for start, end in reads)
@@ -68,7 +69,7 @@ def overlaps_decisions(start: bytes, end: bytes) -> bool:
 
 
 def check_batch(payload: bytes) -> list[Command]:
-    """The commands of an entry of the log, checked. Raises RemoteProtocolError."""
+    """Validate a log entry and return its commands. Raises RemoteProtocolError."""
     try:
         batch = commands.batch_of(payload)
         for kind, _, _, _, body in batch:
@@ -84,7 +85,7 @@ def check_batch(payload: bytes) -> list[Command]:
 
 
 def check_keys(body: bytes) -> list[bytes]:
-    """Those of ``commands.keys_body``. Raises RemoteProtocolError."""
+    """Validate a body of ``commands.keys_body`` and return its keys. Raises RemoteProtocolError."""
     return [_key(key) for key in commands.keys_of(body)]
 
 
@@ -100,7 +101,7 @@ def _count(what: str, count: int, most: int, least: int = 0) -> None:
 
 
 def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) -> None:
-    """Adds to ``keys`` and ``ranges`` what the command names."""
+    """Validate a body, and add the keys and ranges that it names to ``keys`` and ``ranges``."""
     if kind == COMMIT:
         _check_commit(body, keys, ranges)
     elif kind == commands.SEQUENCE:
@@ -119,12 +120,12 @@ def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) 
         _count("numbers", len(numbers), 2, 1)
         if len(numbers) == 2 and numbers[1] < commands.SESSION_CHOSEN:
             raise RemoteProtocolError(
-                f"a session that its client gave the number {numbers[1]}, expected at least {commands.SESSION_CHOSEN}"
+                f"a client-chosen session id of {numbers[1]}, expected at least {commands.SESSION_CHOSEN}"
             )
     elif kind == commands.COMPACT:
         _count("numbers", len(commands.numbers_of(body)), 1, 1)
     elif kind in (commands.CLOSE_SESSIONS, commands.REVOKE_LEASES):
-        # a leader that ends what is over may have many at once
+        # The count has no limit, because the leader may expire many at once.
         commands.numbers_of(body)
     elif kind == commands.GRANT_LEASE:
         _, _, behaviour, _, meta = commands.grant_of(body)
@@ -186,7 +187,7 @@ def _range(start: bytes, end: bytes) -> Range:
 
 
 def _check_deleted(deleted: list[Range], written: set[bytes]) -> None:
-    """Every key is written once: no ranges that overlap, and none that has a written key."""
+    """Check that each key is written only once: deleted ranges must not overlap or contain a written key."""
     if len(deleted) > commands.RANGES_MAX:
         raise RemoteProtocolError(
             f"a commit that deletes {len(deleted)} ranges, expected at most {commands.RANGES_MAX}"
@@ -213,4 +214,4 @@ def _check_prepare(body: bytes, keys: list[bytes], ranges: list[Range]) -> None:
     if any(write.kind not in (PUT, DELETE) or write.lease or write.options & commands.KEEP_LEASE for write in writes):
         raise RemoteProtocolError("a prepare with a write that is neither a put without a lease nor a deletion")
     if any(key.startswith(RESERVED) for key in keys) or any(overlaps_decisions(*found) for found in ranges):
-        raise RemoteProtocolError(f"a prepare of what begins with {RESERVED.decode()}: that is for decisions")
+        raise RemoteProtocolError(f"a prepare of keys under {RESERVED.decode()}, which is reserved for decisions")

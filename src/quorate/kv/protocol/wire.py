@@ -1,36 +1,55 @@
-"""The store's own protocol: what clients and members say to each other, over TCP to any member.
+"""The store's client protocol, which every member serves over TCP.
 
-Requests are ``u32 length, u32 id, u8 op, body``, answers ``u32 length, u32 id, u8 status, body``; ``length`` counts what follows it. Requests may be
-pipelined; answers come in any order. Integers are big-endian. ``range`` is ``u16 length, start, u16 length, end``, half open, an end
-of no bytes is none; ``group`` 0 means: the one that has the key.
+A request is ``u32 length, u32 id, u8 op, body``, and a response is ``u32 length, u32 id, u8 status, body``. ``length``
+counts the bytes after it. Requests may be pipelined, and responses may arrive in any order. Integers are big-endian. A
+``range`` is ``u16 length, start, u16 length, end``; it is half-open, and an empty end is unbounded. A ``group`` of 0
+means the group that has the key.
 
-    op             body                                                     answered with DONE and
-    1 HELLO        "QKV", u8 version                                        JSON: {"id", "members": [{"id", "client", …}], "shards": [{"start" (hex), "group", "leader"}]}
-    2 WRITE        u32 group, u32 turn, command                             result (``commands``)
-    3 GET          u64 staleness (ns), u64 revision (0: now), key           u64 revision, u8 marks, item if there is one, intent if there is one
-    4 LIST         u64 staleness, u64 revision, u32 limit, u8 flags, range  u64 revision, u32 count and marks, items, u16 length and next key (none: that was all), intents
-    5 WATCH        u32 group, u64 after, range                              u64 revision; then EVENTS until CANCEL or the connection's end
-    6 CANCEL       u32 id of the WATCH                                      nothing
-    7 KEEP_ALIVE   u32 group, u64 ids of leases and sessions                u64 ids of those that are gone
-    8 TURN         u32 group, keys, each u16 length and key                 nothing, when it is the sender's turn to write these keys
-    9 STATUS       nothing                                                  JSON
-    10 INTENTS     u32 group                                                u32 count, intents: all that is prepared there
-    11 OUTCOME     u32 group, id of an intent                               u8 what became of it, u64 revision
-    12 DECISION    u8 op (WRITE, GET or LIST), its body                     as that op
-    13 SETTLE      u32 group, id of an intent                               u8 1: it is finished now, as its transaction was decided; 0: nothing is decided
-    14 PROVE       HMAC of the challenge                                    nothing: the sender is a coordinator (``coordinator_auth``)
+Each op is listed with its request body and, after the arrow, the body of a DONE response::
 
-``turn`` of a WRITE is the id of the TURN that it ends, or 0. A LIST and a WATCH are of one shard: that of the start, or of ``group``; a LIST goes on with its next key in the shard that has it.
+    1  HELLO       "QKV", u8 version
+                   -> JSON {"id", "members": [{"id", "client", ...}], "shards": [{"start" (hex), "group", "leader"}]}
+    2  WRITE       u32 group, u32 turn, command
+                   -> result (``results``)
+    3  GET         u64 staleness (ns), u64 revision (0: current), key
+                   -> u64 revision, u8 marks, the item if any, the intent if any
+    4  LIST        u64 staleness, u64 revision, u32 limit, u8 flags, range
+                   -> u64 revision, u32 count and marks, items, u16 length and next key (empty: the end), intents
+    5  WATCH       u32 group, u64 after, range
+                   -> u64 revision; then EVENTS until CANCEL or the end of the connection
+    6  CANCEL      u32 id of the WATCH
+                   -> empty
+    7  KEEP_ALIVE  u32 group, u64 ids of leases and sessions
+                   -> u64 ids of those that no longer exist
+    8  TURN        u32 group, keys (each u16 length and key)
+                   -> empty, when it is the sender's turn to write these keys
+    9  STATUS      empty
+                   -> JSON
+    10 INTENTS     u32 group
+                   -> u32 count, all intents of the shard
+    11 OUTCOME     u32 group, intent id
+                   -> u8 state, u64 revision
+    12 DECISION    u8 op (WRITE, GET or LIST), its body
+                   -> as for that op
+    13 SETTLE      u32 group, intent id
+                   -> u8: 1 if the intent is now finished as decided, 0 if the transaction is undecided
+    14 PROVE       HMAC of the challenge
+                   -> empty; the sender is now a coordinator (``coordinator_auth``)
 
-A GET and a LIST of the present tell of the intents that may be about to change what was asked for (``intent_resolver``), a LIST of those in its whole
-range within the shard: ``u16 length, u16 length, u64 deadline, id, decision key`` each, of a LIST with a ``u32`` count before them.
+The ``turn`` of a WRITE is the id of the TURN request that it ends, or 0. A LIST or WATCH covers one shard: that of the
+start key, or that of ``group``. A client continues a LIST with the next key, in the shard that has it.
 
-Keys that begin with ``quorate/txn/`` hold the decisions of transactions. Only a DECISION reads or changes them. Any other WRITE or GET of them is refused,
-and lists, watches and deletions of a range pass over them. Where the cluster has a key, HELLO's answer also has "challenge" (hex), and DECISION and the
-commands PREPARE, FINISH and TIDY are refused before a PROVE. A client that meets an intent sends SETTLE.
+A GET or LIST of the current state reports the intents that may change the requested keys (``intent_resolver``). A LIST
+reports those in its whole range within the shard, after a ``u32`` count. Each intent is
+``u16 length, u16 length, u64 deadline, id, decision key``.
 
-Version 1 of the protocol knows nothing of intents. It is spoken with those who greet with it, or do not greet: where an intent is concerned
-their request is refused, and all else is as before. Clients of version 2 send DECISION instead of SETTLE.
+Keys under ``quorate/txn/`` hold transaction decisions, and only DECISION reads or changes them. A plain WRITE or GET of
+such a key is rejected, and lists, watches and range deletions skip them. If the cluster has a key, the response to
+HELLO also has "challenge" (hex), and DECISION and the commands PREPARE, FINISH and TIDY are rejected until the client
+sends PROVE. A client that runs into an intent sends SETTLE.
+
+Version 1 of the protocol has no intents. It is used with clients that request it or send no HELLO. Their requests are
+rejected if an intent affects them, and work normally otherwise. Clients of version 2 send DECISION instead of SETTLE.
 """
 
 from struct import Struct
@@ -71,16 +90,24 @@ COMPACTED: Final = 4
 REFUSED: Final = 5
 UNAVAILABLE: Final = 6
 BUSY: Final = 7
-"""Statuses. EVENTS: ``u64 revision, u32 count, items`` (version 0: a deletion), all changes of the range up to that revision. NOT_LEADER: ``u16``
-number of the member that leads, 0 if unknown. UNKNOWN: the write may be done or not. COMPACTED: ``u64`` the oldest revision there is. REFUSED: a sentence.
-UNAVAILABLE: nobody leads. BUSY: too much is under way here."""
+"""The statuses of responses, with their bodies.
+
+- EVENTS: ``u64 revision, u32 count, items``, all changes of the range up to that revision. An item of version 0 is a
+  deletion.
+- NOT_LEADER: the ``u16`` id of the leader, or 0 if it is unknown.
+- UNKNOWN: the write may or may not have been applied.
+- COMPACTED: the oldest readable revision, as ``u64``.
+- REFUSED: the reason, as text.
+- UNAVAILABLE: there is no leader.
+- BUSY: the member is overloaded.
+"""
 
 FOUND, HAS_INTENT, PREPARING = 1, 2, 4
-"""Marks of a GET's answer: there is such a key; an intent may be about to change it; and something, of whatever keys, is prepared in the shard."""
+"""The marks of a GET response: the key exists; an intent may change it; the shard has an intent on any key."""
 LIST_HAS_INTENTS, LIST_PREPARING = 1 << 31, 1 << 30
-"""The same of a LIST's, beside its count."""
+"""The corresponding marks of a LIST response, in the high bits of its count."""
 KEYS_ONLY: Final = 1
-"""Flag of LIST: items without values."""
+"""The flag of LIST that omits the values."""
 
 HEAD: Final = Struct(">IIB")
 _head: Final = HEAD.pack
@@ -105,7 +132,7 @@ def reply(id_: int, status: int, body: bytes = b"") -> bytes:
 
 
 def reply_head(id_: int, status: int, size: int) -> bytes:
-    """Of a reply whose body of ``size`` bytes follows."""
+    """Return the header of a response whose body of ``size`` bytes is written separately."""
     return HEAD.pack(size + _OVERHEAD, id_, status)
 
 
@@ -114,7 +141,7 @@ def pack_range(start: bytes, end: bytes) -> bytes:
 
 
 def unpack_range(body: bytes, at: int) -> tuple[bytes, bytes]:
-    """Both keys; ``body`` ends behind them. Raises RemoteProtocolError."""
+    """Return the start and end of a range that ends the body. Raises RemoteProtocolError."""
     start, at = unpack_key(body, at)
     end, at = unpack_key(body, at)
     if at != len(body):
@@ -123,13 +150,13 @@ def unpack_range(body: bytes, at: int) -> tuple[bytes, bytes]:
 
 
 def unpack_key(body: bytes, at: int) -> tuple[bytes, int]:
-    """The key at ``at``, and where it ends. Raises RemoteProtocolError."""
+    """Return the key at ``at`` and its end offset. Raises RemoteProtocolError."""
     if len(body) - at < U16.size:
         raise RemoteProtocolError("a request that ends before a key")
     (size,) = U16.unpack_from(body, at)
     at += U16.size
     if size > KEY_MAX or size > len(body) - at:
-        raise RemoteProtocolError(f"a key of {size} bytes where {len(body) - at} are left; at most {KEY_MAX} can be")
+        raise RemoteProtocolError(f"a key of {size} bytes where {len(body) - at} are left; the limit is {KEY_MAX}")
     return body[at : at + size], at + size
 
 
@@ -138,7 +165,7 @@ def pack_items(items: list[StoredItem]) -> bytes:
 
 
 def unpack_items(body: bytes, at: int, count: int) -> tuple[list[StoredItem], int]:
-    """Raises RemoteProtocolError."""
+    """Return ``count`` items from offset ``at``, and their end offset. Raises RemoteProtocolError."""
     found = []
     for _ in range(count):
         item, at = unpack_item(body, at)
@@ -147,19 +174,19 @@ def unpack_items(body: bytes, at: int, count: int) -> tuple[list[StoredItem], in
 
 
 class Frames:
-    """Cuts a byte stream into (id, op or status, body)."""
+    """Splits a byte stream into frames of (id, op or status, body)."""
 
     __slots__ = ("_limit", "count", "rest")
 
     def __init__(self, limit: int = REQUEST_MAX) -> None:
         self.rest = b""
-        """Of a frame that is not whole."""
+        """The bytes of an incomplete frame."""
         self.count = 0
-        """Frames that were whole."""
+        """The number of complete frames so far."""
         self._limit = limit
 
     def feed(self, data: bytes) -> list[tuple[int, int, bytes]]:
-        """Those that are whole now. Raises RemoteProtocolError for one that is too long or too short."""
+        """Add data, and return the frames that are now complete. Raises RemoteProtocolError for an invalid length."""
         if self.rest:
             data = self.rest + data
         found: list[tuple[int, int, bytes]] = []

@@ -1,18 +1,21 @@
-"""The administration of a cluster, as HTTP on a unix socket in a member's data folder; what ``quorate member`` talks to.
+"""The cluster administration API, which ``quorate member`` uses: HTTP on a Unix socket in a member's data folder.
 
-    GET    status                        this member, its groups, who leads them, who their members are
-    PUT    groups/G/members/N            add member N; the body gives its addresses: {"peer": "host:port", …}
-    DELETE groups/G/members/N            remove member N
-    PUT    groups/G/leader/N             let member N lead
-    PUT    groups/G/snapshot             have a snapshot with everything that was acknowledged before; {"index": I}
-    GET    groups/G/snapshot?index=&offset=   a chunk of it as members send them (consensus.paxos.transfer); another index: it is gone, begin anew
+The paths are below ``/quorate/v1/``::
 
-below ``/quorate/v1/``.
+    GET    status                            this member, its groups, their leaders and their members
+    PUT    groups/G/members/N                add member N; the body has its addresses: {"peer": "host:port", ...}
+    DELETE groups/G/members/N                remove member N
+    PUT    groups/G/leader/N                 transfer the leadership to member N
+    PUT    groups/G/snapshot                 ensure a snapshot with all acknowledged writes; returns {"index": I}
+    GET    groups/G/snapshot?index=&offset=  read a chunk of it (``consensus.paxos.snapshot_transfer``)
 
-``timeout_ms`` in the query of a change of members says how long the new one may take to catch up (30 s if not given). Any
-member takes a change, and has the group's leader make it. While there is none it answers 503.
+If a chunk has another index than the requested one, the snapshot has been replaced, and the client must start again.
 
-Who may open the socket may do all this: the member's own user. On the port for HTTP clients there is only ``status``.
+The query parameter ``timeout_ms`` of a membership change limits how long a new member may take to catch up (default: 30
+s). Any member accepts a change and forwards it to the group's leader. While there is no leader, it responds with 503.
+
+The socket's file permissions are the only access control: the member's own user may do all of this. The public HTTP
+port serves only ``status``.
 """
 
 import struct
@@ -39,17 +42,17 @@ from quorate.net.http.message import (
 )
 
 SOCKET = "admin.sock"
-"""In the data folder."""
+"""The name of the socket in the data folder."""
 PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
-"""The last word of the path that gives away all data."""
+"""The last segment of the path that exposes all data."""
 STATUS = f"{PREFIX}status"
 _CHANGE_TIMEOUT = 30_000 * MILLISECOND
 _DAY_MS = 86_400_000
 
 
 class AdminApi:
-    """A router."""
+    """The HTTP router of the administration API."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -76,7 +79,7 @@ class AdminApi:
         return not_found()
 
     def status(self, request: Request) -> Response:
-        """Harmless: for everybody."""
+        """Serve ``status``. It is harmless, so the public HTTP port serves it too."""
         return json_response(self._status()) if request.method == "GET" else method_not_allowed("GET")
 
     def _status(self) -> dict[str, object]:

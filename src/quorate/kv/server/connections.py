@@ -1,11 +1,11 @@
-"""The connections of clients, without the meaning of their requests: frames, answers, flow control.
+"""Client connections: framing, response buffering and flow control. ``server`` handles the requests themselves.
 
-A connection's answers are gathered while a batch of events is handled and written once.
+A connection's responses are buffered while a batch of events is handled, and then written at once.
 
-Flow control: a client gets new answers only as fast as it reads. While more than FLUSH_BYTES and what the network has
-queued wait for a client, the member handles none of its requests, sends it no changes, and reads nothing more from it.
-A client that reads nothing for STALLED_SECONDS is disconnected, and so is one that has sent nothing but a part of a request. Large values are written as the store has them, without
-a copy, so that many connections can wait for the same ones.
+A client gets new responses only as fast as it reads them. While more than ``FLUSH_BYTES`` plus the network's queue is
+waiting for a client, the member handles none of its requests, sends it no watch events, and stops reading from it. A
+client is disconnected if it reads nothing for ``STALLED_SECONDS``, or leaves a request incomplete for that long. Large
+values are written without a copy, so that many connections can wait for the same bytes.
 """
 
 import logging
@@ -22,20 +22,22 @@ from quorate.net.time_slicing import TimeSlicer
 log = logging.getLogger(__name__)
 
 UNREAD_MAX: Final = 64 << 20
-"""Bytes that may wait for a client that does not read (results of its writes still come); then it is dropped."""
+"""The bytes that may be queued for a client that does not read, before it is dropped. Write results still add up."""
 FLUSH_BYTES: Final = 256 << 10
-"""Answers are written when so many bytes of them are gathered, so that it shows whether the client takes them."""
+"""The buffer size at which responses are written, which reveals whether the client is reading."""
 LARGE: Final = 32 << 10
-"""Values from so many bytes on are written without a copy."""
+"""The size from which a value is written without a copy."""
 STALLED_SECONDS: Final = 60
-"""A client that takes nothing of what waits for it for so long is dropped, or adds nothing to a request that is not whole, or says nothing at
-first; it may take twice as long to notice."""
+"""The time after which a client is dropped if it makes no progress. Detection may take twice as long.
+
+This applies if it reads none of its responses, adds nothing to an incomplete request, or sends no first request.
+"""
 IN_FLIGHT_MAX: Final = 4096
-"""Requests of one connection that wait for their answers; it is not read from meanwhile."""
+"""The maximum number of unfinished requests of a connection. Above it, the member stops reading from it."""
 
 
 class Connections:
-    """All clients of a member."""
+    """The client connections of a member."""
 
     def __init__(self, env: Environment, backlog: Backlog | None = None) -> None:
         self.env = env
@@ -45,7 +47,7 @@ class Connections:
         self._connections: dict[ClientConnection, None] = {}
         self._scheduled = False
         self._stalled: dict[ClientConnection, int] = {}
-        """Connections whose clients do not take their answers, and how many bytes waited when they were last looked at."""
+        """The connections whose clients are not reading, with the bytes that were queued at the last sweep."""
         self._sweep: Timer | None = None
 
     def opened(self, connection: "ClientConnection") -> None:
@@ -69,22 +71,22 @@ class Connections:
         self._sweep = self.env.call_at(self.env.now() + STALLED_SECONDS * 1000 * MILLISECOND, self._drop_late)
 
     def _drop_late(self) -> None:
-        """One look at all of them is cheaper than a timer for each."""
+        """Drop the clients that have made no progress. One sweep is cheaper than a timer for each connection."""
         self._sweep = None
         for connection, before in list(self._stalled.items()):
             waiting = connection.queued()
             if waiting == before:
-                connection.drop(f"it has taken nothing for {STALLED_SECONDS} s")
+                connection.drop(f"it has read nothing for {STALLED_SECONDS} s")
             elif connection in self._stalled:
                 self._stalled[connection] = waiting
         for connection in list(self._connections):
             if connection.is_late():
-                connection.drop(f"no whole request has come from it for {STALLED_SECONDS} s")
+                connection.drop(f"it has sent no complete request for {STALLED_SECONDS} s")
         if self._connections:
             self._schedule_sweep()
 
     def touch(self, connection: "ClientConnection") -> None:
-        """It has something to write."""
+        """Schedule a flush of the connection."""
         self._dirty[connection] = None
         if not self._scheduled:
             self._scheduled = True
@@ -95,7 +97,7 @@ class Connections:
         self.flush()
 
     def flush(self) -> None:
-        """Write what was gathered."""
+        """Write all buffered responses."""
         if self._dirty:
             dirty, self._dirty = self._dirty, {}
             for connection in dirty:
@@ -111,7 +113,7 @@ class Connections:
 
 
 class ClientConnection:
-    """One client's, without its requests. Implements runtime.environment.Handler."""
+    """The transport side of one client's connection. Implements ``common.environment.Handler``."""
 
     __slots__ = (
         "_connection",
@@ -133,26 +135,26 @@ class ClientConnection:
         self._connections = connections
         self._frames = wire.Frames()
         self._last_progress = (-1, 0)
-        """What had come at the last look: whole requests, and bytes of the next one."""
+        """The number of complete requests, and the bytes of the next one, at the last sweep."""
         self._connection: Connection | None = None
         self._out: list[bytes] = []
         self._size = 0
-        """Bytes in ``_out``."""
+        """The bytes in ``_out``."""
         self._shares = False
-        """Some of ``_out`` is large and not to be copied."""
+        """True if ``_out`` has a large piece, which must not be copied."""
         self._held: deque[Callable[[], None]] = deque()
-        """What makes the answers of reads that wait for their turn, or for the client to take more."""
+        """Callbacks that build read responses. They wait for their turn in the backlog, or for the client to read."""
         self._in_turn = False
-        """The first of them has its turn soon."""
+        """True if the first of them is scheduled in the backlog."""
         self._requests: deque[tuple[int, int, bytes]] = deque()
-        """Received, and handled once the client takes more, or others have had their turn."""
+        """Received requests that wait until the client reads, or until other connections have had their time slice."""
         self._in_flight = 0
         self._paused = False
-        """The client does not take what it was sent."""
+        """True while the client is not reading its responses."""
         self._reading_paused = False
-        """We do not read from it."""
+        """True while the member is not reading from the client."""
 
-    # ---- runtime.environment.Handler
+    # ---- common.environment.Handler
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -177,7 +179,7 @@ class ClientConnection:
         self._connections.env.call_soon(self._resume)
 
     def _resume(self) -> None:
-        """The client takes more. Requests come before watches, which may have much to tell: sessions and leases are kept alive by requests."""
+        """Continue after a pause. Requests go before watch events, because requests keep sessions and leases alive."""
         if self._requests and not self._paused and self._connection is not None:
             requests, self._requests = self._requests, deque()
             try:
@@ -208,22 +210,24 @@ class ClientConnection:
         return 0 if self._connection is None else self._connection.queued()
 
     def is_late(self) -> bool:
-        """Whether nothing has come since the last look though the client has to say something: its first request, or the rest of one."""
+        """Return True if the client owes its first request or the rest of one, and sent nothing since the last
+        sweep.
+        """
         frames, before = self._frames, self._last_progress
         self._last_progress = frames.count, len(frames.rest)
         return self._last_progress == before and not self._reading_paused and (bool(frames.rest) or not frames.count)
 
-    # ---- what the requests are
+    # ---- Implemented by the subclass
 
     def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
-        """Handle them in their order; those that have to wait become ``_requests``, without a copy."""
+        """Handle the requests in order. If some must wait, the deque itself becomes ``_requests``."""
         raise NotImplementedError
 
     def _catch_up(self) -> None:
-        """Tell the client, which takes more, what its watches are behind with."""
+        """Send the events that the client's watches have missed."""
         raise NotImplementedError
 
-    # ---- answers
+    # ---- Responses
 
     def respond(self, id_: int, status: int, body: bytes = b"") -> None:
         if self._connection is None:
@@ -237,7 +241,7 @@ class ClientConnection:
             self.flush()
 
     def _respond_pieces(self, id_: int, status: int, pieces: Sequence[bytes]) -> None:
-        """The same, of a body that is not put together: its large pieces are shared with the store."""
+        """Respond with a body in pieces, of which the large ones are shared with the store."""
         self._in_flight -= 1
         self._send_pieces(id_, status, pieces)
 
@@ -256,15 +260,15 @@ class ClientConnection:
             self.flush()
 
     def _failed(self, id_: int, changes: bool = False) -> None:
-        """A bug of ours ends the request that met it, and nothing else. Called where its exception is handled.
+        """Fail one request after an internal error. Must be called in an ``except`` block.
 
-        ``changes``: the request may have taken effect, so its outcome is unknown.
+        ``changes`` means that the request may have taken effect, so that its outcome is unknown.
         """
         log.exception("a request failed")
         if changes:
             self.respond(id_, wire.UNKNOWN)
         else:
-            self.respond(id_, wire.REFUSED, b"an internal error: the member's log tells more")
+            self.respond(id_, wire.REFUSED, b"an internal error: see the member's log")
 
     def flush(self) -> None:
         connection = self._connection
@@ -279,7 +283,7 @@ class ClientConnection:
             if self._paused:
                 queued = connection.queued()
                 if queued > UNREAD_MAX:
-                    self.drop("it does not read its answers")
+                    self.drop("it does not read its responses")
                     return
                 self._connections.backlog.unread(self, queued)
         self._update_flow_control()
@@ -311,7 +315,7 @@ class ClientConnection:
 
 
 def _write_pieces(connection: Connection, pieces: Sequence[bytes]) -> None:
-    """The large ones as they are, the small ones between them put together."""
+    """Write the large pieces as they are, and join the small ones between them."""
     small: list[bytes] = []
     for piece in pieces:
         if len(piece) < LARGE:

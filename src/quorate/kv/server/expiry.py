@@ -1,7 +1,7 @@
-"""The end of leases, sessions and lock delays: the leader proposes it, by its own clock.
+"""The expiry of leases, sessions and lock delays, which the leader proposes according to its own clock.
 
-A new leader does not know when the last one heard of a lease, so it gives each its full time again. Therefore nothing
-ends too early. Each change of leaders can delay an end by at most the full time.
+A new leader does not know when the previous one last saw a renewal, so it restarts every timer. Therefore nothing
+expires early, and each leader change delays an expiry by at most one full TTL.
 """
 
 from heapq import heapify, heappop, heappush
@@ -14,7 +14,7 @@ _MS: Final = 1_000_000
 
 
 class ExpiryTracker:
-    """Times are nanoseconds."""
+    """The leader's deadlines for leases, sessions and lock delays. Times are in nanoseconds."""
 
     __slots__ = ("_begun", "_deadlines", "_heap", "_leading", "_machine", "_proposed", "_queued")
 
@@ -22,17 +22,17 @@ class ExpiryTracker:
         self._machine = machine
         self._leading = False
         self._begun: dict[Timed, int] = {}
-        """What has no deadline yet, and its milliseconds."""
+        """The entries that have no deadline yet, with their TTLs in milliseconds."""
         self._deadlines: dict[Timed, int] = {}
         self._heap: list[tuple[int, Timed]] = []
         self._queued: dict[Timed, int] = {}
-        """When the heap brings each up. Entries for other times are left-overs."""
+        """The time of each entry's current heap item. Heap items with other times are stale."""
         self._proposed: dict[Timed, None] = {}
-        """Whose end is proposed and not applied yet."""
+        """The entries whose expiry has been proposed but not yet applied."""
         machine.timed = self._changed
 
     def begin(self, now: int) -> None:
-        """This member leads from now on."""
+        """Start all timers, because this member has become the leader."""
         self.end()
         self._leading = True
         machine, changed = self._machine, self._changed
@@ -51,7 +51,7 @@ class ExpiryTracker:
         self._heap.clear()
 
     def _changed(self, item: Timed, ms: int) -> None:
-        """See ``KvStateMachine.timed``. What ends and begins again is another one, also if both come at once."""
+        """Handle ``KvStateMachine.timed``. An entry that ends and restarts counts as new, even within one batch."""
         if self._leading:
             self._deadlines.pop(item, None)
             self._proposed.pop(item, None)
@@ -61,7 +61,7 @@ class ExpiryTracker:
                 self._begun.pop(item, None)
 
     def start_timers(self, now: int) -> None:
-        """Something was applied: what is new has its time from now on."""
+        """Start the timers of the entries that the last batches created."""
         if self._begun:
             begun, self._begun = self._begun, {}
             for item, ms in begun.items():
@@ -72,7 +72,7 @@ class ExpiryTracker:
         heappush(self._heap, (deadline, item))
 
     def keep_session(self, now: int, id_: int) -> None:
-        """Give a session its full time again, if there is such a one and its end is not proposed."""
+        """Renew a session, if it exists and its expiry has not been proposed."""
         session = self._machine.sessions.get(id_)
         if session is not None and session.ttl_ms:
             item = (SESSION, id_)
@@ -80,7 +80,7 @@ class ExpiryTracker:
                 self._deadlines[item] = now + session.ttl_ms * _MS
 
     def keep_alive(self, now: int, id_: int) -> bool:
-        """Whether there is such a lease or session; it has its full time again."""
+        """Renew a lease or session. Return False if it does not exist or its expiry has been proposed."""
         machine = self._machine
         for kind, found in ((LEASE, machine.leases.get(id_)), (SESSION, machine.sessions.get(id_))):
             if found is not None:
@@ -93,18 +93,18 @@ class ExpiryTracker:
         return False
 
     def age(self, duration: int) -> None:
-        """Nothing was renewed for ``duration`` longer."""
+        """Move all deadlines ``duration`` earlier, as if that much time had passed without a renewal."""
         self._deadlines = {item: deadline - duration for item, deadline in self._deadlines.items()}
         self._queued = dict(self._deadlines)
         self._heap = [(deadline, item) for item, deadline in self._deadlines.items()]
         heapify(self._heap)
 
     def deadline(self) -> int:
-        """When something may be due; -1 for never."""
+        """Return the earliest time at which an entry may expire, or -1 if there is none."""
         return self._heap[0][0] if self._heap else -1
 
     def due(self, now: int) -> list[bytes]:
-        """The commands that end what is over."""
+        """Return the commands that end the expired entries."""
         ended: dict[int, list[int | bytes]] = {LEASE: [], SESSION: [], DELAY: []}
         heap = self._heap
         while heap and heap[0][0] <= now:

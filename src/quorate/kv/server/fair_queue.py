@@ -1,24 +1,24 @@
-"""Turns: the way out for a client that keeps losing races for the same keys.
+"""A fair queue of turns, which prevents the starvation of a client that keeps conflicting on the same keys.
 
-A client that reads, computes and commits on the condition that nothing changed can lose for long to faster clients.
-Back-off with jitter makes that rarer, but is not fair. So a client that lost a few times asks the leader for a turn on
-its keys.
+A client that reads, computes, and commits on the condition that nothing has changed can lose to faster clients for a
+long time. Backoff with jitter makes that rarer, but is not fair. So after a few conflicts, a client requests a turn on
+its keys from the leader.
 
-Turns on the same key come in the order of the requests. During a turn the leader holds back the conditional commits of
-other clients that touch its keys. It decides them when the turn ends, by the holder's commit or by its time limit.
-Turns are advice: versions decide, and a new leader knows of none.
+Turns on the same key are granted in the order of the requests. During a turn, the leader holds back other clients'
+conditional commits on its keys. It submits them when the turn ends, either by the owner's commit or by its time limit.
+Turns are advisory: versions still decide conflicts, and a new leader knows of no turns.
 """
 
 from collections import deque
 from collections.abc import Callable, Sequence
 
 TURN_NS = 100_000_000
-"""A turn lasts so long at most."""
+"""The maximum duration of a turn."""
 WAITING_MAX = 10_000
 
 
 class Turn:
-    """``begin`` is called when it begins."""
+    """One client's turn on a set of keys. ``begin`` is called when it is granted."""
 
     __slots__ = ("begin", "deadline", "held", "keys", "over", "owner")
 
@@ -27,13 +27,15 @@ class Turn:
         self.keys = keys
         self.begin = begin
         self.deadline = 0
-        """0 while it waits."""
+        """The end of the turn, or 0 while it is queued."""
         self.over = False
         self.held: list[Callable[[], None]] = []
-        """Commits of others, to be decided after it."""
+        """Other clients' commits, which are submitted when the turn ends."""
 
 
 class FairQueue:
+    """The queues of turns, by key. It is false if there are no turns."""
+
     def __init__(self) -> None:
         self._of_key: dict[bytes, deque[Turn]] = {}
         self._waiting = 0
@@ -42,7 +44,7 @@ class FairQueue:
         return bool(self._of_key)
 
     def enqueue(self, now: int, owner: object, keys: Sequence[bytes], begin: Callable[[], None]) -> bool:
-        """False if too many wait."""
+        """Queue a turn. Return False if too many turns are queued."""
         if self._waiting >= WAITING_MAX:
             return False
         turn = Turn(owner, list(dict.fromkeys(keys)), begin)
@@ -58,7 +60,7 @@ class FairQueue:
             turn.begin()
 
     def blocking(self, owner: object, keys: Sequence[bytes]) -> Turn | None:
-        """The turn of another client that a conditional commit on these keys has to wait for."""
+        """Return another client's active turn that a conditional commit on these keys must wait for, or None."""
         for key in keys:
             waiting = self._of_key.get(key)
             if waiting and waiting[0].deadline and waiting[0].owner is not owner:
@@ -66,7 +68,7 @@ class FairQueue:
         return None
 
     def of(self, owner: object) -> Turn | None:
-        """The turn that ``owner`` has now. An owner of None has no turn."""
+        """Return the active turn of ``owner``, or None. An owner of None has no turn."""
         if owner is None:
             return None
         for waiting in self._of_key.values():
@@ -75,7 +77,7 @@ class FairQueue:
         return None
 
     def end(self, now: int, turn: Turn) -> None:
-        """It is over: what was held back goes on, then the next turns begin."""
+        """End a turn: submit the commits that it held back, and then grant the next turns."""
         if turn.over:
             return
         turn.over = True
@@ -94,7 +96,7 @@ class FairQueue:
             self._try(now, following)
 
     def forget(self, now: int, owner: object) -> None:
-        """Its connection is gone."""
+        """End all turns of an owner whose connection has closed."""
         mine = [turn for waiting in list(self._of_key.values()) for turn in waiting if turn.owner is owner]
         for turn in dict.fromkeys(mine):
             self.end(now, turn)
@@ -105,11 +107,11 @@ class FairQueue:
             self.end(now, turn)
 
     def deadline(self) -> int:
-        """-1 for never."""
+        """Return the time at which the next active turn ends, or -1 if there is none."""
         return min((waiting[0].deadline for waiting in self._of_key.values() if waiting[0].deadline), default=-1)
 
     def clear(self) -> list[Callable[[], None]]:
-        """No turns any more; the commits that were held back."""
+        """Remove all turns, and return the commits that they held back."""
         turns = dict.fromkeys(turn for waiting in self._of_key.values() for turn in waiting)
         self._of_key.clear()
         self._waiting = 0

@@ -1,6 +1,7 @@
-"""The metrics of a member for Prometheus under ``/metrics``: its groups, the store in each, its disk and its process.
+"""A member's Prometheus metrics at ``/metrics``: its groups, the store of each group, its disk and its process.
 
-Names follow Prometheus' conventions (base units, ``_total`` for counters); ``group`` counts shards from 1.
+The names follow Prometheus' conventions (base units, ``_total`` for counters). The label ``group`` numbers the shards
+from 1.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -18,7 +19,7 @@ PATH = "/metrics"
 
 
 class Syncs(Protocol):
-    """How long the journal's syncs took: ``runtime.disk.file_disk.SyncStatistics``."""
+    """The durations of the journal's syncs. Implemented by ``runtime.disk.file_disk.SyncStatistics``."""
 
     count: int
     total_ms: float
@@ -26,7 +27,7 @@ class Syncs(Protocol):
 
 
 class Metrics:
-    """A router for PATH."""
+    """The HTTP handler of ``PATH``."""
 
     def __init__(self, host: Host, server: KvServer, syncs: Syncs, usage: Callable[[], ProcessUsage]) -> None:
         self._host = host
@@ -48,8 +49,15 @@ class Metrics:
         syncs = self._syncs
         yield labelled("quorate_journal_segments", "Files of the journal", "gauge", [({}, self._host.journal.segments)])
         yield labelled("quorate_journal_syncs", "Syncs of the journal's disk", "counter", [({}, syncs.count)])
-        yield labelled("quorate_journal_sync_seconds", "Time they took", "counter", [({}, syncs.total_ms / 1000)])
-        yield labelled("quorate_journal_sync_max_seconds", "The slowest so far", "gauge", [({}, syncs.max_ms / 1000)])
+        yield labelled(
+            "quorate_journal_sync_seconds",
+            "Total duration of the journal's syncs",
+            "counter",
+            [({}, syncs.total_ms / 1000)],
+        )
+        yield labelled(
+            "quorate_journal_sync_max_seconds", "Duration of the slowest sync", "gauge", [({}, syncs.max_ms / 1000)]
+        )
 
     def _groups(self) -> Iterator[Family]:
         groups = self._host.groups
@@ -63,14 +71,16 @@ class Metrics:
             "leading", "1 if this member leads the group", ((of, group.leading) for of, group in groups.items())
         )
         yield family(
-            "leader", "Who leads, 0 if nobody is known to", ((of, group.leader) for of, group in groups.items())
+            "leader", "Member id of the leader, 0 if unknown", ((of, group.leader) for of, group in groups.items())
         )
         logs = {of: group.peer.acceptor.log for of, group in groups.items()}
         yield family("members", "Members of the group", ((of, len(log.sids)) for of, log in logs.items()))
         yield family("last_index", "Last index in the log", ((of, log.last) for of, log in logs.items()))
         yield family("decided_index", "Last index known to be chosen", ((of, log.decided) for of, log in logs.items()))
         yield family("applied_index", "Last index applied", ((of, group.applied) for of, group in groups.items()))
-        yield family("first_index", "Entries up to this one are in a snapshot alone", ((of, log.base) for of, log in logs.items()))  # fmt: skip
+        yield family(
+            "first_index", "Last index that is only in a snapshot", ((of, log.base) for of, log in logs.items())
+        )
 
     def _store(self, services: Iterable[KvService]) -> Iterator[Family]:
         machines = {str(service.replica.group): service.machine for service in services}
@@ -79,17 +89,25 @@ class Metrics:
             return labelled(f"quorate_kv_{name}", text, "gauge", [({"group": of}, value) for of, value in values])
 
         yield family("revision", "Revision of the store", ((of, m.store.revision) for of, m in machines.items()))
-        yield family("compacted_revision", "Older revisions are gone", ((of, m.store.compacted) for of, m in machines.items()))  # fmt: skip
-        yield family("keys", "Keys", ((of, len(m.store.current)) for of, m in machines.items()))
         yield family(
-            "leases", "Leases, Consul's sessions among them", ((of, len(m.leases)) for of, m in machines.items())
+            "compacted_revision", "Oldest readable revision", ((of, m.store.compacted) for of, m in machines.items())
         )
+        yield family("keys", "Keys", ((of, len(m.store.current)) for of, m in machines.items()))
+        yield family("leases", "Leases, including Consul sessions", ((of, len(m.leases)) for of, m in machines.items()))
         yield family("sessions", "Sessions of clients", ((of, len(m.sessions)) for of, m in machines.items()))
-        yield family("intents", "Prepared for transactions over shards", ((of, len(m.locks.intents)) for of, m in machines.items()))  # fmt: skip
-        yield family("outcomes", "Outcomes of such transactions that are kept", ((of, len(m.outcomes.of)) for of, m in machines.items()))  # fmt: skip
+        yield family(
+            "intents",
+            "Prepared intents of cross-shard transactions",
+            ((of, len(m.locks.intents)) for of, m in machines.items()),
+        )
+        yield family(
+            "outcomes",
+            "Stored outcomes of cross-shard transactions",
+            ((of, len(m.outcomes.of)) for of, m in machines.items()),
+        )
         watches = [({"group": str(service.replica.group)}, len(service.watches)) for service in services]
         yield labelled("quorate_kv_watches", "Watches on this member", "gauge", watches)
         proposed = [({"group": str(service.replica.group)}, service.proposed_commands) for service in services]
         yield labelled("quorate_kv_commands", "Commands this member proposed as leader", "counter", proposed)
         batches = [({"group": str(service.replica.group)}, service.proposed_batches) for service in services]
-        yield labelled("quorate_kv_batches", "Batches they made", "counter", batches)
+        yield labelled("quorate_kv_batches", "Batches this member proposed as leader", "counter", batches)

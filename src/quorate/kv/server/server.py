@@ -1,4 +1,4 @@
-"""Handles the requests of clients to a member, and finds the shard of a key."""
+"""Handles client requests (``kv.protocol.wire``), and routes each to the shard of its keys."""
 
 import json
 from bisect import bisect_right
@@ -24,25 +24,25 @@ from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
 _OLD_PROTOCOL = (
-    b"a transaction over shards is about to change what was asked for, which version 1 of the protocol cannot be told: "
+    b"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report:"
     b"try again, or use a newer client"
 )
-_DECISIONS = (
-    b"keys that begin with quorate/txn/ hold the decisions of transactions: they are not for clients to read or change"
-)
+_DECISIONS = b"keys that begin with quorate/txn/ hold the decisions of transactions: clients cannot read or change them"
 _COORDINATORS = (
     b"this is for coordinators of transactions, and this connection has not proved that it is one: "
     b"give the coordinator the cluster's key (docs/kv.md, decisions of transactions)"
 )
 Settle = Callable[[Sequence[tuple[KvService, Intent]], Callable[[object], None]], None]
-"""Finishes intents that are decided. Tells True if there was one, False if not, anything else if that cannot be learned now."""
+"""Finishes the decided intents. The callback gets True if there was one, False if not, and any other value on
+failure.
+"""
 LIST_BYTES = 4 << 20
 LIST_ITEMS = 50_000
-"""A LIST is ended early beyond so many bytes or items, as if by its limit."""
+"""A LIST response ends early at this many bytes or items, as if it had reached its limit."""
 
 
 class Shards:
-    """The services of a member by their keys."""
+    """A member's shard services, by key range and by group."""
 
     def __init__(self, services: Sequence[KvService]) -> None:
         self.services = sorted(services, key=lambda service: service.start)
@@ -56,7 +56,7 @@ class Shards:
         return self._groups.get(group)
 
     def of_keys(self, keys: Sequence[bytes], ranges: Sequence[Range] = ()) -> KvService | None:
-        """The one that has all of them, whole ranges among them; None if no single one has."""
+        """Return the shard that has all the keys and the whole of all the ranges, or None if there is none."""
         found = self.of_key(keys[0] if keys else ranges[0][0])
         if len(self.services) > 1:
             if any(self.of_key(key) is not found for key in keys):
@@ -68,7 +68,15 @@ class Shards:
 
 
 class KvServer(Connections):
-    """``describe()`` gives what HELLO tells of the members. ``accept`` makes a handler for each connection. ``keys``: the cluster's, from ``key_file``."""
+    """The client port of a member. ``accept`` creates the handler of a connection.
+
+    Args:
+        env: The environment.
+        describe: Returns the description of the members for the response to HELLO.
+        backlog: The queue in which large responses are built.
+        keys: Returns the cluster's keys.
+        key_file: The path of the file that has these keys.
+    """
 
     settle: Settle
 
@@ -119,7 +127,7 @@ class KvServer(Connections):
 
 
 class RequestHandler(ClientConnection):
-    """Those of one client."""
+    """Handles the requests of one client."""
 
     __slots__ = ("_challenge", "_is_coordinator", "_server", "_turns", "_version", "_watches")
 
@@ -128,11 +136,11 @@ class RequestHandler(ClientConnection):
         self._server = server
         self._version = wire.VERSIONS[0]
         self._is_coordinator = not any(server.keys())
-        """It may decide transactions."""
+        """True if the client may access transaction decisions."""
         self._challenge = b""
         self._watches: dict[int, tuple[KvService, Watch]] = {}
         self._turns: dict[int, object] = {}
-        """By the id of the request for the turn: the turn's owner, as ``Turns`` knows it."""
+        """The owner objects in the ``FairQueue``, by the id of their TURN request."""
 
     def closed(self, reason: str) -> None:
         super().closed(reason)
@@ -150,7 +158,7 @@ class RequestHandler(ClientConnection):
             if self._paused:
                 break
             if watch.behind:
-                # the next time another one is the first
+                # Rotate the watches, so that another one goes first next time.
                 self._watches[id_] = self._watches.pop(id_)
                 service.resume_watch(watch)
 
@@ -180,7 +188,7 @@ class RequestHandler(ClientConnection):
                 return
 
     def _decision(self, id_: int, body: bytes) -> None:
-        """Of a coordinator or a member."""
+        """Handle DECISION, which only coordinators and members may send."""
         if not self._is_coordinator:
             self.respond(id_, wire.REFUSED, _COORDINATORS)
             return
@@ -209,7 +217,7 @@ class RequestHandler(ClientConnection):
             self._submit(id_, self._server.shards.of_key(key), turn, [key], command, read)
 
     def _write_checked(self, id_: int, group: int, turn: int, command: bytes, decides: bool) -> None:
-        """A command of any kind."""
+        """Validate and submit a command that is not on the fast path."""
         kind, keys, ranges = validation.check(command)
         if not decides and (ranges or keys) and validation.concerns_decisions(command, kind, keys, ranges):
             self.respond(id_, wire.REFUSED, _DECISIONS)
@@ -219,14 +227,14 @@ class RequestHandler(ClientConnection):
             return
         shards = self._server.shards
         service = shards.of_group(group) if group else None
-        # a member has a range deleted in one shard after the other
+        # A member deletes a range shard by shard, and names the group itself.
         if kind in (COMMIT, SEQUENCE, PREPARE) and (keys or (ranges and not (decides and group))):
             service = shards.of_keys(keys, ranges)
             if service is None:
                 self.respond(
                     id_,
                     wire.REFUSED,
-                    b"the keys are in several shards, and a commit is of one: use a transaction (quorate.transactions)",
+                    b"the keys are in several shards, but a commit covers only one: use a transaction (quorate.transactions)",
                 )
                 return
         if service is None:
@@ -237,7 +245,7 @@ class RequestHandler(ClientConnection):
     def _submit(
         self, id_: int, service: KvService, turn: int, keys: Sequence[bytes], command: bytes, read: Command
     ) -> None:
-        """``read``: the same command, as it was read."""
+        """Submit a command to the shard's leader. ``read`` is the decoded form of ``command``."""
         if not service.replica.leading:
             self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
             return
@@ -309,7 +317,9 @@ class RequestHandler(ClientConnection):
         service.read(ready, staleness)
 
     def _read(self, id_: int, service: KvService, send_response: Callable[[], None], staleness: int = 0) -> None:
-        """Have ``send_response``, which may be large, called when the member may read, and the client takes what it was sent."""
+        """Call ``send_response`` when the shard is fresh enough and the client is reading. The response may be
+        large.
+        """
 
         def guarded() -> None:
             try:
@@ -320,7 +330,7 @@ class RequestHandler(ClientConnection):
         service.read(lambda fresh: self._hold(guarded) if fresh else self.respond(id_, wire.UNAVAILABLE), staleness)
 
     def _respond_get(self, id_: int, head: bytes, item: StoredItem | None, intents: Sequence[Intent]) -> None:
-        """Where something is prepared in the shard."""
+        """Respond to GET in a shard that has intents."""
         marks = wire.PREPARING
         pieces: list[bytes] = []
         if self._version < 2:
@@ -337,7 +347,7 @@ class RequestHandler(ClientConnection):
         self._respond_pieces(id_, wire.DONE, (head, bytes((marks,)), *pieces))
 
     def _readable(self, id_: int, service: KvService, revision: int) -> bool:
-        """Whether there is such a revision; if not it is answered."""
+        """Return True if the revision is readable. Otherwise respond with the error."""
         store = service.machine.store
         if revision < store.compacted:
             self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
@@ -380,10 +390,10 @@ class RequestHandler(ClientConnection):
 
     def _hello(self, id_: int, body: bytes) -> None:
         if len(body) != 4 or body[:3] != wire.MAGIC:
-            raise RemoteProtocolError(f"no client of this store: it greets with {body[:8]!r}")
+            raise RemoteProtocolError(f"not a client of this store: its HELLO begins with {body[:8]!r}")
         if body[3] not in wire.VERSIONS:
             spoken = ", ".join(str(version) for version in wire.VERSIONS)
-            self.respond(id_, wire.REFUSED, f"version {body[3]} is not spoken here, expected one of {spoken}".encode())
+            self.respond(id_, wire.REFUSED, f"version {body[3]} is not supported, expected one of {spoken}".encode())
             return
         self._version = body[3]
         shards = [
@@ -401,7 +411,7 @@ class RequestHandler(ClientConnection):
     def _prove(self, id_: int, body: bytes) -> None:
         if not self._is_coordinator:
             if not self._challenge or not coordinator_auth.is_proof(body, self._server.keys(), self._challenge):
-                self.respond(id_, wire.REFUSED, b"this is not the proof of a coordinator that has this cluster's key")
+                self.respond(id_, wire.REFUSED, b"the proof does not match this cluster's key")
                 return
             self._is_coordinator = True
         self.respond(id_, wire.DONE)
@@ -431,7 +441,7 @@ class RequestHandler(ClientConnection):
         end: bytes,
         hidden: bool = False,
     ) -> None:
-        """``hidden``: the range has decisions in it, which are not shown."""
+        """Respond to LIST. ``hidden`` means that the range contains decision records, which are skipped."""
         store = service.machine.store
         stop = end
         if service.end and (not end or service.end < end):
@@ -443,7 +453,7 @@ class RequestHandler(ClientConnection):
             stop = commands.RESERVED
         found, following = store.range(start, stop, revision or store.revision, min(limit or LIST_ITEMS, LIST_ITEMS))
         if not following and stop != end:
-            # the next shard has it, or it is behind the decisions
+            # The listing continues in the next shard, or after the decision records.
             following = behind if hidden and stop == commands.RESERVED else stop
             if end and following >= end:
                 following = b""
@@ -523,7 +533,7 @@ class RequestHandler(ClientConnection):
         self._read(id_, service, send_response)
 
     def _of_group(self, id_: int, group: int) -> KvService | None:
-        """The shard of this group. If there is none, the request is refused."""
+        """Return the shard of this group. If there is none, reject the request and return None."""
         service = self._server.shards.of_group(group)
         if service is None:
             self.respond(id_, wire.REFUSED, f"there is no group {group}".encode())
@@ -541,12 +551,12 @@ class RequestHandler(ClientConnection):
             self.respond(
                 id_,
                 wire.REFUSED,
-                f"a connection has at most {WATCHES_MAX} watches, each with an id of its own".encode(),
+                f"a connection has at most {WATCHES_MAX} watches, each with a distinct id".encode(),
             )
             return
         store = service.machine.store
         if after > store.revision:
-            # this member lags behind the one that told of that revision
+            # This member lags behind the one from which the client got that revision.
             self.respond(id_, wire.UNAVAILABLE)
             return
 
@@ -602,7 +612,7 @@ class RequestHandler(ClientConnection):
         elif not service.leading:
             self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
         elif id_ in self._turns or len(self._turns) >= IN_FLIGHT_MAX:
-            self.respond(id_, wire.REFUSED, b"a connection's turns have ids of their own")
+            self.respond(id_, wire.REFUSED, b"a connection's turns must have distinct ids, and their number is limited")
         else:
             owner = self._turns[id_] = object()
             if service.turns.enqueue(self._server.env.now(), owner, keys, lambda: self.respond(id_, wire.DONE)):

@@ -1,8 +1,10 @@
-"""One shard on one member: its state machine and its waiting clients. Implements consensus.replicated.StateMachine.
+"""One shard on one member: its state machine and its waiting clients.
 
-Writes that come in one batch of events are proposed as one entry; their answers leave when that entry is applied. The
-reads of a batch share one question to the group for an index. Only the leader takes writes; any member answers reads
-and watches.
+It implements ``consensus.state_machine.StateMachine``.
+
+Writes that arrive in one batch of events are proposed as one log entry, and their responses are sent when that entry is
+applied. The reads of a batch share one read-index request to the group. Only the leader accepts writes. Any member
+serves reads and watches.
 """
 
 import logging
@@ -25,23 +27,23 @@ from quorate.kv.store.state_machine import KvStateMachine
 log = logging.getLogger(__name__)
 
 PAYLOAD_BYTES: Final = 1 << 20
-"""Commands of a batch beyond so many bytes go into another entry."""
+"""The size at which a batch is proposed. Further commands go into the next entry."""
 IN_FLIGHT_BYTES_MAX: Final = 64 << 20
-"""Bytes of commands that were proposed and are not applied; more are refused until then."""
+"""The limit on the bytes of commands that are proposed but not applied. Above it, writes are rejected."""
 
 _PARSED_MAX = 16
-"""So many entries are kept as they were read when they came, until they are applied. Of more, the oldest are read again."""
+"""The number of entries whose decoded commands are cached until they are applied. Older ones are decoded again."""
 
 WriteCallback = Callable[[bytes | None], None]
-"""Called with a write's result; with None if this member stopped leading, so that it may be done or not."""
+"""Called with a write's result, or with None if this member lost the leadership and the outcome is unknown."""
 
 
 ReadCallback = Callable[[bool], None]
-"""A caller that waits for a read: called with True if it can be answered now, with False if no member leads."""
+"""Called with True when a read can be served, or with False if there is no leader."""
 
 
 class _Batch:
-    """An entry that was proposed, and the callers that wait for its commands, in their order."""
+    """A proposed entry, and the callbacks of its commands, in order."""
 
     __slots__ = ("callbacks", "payload")
 
@@ -51,7 +53,7 @@ class _Batch:
 
 
 class KvService:
-    """``start`` and ``end`` bound the shard's keys; an end of b"" is none. ``history``: revisions kept for the past, 0 for all."""
+    """The service of one shard."""
 
     def __init__(
         self,
@@ -62,7 +64,16 @@ class KvService:
         history: int,
         flushed: Callable[[], None],
     ) -> None:
-        """``flushed`` is called when the answers of a batch are made."""
+        """Create the service.
+
+        Args:
+            env: The environment.
+            replica: The shard's replicated log.
+            start: The first key of the shard.
+            end: The exclusive end of the shard, or empty if it is unbounded.
+            history: The number of revisions that compaction keeps, or 0 to keep all.
+            flushed: Called when the responses of a batch are ready.
+        """
         self.env = env
         self.replica = replica
         self.start = start
@@ -72,36 +83,36 @@ class KvService:
         self.watches = Watches()
         self.turns = FairQueue()
         self.lease_waiters: dict[object, Callable[[], None]] = {}
-        """Called after each change of leases."""
+        """Callbacks that are called after each change of the leases."""
         self.leader = 0
         self._leaderless_since = env.now()
         self.proposed_commands = 0
-        """As leader, so far; and the batches they made."""
+        """The number of commands that this member has proposed. The next field counts their batches."""
         self.proposed_batches = 0
         self._history = history
         self._flushed = flushed
         self._gathered: list[bytes] = []
         self._commands: list[Command] = []
-        """The same, as they were read."""
+        """The decoded form of ``_gathered``."""
         self._callbacks: list[WriteCallback] = []
         self._gathered_bytes = 0
         self._batching = Batching()
         self._holding: Timer | None = None
         self._holding_until = 0
         self._in_flight = 0
-        """Commands that were proposed and are not applied; and their bytes."""
+        """The number of commands that are proposed but not applied. The next field counts their bytes."""
         self._in_flight_bytes = 0
         self._batches: deque[_Batch] = deque()
         self._parsed: deque[tuple[bytes, list[Command]]] = deque(maxlen=_PARSED_MAX)
         self._reads: dict[int, list[ReadCallback]] = {}
-        """By their staleness."""
+        """The reads of the current batch, by staleness."""
         self._scheduled = False
         self._timer: Timer | None = None
         self._timer_at = -1
         self._compacting = 0
-        """The revision that a compaction was proposed for."""
+        """The revision of the last proposed compaction."""
 
-    # ---- writes
+    # ---- Writes
 
     @property
     def leading(self) -> bool:
@@ -109,16 +120,16 @@ class KvService:
 
     @property
     def leaderless_ms(self) -> int:
-        """For how long this member has known of no leader, so that it may lack what was written since; 0 if it knows of one."""
+        """The time for which this member has known no leader, and may have missed writes. 0 if it knows one."""
         return 0 if self.leader else max((self.env.now() - self._leaderless_since) // MILLISECOND, 1)
 
     @property
     def busy(self) -> bool:
-        """Too much is under way: a write should be refused for now."""
+        """True if too many bytes are in flight, so that writes should be rejected for now."""
         return self._in_flight_bytes > IN_FLIGHT_BYTES_MAX
 
     def submit(self, command: bytes, callback: WriteCallback, read: Command | None = None) -> None:
-        """A command that was checked, on the leader. ``read``: the same, if it was read."""
+        """Submit a validated command on the leader. ``read`` is its decoded form, if the caller has it."""
         self._gathered.append(command)
         self._commands.append(read or commands.batch_of(command)[0])
         self._callbacks.append(callback)
@@ -132,8 +143,10 @@ class KvService:
     def submit_in_turn(
         self, owner: object, conditional: bool, keys: Sequence[bytes], command: bytes, callback: WriteCallback
     ) -> None:
-        """Submit a command, but after the turn of another client if the command is conditional and touches that
-        turn's keys. It ends the owner's own turn."""
+        """Submit a command, respecting the fair queue.
+
+        A conditional command waits for another client's turn on its keys, or ends the owner's own turn.
+        """
         turns = self.turns
         if not turns:
             self.submit(command, callback)
@@ -143,7 +156,7 @@ class KvService:
 
             def on_applied(result: bytes | None) -> None:
                 callback(result)
-                # not before it is applied: whoever is next shall read what it wrote
+                # End the turn only after the write is applied, so that the next client reads it.
                 turns.end(self.env.now(), turn)
 
             self.submit(command, on_applied)
@@ -205,19 +218,20 @@ class KvService:
         self._in_flight_bytes += len(payload)
         self.replica.propose(payload)
 
-    # ---- reads
+    # ---- Reads
 
     def read(self, callback: ReadCallback, staleness: int = 0) -> None:
-        """``callback`` is called once, when a read of the machine is as fresh as asked for."""
+        """Call ``callback`` once, when the state machine is at most ``staleness`` nanoseconds out of date."""
         self._reads.setdefault(staleness, []).append(callback)
         if not self._scheduled:
             self._scheduled = True
             self.env.call_soon(self._gather)
 
     def keep_alive(self, ids: Sequence[int], callback: Callable[[list[int] | None], None]) -> None:
-        """Give leases and sessions their whole time again. ``callback`` gets the ids of those that are gone, or None if this member does not lead.
+        """Renew leases and sessions.
 
-        A majority confirms first that it leads: one that slept would renew what the next leader has ended.
+        ``callback`` gets the ids of those that no longer exist, or None if this member is not the leader. A majority
+        first confirms the leadership, because a deposed leader could otherwise renew what its successor has expired.
         """
 
         def ready(fresh: bool) -> None:
@@ -227,14 +241,14 @@ class KvService:
 
         self.read(ready)
 
-    # ---- consensus.replicated.StateMachine
+    # ---- consensus.state_machine.StateMachine
 
     def check(self, payload: bytes) -> None:
         self._parsed.append((payload, validation.check_batch(payload)))
 
     def _commands_of(self, payload: bytes) -> list[Command]:
         while self._parsed:
-            # what came before it, and is not applied, was replaced
+            # Earlier entries that were never applied have been overwritten in the log.
             found, read = self._parsed.popleft()
             if found is payload:
                 return read
@@ -253,12 +267,12 @@ class KvService:
                 try:
                     callback(result)
                 except Exception:
-                    # it is applied, here as on every member: only telling of it failed
-                    log.exception("a write is done, but its result could not be told")
+                    # The write is applied on every member. Only the response failed.
+                    log.exception("a write was applied, but its result could not be sent")
             if not batches:
                 self._propose_or_hold()
         if store.compacted > before:
-            # one entry has made changes and compacted them, so no watch can be told of them
+            # One entry made changes and also compacted them, so no watch can receive them.
             for watch in self.watches.clear():
                 watch.ended(store.compacted)
         elif store.revision != before and len(self.watches):
@@ -323,17 +337,17 @@ class KvService:
         self._notify_lease_waiters()
         self._flushed()
 
-    # ---- watches
+    # ---- Watches
 
     def watch(self, watch: Watch) -> None:
         self.watches.add(self.machine.store, watch)
 
     def resume_watch(self, watch: Watch) -> None:
-        """Its connection takes more."""
+        """Let a watch catch up, because its client is reading again."""
         if watch.behind:
             self.watches.catch_up(self.machine.store, watch)
 
-    # ---- what only a leader does
+    # ---- Leader tasks
 
     def _run_leader_tasks(self) -> None:
         now = self.env.now()
@@ -352,12 +366,12 @@ class KvService:
         self.schedule_timer()
 
     def age(self, duration: int) -> None:
-        """Let time pass for leases, sessions and lock delays."""
+        """Advance the time of leases, sessions and lock delays by ``duration`` nanoseconds."""
         self.expiry.age(duration)
         self.schedule_timer()
 
     def schedule_timer(self) -> None:
-        """One timer for the earliest end of a lease, session, delay or turn."""
+        """Set the one timer to the earliest end of a lease, session, lock delay or turn."""
         deadline = min((at for at in (self.expiry.deadline(), self.turns.deadline()) if at >= 0), default=-1)
         if deadline < 0 or (self._timer is not None and self._timer_at <= deadline):
             return
@@ -380,7 +394,7 @@ class KvService:
 
 
 class _Reads:
-    """The key of reads that wait together."""
+    """The key of a group of reads that share one read-index request."""
 
     __slots__ = ("callbacks",)
 
@@ -389,7 +403,7 @@ class _Reads:
 
 
 def _notify_readers(callbacks: Sequence[ReadCallback], fresh: bool) -> None:
-    """A read that fails ends by itself: the other reads and this member go on."""
+    """Call each callback. An exception fails only that read."""
     for callback in callbacks:
         try:
             callback(fresh)
@@ -398,4 +412,4 @@ def _notify_readers(callbacks: Sequence[ReadCallback], fresh: bool) -> None:
 
 
 def _ignore_result(result: bytes | None) -> None:
-    """The answer to commands that a leader proposes by itself: no client waits for it."""
+    """Ignore the result of a command that the leader proposed itself."""

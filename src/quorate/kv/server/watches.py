@@ -1,8 +1,8 @@
-"""The watches of one shard: which client gets which changes, and how far each has come.
+"""The watches of one shard, and the revision that each has reached.
 
-A watch gets every change of its range after a revision, once and in order: first the changes that the store has kept,
-then each new one as it is applied. If the client reads too slowly, its watch falls behind and later catches up from the
-store. If changes that it lacks were compacted meanwhile, the client is told so and the watch ends.
+A watch gets every change of its range after a revision, once and in order: first the changes in the store's history,
+and then each new one as it is applied. If the client reads too slowly, its watch falls behind and later catches up from
+the history. If changes that it has missed are compacted in the meantime, the client is notified and the watch ends.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -12,33 +12,40 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.store.mvcc import MvccStore
 
 PROGRESS = 1000
-"""A watch without changes is told of every so manieth revision, so that it can go on from there after a reconnect."""
+"""An idle watch gets a progress notification after this many revisions, to resume from after a reconnect."""
 CATCH_UP_ITEMS = 1000
 CATCH_UP_BYTES = 1 << 20
-"""Changes that a watch catches up with are told in pieces of about so many items or bytes."""
+"""A watch catches up in chunks of about this many items or bytes."""
 
 Deliver = Callable[[int, Sequence[StoredItem]], bool]
-"""(revision, changes): whether they were taken; if not, the watch is behind until its client takes more."""
+"""Called with a revision and its changes. Returns False if the client is not reading; the watch then falls behind."""
 
 
 class Watch:
+    """A watch on the half-open range from ``start`` to ``end``."""
+
     __slots__ = ("after", "behind", "deliver", "end", "ended", "start")
 
     def __init__(self, start: bytes, end: bytes, after: int, deliver: Deliver, ended: Callable[[int], None]) -> None:
-        """``after``: the revision up to which all was told. ``ended(compacted)`` is called if that is not kept any more."""
+        """Create a watch that has received all changes up to the revision ``after``.
+
+        ``ended`` is called with the compacted revision if the next changes are no longer available.
+        """
         self.start = start
         self.end = end
         self.after = after
         self.deliver = deliver
         self.ended = ended
         self.behind = True
-        """The watch has not caught up: new changes do not go to it directly."""
+        """True while the watch has not caught up. New changes are then not delivered to it directly."""
 
 
 class Watches:
+    """The watches of a shard."""
+
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[Watch, None]] = {}
-        """Those of a single key."""
+        """The watches on single keys, by key."""
         self._ranges: dict[Watch, None] = {}
 
     def __len__(self) -> int:
@@ -60,7 +67,7 @@ class Watches:
                 del self._keys[watch.start]
 
     def catch_up(self, store: MvccStore, watch: Watch) -> None:
-        """Deliver the changes that the store has kept, until the client takes no more."""
+        """Deliver changes from the history until the watch has caught up or the client stops reading."""
         while True:
             if watch.after < store.compacted:
                 self.remove(watch)
@@ -84,7 +91,7 @@ class Watches:
                 return
 
     def publish(self, revision: int, changes: Iterable[StoredItem]) -> None:
-        """These were applied, up to ``revision``."""
+        """Deliver newly applied changes, which reach up to ``revision``."""
         matched: dict[Watch, list[StoredItem]] = {}
         ranges = self._ranges
         for item in changes:
@@ -101,7 +108,7 @@ class Watches:
             self._deliver(watch, revision, found)
 
     def progress(self, revision: int) -> None:
-        """Tell those that have not heard for long how far the store is."""
+        """Send a progress notification to the watches that have been idle for ``PROGRESS`` revisions."""
         for watch in [*_flatten(self._keys.values()), *self._ranges]:
             if not watch.behind and revision - watch.after >= PROGRESS:
                 self._deliver(watch, revision, ())
@@ -113,7 +120,7 @@ class Watches:
             watch.behind = True
 
     def clear(self) -> list[Watch]:
-        """All of them, which are none any more."""
+        """Remove all watches and return them."""
         found = [*_flatten(self._keys.values()), *self._ranges]
         self._keys.clear()
         self._ranges.clear()
@@ -121,7 +128,7 @@ class Watches:
 
 
 def _hidden(item: StoredItem) -> bool:
-    """The decisions of transactions are not for clients to see."""
+    """Return True for a decision record, which clients must not see."""
     return item.key.startswith(RESERVED)
 
 

@@ -1,4 +1,4 @@
-"""A shard's state from a backup, made that of a cluster which begins with it."""
+"""Turns a shard's state from a backup into the initial state of a new cluster."""
 
 from typing import Final
 
@@ -7,13 +7,17 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.store.state_machine import KvStateMachine
 
 SKIPPED: Final = 1 << 40
-"""More revisions, versions and leases than a cluster gives out between a backup and its end. JSON has 53 bits for them, so that a store can be restored 8000 times over."""
+"""More revisions, versions and lease ids than a cluster issues between a backup and its end.
+
+JSON numbers have 53 bits, so a store can be restored about 8,000 times.
+"""
 
 
 def renew(machine: KvStateMachine) -> None:
-    """No number that a client saw in the old cluster may come again with another meaning: a version, a revision, a lease, the count of a lock's holders.
+    """Advance all counters, so that no number that a client saw in the old cluster is reused with another meaning.
 
-    Sessions and leases end, as if their clients had been silent, and nothing before the backup can be read (decision 22).
+    This covers versions, revisions, lease ids and lock indexes. Sessions and leases end as if they had expired, and the
+    history before the backup is compacted (decision 22).
     """
     machine.apply(commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body(list(machine.sessions))))
     machine.apply(commands.pack_command(commands.REVOKE_LEASES, commands.numbers_body(list(machine.leases))))

@@ -1,17 +1,17 @@
-"""The intents of a shard (prepared parts of transactions over shards), their locks, and the outcomes of earlier ones.
+"""A shard's intents (the prepared parts of cross-shard transactions), their locks, and the outcomes of earlier ones.
 
-An intent is a commit whose conditions held when it was prepared. Until it is finished, it locks keys in two ways:
+An intent is a commit whose conditions held when it was prepared. Until it is finished, it holds two kinds of locks:
 
-- Shared locks: nothing may change the keys and ranges that it read.
-- Exclusive locks: nothing may depend on the keys that it writes, for they may change at any moment or not at all.
+- Shared locks: no command may change the keys and ranges that it read.
+- Exclusive locks: no command may depend on the keys that it writes, because they may or may not change.
 
-A client that meets a lock learns the intent's id and where its transaction is decided, and can finish the intent itself
-(``kv.protocol.intent_resolver``). So no crashed process can block it. Locks are part of the replicated state. The method is two-phase
-locking with validation at the prepare (Bernstein, Hadzilacos and Goodman, "Concurrency Control and Recovery in Database
-Systems", 1987, chapters 4 and 7).
+A client that runs into a lock gets the intent's id and the key of its decision, and can finish the intent itself
+(``kv.protocol.intent_resolver``). So a crashed process cannot block it. Locks are part of the replicated state. The
+method is two-phase locking with validation at prepare time (Bernstein, Hadzilacos and Goodman, "Concurrency Control and
+Recovery in Database Systems", 1987, chapters 4 and 7).
 
-Outcomes are kept until a TIDY, for two reasons: participants can ask for them, and a prepare that comes after the abort
-is refused (the fence).
+Outcomes are kept until a TIDY, for two reasons: participants can query them, and a prepare that arrives after the abort
+is rejected (fencing).
 """
 
 from bisect import bisect_left
@@ -25,16 +25,16 @@ from quorate.kv.store.mvcc import KeyIndex
 INTENTS_MAX = 10_000
 INTENT_BYTES_MAX = 64 << 20
 LOCKS_MAX = 100_000
-"""Locked keys."""
+"""The maximum number of locked keys."""
 RANGES_MAX = 1_000
-"""Locked ranges: each write looks at all of them."""
+"""The maximum number of locked ranges. Every write scans all of them."""
 OUTCOMES_MAX = 1 << 18
 SPACES_MAX = 1_000
 _MINUTE_MS = 60_000
 
 
 class Intent(Locker):
-    """``body``: of the COMMIT; ``shared``: keys that are read and not written."""
+    """A prepared commit. ``body`` is the encoded COMMIT, and ``shared`` lists the keys that it only reads."""
 
     __slots__ = ("body", "ranges", "shared", "writes")
 
@@ -53,20 +53,22 @@ class Intent(Locker):
 
 
 class Locks:
+    """The lock table of a shard."""
+
     def __init__(self) -> None:
         self.intents: dict[bytes, Intent] = {}
-        """By id. Where there are none nothing is locked."""
+        """The intents, by id. If it is empty, nothing is locked."""
         self._exclusive: dict[bytes, Intent] = {}
         self._shared: dict[bytes, dict[Intent, None]] = {}
         self._ordered_exclusive = KeyIndex()
         self._ordered_shared = KeyIndex()
         self._ranges: dict[Intent, None] = {}
-        """Those that lock ranges."""
+        """The intents that lock ranges."""
         self._range_count = 0
         self._bytes = 0
 
     def fits(self, intent: Intent) -> bool:
-        """Whether there is room for another one like this."""
+        """Return True if the intent can be added within the limits."""
         keys = len(self._exclusive) + len(self._shared) + len(intent.writes) + len(intent.shared)
         return (
             len(self.intents) < INTENTS_MAX
@@ -107,10 +109,10 @@ class Locks:
             del self._ranges[intent]
             self._range_count -= len(intent.ranges)
 
-    # ---- who is in the way
+    # ---- Lock conflicts
 
     def changing(self, start: bytes, end: bytes | None) -> list[Intent]:
-        """Those that may change a key of the range; an end of None means that key alone."""
+        """Return the intents that write a key in the range. An end of None means the single key ``start``."""
         if end is None:
             found = self._exclusive.get(start)
             return [] if found is None else [found]
@@ -118,7 +120,7 @@ class Locks:
         return list(dict.fromkeys(self._exclusive[key] for key in held))
 
     def depending(self, start: bytes, end: bytes | None) -> list[Intent]:
-        """Those that have read a key of the range, or that there is none."""
+        """Return the intents that have read a key in the range, or its absence."""
         if end is None:
             found = list(self._shared.get(start, ()))
             end = start + b"\0"
@@ -131,7 +133,7 @@ class Locks:
         return found
 
     def against(self, commits: Iterable[Parts]) -> list[Intent]:
-        """Those that these commits have to wait for."""
+        """Return the intents that block these commits."""
         found: dict[Intent, None] = {}
         for conditions, writes, reads in commits:
             for condition in conditions:
@@ -151,7 +153,13 @@ def _between(keys: list[bytes], start: bytes, end: bytes) -> list[bytes]:
 
 
 class OutcomeRecord:
-    """``kind``: COMMITTED or ABORTED; ``revision``: that it was committed at, else 0; ``until_ms``: its transaction's deadline."""
+    """The outcome of an intent.
+
+    Attributes:
+        kind: COMMITTED or ABORTED.
+        revision: The commit revision, or 0.
+        until_ms: The transaction's deadline, in milliseconds since the Unix epoch.
+    """
 
     __slots__ = ("kind", "revision", "until_ms")
 
@@ -165,12 +173,14 @@ NOTHING = OutcomeRecord(UNDECIDED, 0, 0)
 
 
 class Outcomes:
+    """The outcomes of finished intents, by id."""
+
     def __init__(self) -> None:
         self.of: dict[bytes, OutcomeRecord] = {}
         self._by_minute: dict[int, dict[bytes, None]] = {}
-        """So that a TIDY looks only at what is old."""
+        """The ids by the minute of their deadline, so that a TIDY visits only old ones."""
         self.tidied: dict[bytes, int] = {}
-        """By prefix: before when all is forgotten."""
+        """By id prefix, the deadline before which outcomes have been deleted."""
 
     @property
     def full(self) -> bool:
@@ -183,11 +193,11 @@ class Outcomes:
         return found
 
     def forgotten(self, id_: bytes, until_ms: int) -> bool:
-        """Whether what became of it may have been known, and is not any more."""
+        """Return True if a TIDY may have deleted this intent's outcome."""
         return any(until_ms < before and id_.startswith(prefix) for prefix, before in self.tidied.items())
 
     def tidy(self, prefix: bytes, before_ms: int) -> int:
-        """How many were forgotten; -1 if too many prefixes are known."""
+        """Delete old outcomes with this prefix. Return their number, or -1 if there are too many prefixes."""
         if prefix not in self.tidied and len(self.tidied) >= SPACES_MAX:
             return -1
         self.tidied[prefix] = max(self.tidied.get(prefix, 0), before_ms)

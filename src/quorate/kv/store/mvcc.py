@@ -1,8 +1,8 @@
-"""The multi-version store of a shard: the item of every key now, and at every revision since the last compaction.
+"""The multi-version store of a shard: every key's current item, and its items since the last compaction.
 
-An item is never modified, only replaced. The replaced item stays in the key's history until a compaction at or after the
-revision of its successor; deletions are kept in the same way. So a reader of an old revision needs no copy and blocks no
-writer: it skips newer items.
+An item is never modified, only replaced. The replaced item stays in the key's history until a compaction at or after
+the revision of its successor. Tombstones are kept in the same way. So a reader of an old revision needs no copy and
+blocks no writer: it skips newer items.
 """
 
 from bisect import bisect_left, insort
@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from quorate.kv.protocol.items import StoredItem
 
 _FEW = 64
-"""So many new keys are put into their places one by one; more are sorted in."""
+"""Up to this many new keys are inserted one by one. More are appended and sorted."""
 
 
 class KeyIndex:
-    """Keys in order. What is added is put into place when the order is asked for."""
+    """A sorted set of keys. New keys are sorted in lazily, when the order is needed."""
 
     __slots__ = ("_keys", "_new")
 
@@ -25,7 +25,7 @@ class KeyIndex:
         self._new: dict[bytes, None] = {}
 
     def add(self, key: bytes) -> None:
-        """A key that is not in it."""
+        """Add a key that is not in the index."""
         self._new[key] = None
 
     def discard(self, key: bytes) -> None:
@@ -38,7 +38,7 @@ class KeyIndex:
             del keys[at]
 
     def ordered(self) -> list[bytes]:
-        """All keys in order. Callers must not change the list, and must copy it to keep it."""
+        """Return all keys in order. Callers must not change the list, and must copy it to keep it."""
         if self._new:
             if len(self._new) <= _FEW:
                 for key in self._new:
@@ -51,7 +51,13 @@ class KeyIndex:
 
 
 class MvccStore:
-    """``revision``: of the last change; ``compacted``: nothing older than this can be read. Ranges are half open; an end of b"" is none."""
+    """The versioned keys of a shard. Ranges are half-open, and an empty end is unbounded.
+
+    Attributes:
+        revision: The revision of the last change.
+        compacted: The oldest revision that can be read.
+        current: The current item of each existing key.
+    """
 
     __slots__ = ("_changes", "_history", "_index", "_pending", "_pinned", "compacted", "current", "revision")
 
@@ -60,19 +66,19 @@ class MvccStore:
         self.compacted = 0
         self.current: dict[bytes, StoredItem] = {}
         self._history: dict[bytes, list[StoredItem]] = {}
-        """Items that were replaced, and deletions, oldest first."""
+        """Each key's replaced items and tombstones, oldest first."""
         self._index = KeyIndex()
         """Every key that is in ``current`` or ``_history``."""
         self._changes: deque[StoredItem] = deque()
-        """Since the compaction, in their order."""
+        """The changes since the last compaction, in order."""
         self._pinned = False
         self._pending = 0
-        """A compaction that waits until no snapshot is being read."""
+        """The revision of a compaction that is deferred while a snapshot is being read."""
 
-    # ---- changes, at ``revision``
+    # ---- Changes
 
     def set(self, item: StoredItem) -> None:
-        """``item`` becomes its key's, or with version 0 its deletion."""
+        """Make ``item`` its key's current item, or delete the key if it is a tombstone."""
         key = item.key
         before = self.current.get(key)
         history = self._history.get(key)
@@ -91,7 +97,7 @@ class MvccStore:
         self._changes.append(item)
 
     def restore(self, item: StoredItem) -> None:
-        """From a snapshot: a key's items come oldest first."""
+        """Add an item from a snapshot. A key's items must arrive oldest first."""
         key = item.key
         before = self.current.pop(key, None)
         if before is not None:
@@ -104,17 +110,17 @@ class MvccStore:
             self._history.setdefault(key, []).append(item)
 
     def restored(self) -> None:
-        """All items came: the changes since the compaction are put in order."""
+        """Rebuild the list of changes after the last call of ``restore``."""
         changes = [item for item in self.current.values() if item.modified > self.compacted]
         for history in self._history.values():
             changes += [item for item in history if item.modified > self.compacted]
         changes.sort(key=lambda item: (item.modified, item.key))
         self._changes = deque(changes)
 
-    # ---- reading
+    # ---- Reads
 
     def at(self, key: bytes, revision: int) -> StoredItem | None:
-        """The key's item as of ``revision``, which is not compacted."""
+        """Return the key's item at ``revision``, which must not be compacted, or None."""
         item = self.current.get(key)
         if item is not None and item.modified <= revision:
             return item
@@ -124,7 +130,7 @@ class MvccStore:
         return None
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """Keys from ``start`` to before ``end`` that are there or were."""
+        """Yield the keys in the range that exist or have a history."""
         keys = self._index.ordered()
         at = bisect_left(keys, start)
         stop = bisect_left(keys, end) if end else len(keys)
@@ -133,7 +139,7 @@ class MvccStore:
             at += 1
 
     def range(self, start: bytes, end: bytes, revision: int, limit: int) -> tuple[list[StoredItem], bytes]:
-        """Up to ``limit`` items (0: all) as of ``revision``, and where to go on, b"" if that was all."""
+        """Return up to ``limit`` items (0: all) at ``revision``, and the next key, which is empty at the end."""
         found: list[StoredItem] = []
         now = revision >= self.revision
         current = self.current
@@ -147,11 +153,11 @@ class MvccStore:
         return found, b""
 
     def changed_after(self, start: bytes, end: bytes, revision: int) -> StoredItem | None:
-        """A key of the range that was changed or deleted after ``revision``, as it was then; None if none was.
+        """Return the latest change or deletion in the range after ``revision``, or None.
 
-        Changes that are compacted do not count.
+        Compacted changes are ignored.
         """
-        # A snapshot under way keeps compacted changes on this member alone. All members must answer alike.
+        # A snapshot in progress keeps compacted changes on this member only. All members must get the same result.
         revision = max(revision, self.compacted)
         for item in reversed(self._changes):
             if item.modified <= revision:
@@ -161,7 +167,7 @@ class MvccStore:
         return None
 
     def changes_after(self, revision: int) -> Iterator[StoredItem]:
-        """Every change after ``revision``, which is not compacted, oldest first; within one revision in the order of the keys."""
+        """Yield the changes after ``revision``, which must not be compacted, ordered by revision and then by key."""
         changes = self._changes
         count = 0
         for item in reversed(changes):
@@ -171,10 +177,10 @@ class MvccStore:
         for at in range(len(changes) - count, len(changes)):
             yield changes[at]
 
-    # ---- compaction
+    # ---- Compaction
 
     def compact(self, revision: int) -> None:
-        """Forget the items that are needed only to read revisions before ``revision``."""
+        """Discard the items that are needed only to read revisions before ``revision``."""
         self.compacted = max(self.compacted, revision)
         if self._pinned:
             self._pending = self.compacted
@@ -199,22 +205,24 @@ class MvccStore:
             if before.modified <= self.compacted:
                 keep = at
         if history[keep].modified <= self.compacted and not history[keep].version:
-            keep += 1  # that it did not exist needs no saying
+            keep += 1  # A leading tombstone is redundant.
         del history[:keep]
         if not history:
             del self._history[key]
             if item is None:
                 self._index.discard(key)
 
-    # ---- snapshots
+    # ---- Snapshots
 
     def readable(self, key: bytes) -> list[StoredItem]:
-        """The key's items that can be read, oldest first."""
+        """Return the key's readable items, oldest first."""
         return self._versions(key, self.revision, self.compacted)
 
     def pinned(self) -> Iterator[StoredItem]:
-        """Every item as of now that can be read, a key's oldest first; the store may change meanwhile, and forgets nothing until the
-        iterator has ended."""
+        """Return an iterator over all items that are readable now, with each key's items oldest first.
+
+        The store may change in the meantime. Compaction is deferred until the iterator ends.
+        """
         self._pinned = True
         return self._pinned_items(list(self._index.ordered()), self.revision, self.compacted)
 
@@ -233,7 +241,7 @@ class MvccStore:
         item = self.current.get(key)
         if item is not None and item.modified <= revision:
             items.append(item)
-        # those that were there for the sake of an older snapshot or compaction do not count
+        # Skip the items that remain only because a compaction was deferred.
         start = 0
         for at, found in enumerate(items):
             if found.modified <= compacted:

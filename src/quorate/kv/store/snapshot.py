@@ -1,15 +1,17 @@
-"""A machine's state as bytes: records ``u8 kind`` and what belongs to it, in pieces that hold whole records.
+"""The snapshot format of a shard.
 
-1  u64 revision, compacted, next_id, lease_revision             the first record, once
-2  u64 id, ttl_ms, u8 behaviour, u32 lock_delay_ms, u64 created, u32 length, meta       a lease
-3  u64 id, ttl_ms, acked                                        a session
-4  u64 seq, u32 length, reply                                   of the session before
-5  u16 length, key, u32 ms                                      a lock that cannot be taken yet
-6  item                                                        a key's oldest first
-7  u64 number of all records before                             the last record
-8  u16 length, u16 length, u64 deadline, u32 length, id, decision key, commit      what is prepared
-9  u16 length, u8 kind, u64 revision, u64 until, id             what became of it
-10 u16 length, u64 before, prefix                               what is forgotten
+A snapshot is a sequence of records, split into pieces of whole records. Each record is ``u8 kind`` and its fields::
+
+    1  counters    u64 revision, compacted, next_id, lease_revision; the first record
+    2  lease       u64 id, ttl_ms, u8 behaviour, u32 lock_delay_ms, u64 created, u32 length, meta
+    3  session     u64 id, ttl_ms, acked
+    4  reply       u64 seq, u32 length, reply; belongs to the preceding session
+    5  lock delay  u16 length, key, u32 ms
+    6  item        an item; each key's items are oldest first
+    7  end         u64 number of preceding records; the last record
+    8  intent      u16 length, u16 length, u64 deadline, u32 length, id, decision key, commit
+    9  outcome     u16 length, u8 kind, u64 revision, u64 until, id
+    10 tidied      u16 length, u64 before, prefix; the outcomes that have been deleted
 """
 
 from collections.abc import Iterator
@@ -24,7 +26,7 @@ from quorate.kv.store.state_machine import KvStateMachine, StoredLease, StoredSe
 
 PIECE_BYTES = 64 << 10
 _NUMBERS_END = (1 << 63) + (1 << 62)
-"""Of revisions, versions and ids: enough is left to count on from there."""
+"""The upper bound of revisions, versions and ids. It leaves enough room to keep counting."""
 _NUMBERS = Struct(">BQQQQ")
 _LEASE = Struct(">BQQBIQI")
 _SESSION = Struct(">BQQQ")
@@ -38,7 +40,7 @@ NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED = rang
 
 
 def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
-    """The state as of this call, whatever is applied while the pieces are read."""
+    """Return the pieces of a snapshot of the current state. Commands may be applied while they are read."""
     store = machine.store
     records = [_NUMBERS.pack(NUMBERS, store.revision, store.compacted, machine.next_id, machine.lease_revision)]
     for lease in machine.leases.values():
@@ -75,7 +77,7 @@ def _pieces(records: list[bytes], items: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class Restorer:
-    """Implements consensus.replicated.Restorer."""
+    """Builds a state machine from a snapshot. Implements ``consensus.state_machine.Restorer``."""
 
     def __init__(self) -> None:
         self.machine = KvStateMachine()
@@ -89,7 +91,7 @@ class Restorer:
         try:
             while at < len(piece):
                 if self._ended:
-                    raise self._bad(at, "something behind its end")
+                    raise self._bad(at, "data after the end record")
                 at = self._record(piece, at)
         except (malformed, RemoteProtocolError, IndexError) as error:
             raise self._bad(at, str(error)) from None
@@ -113,7 +115,7 @@ class Restorer:
         return CorruptionError("a snapshot of the key-value store", self._fed + at, what)
 
     def _record(self, piece: bytes, at: int) -> int:
-        """Take one record; where it ends."""
+        """Restore the record at ``at``, and return its end offset."""
         kind = piece[at]
         machine = self.machine
         if kind == ITEM:
@@ -175,7 +177,7 @@ class Restorer:
             machine.outcomes.tidied[self._take(piece, at, size)] = before
             at += size
         else:
-            raise self._bad(at, f"a record of kind {kind} where none can be")
+            raise self._bad(at, f"an unexpected record of kind {kind}")
         self._count += 1
         return at
 

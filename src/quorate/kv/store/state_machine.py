@@ -1,8 +1,8 @@
-"""The state of one shard: items, leases and sessions.
+"""The state machine of one shard: items, leases, sessions and intents.
 
-Equal commands in equal order make equal states, so this module knows no clock. ``apply`` takes a batch and returns a
-result for each command in it, as bytes. Changes that depend on time are commands too: the end of a lease or a session,
-and the end of the delay before a lost lock can be taken. The leader proposes them when its clock says so (``kv.server.expiry``).
+The same commands in the same order must produce the same state, so this module has no clock. ``apply`` takes a batch
+and returns the encoded result of each command. Changes that depend on time are commands too: the expiry of a lease or a
+session, and the end of a lock delay. The leader proposes them according to its clock (``kv.server.expiry``).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -60,13 +60,13 @@ from quorate.kv.store.intents import NOTHING, Intent, Locks, Outcomes
 from quorate.kv.store.mvcc import MvccStore
 
 CHOSEN_ELSEWHERE: Final = 1 << 63
-"""The store gives lease ids below this number. Ids from here on are random, and come with the request."""
+"""The store assigns lease ids below this number. Larger ids are random, and come with the request."""
 REPLIES_MAX: Final = 4096
-"""Replies kept for one session: more commands than so many are not under way."""
+"""The maximum number of replies that a session keeps, and so of its commands in flight."""
 
 
 class StoredSession:
-    """A client's, for exactly one effect of each command. ``replies`` by seq, for all that may be asked for again."""
+    """A client's session. ``replies`` has the results that the client may still request again, by seq."""
 
     __slots__ = ("acked", "id", "replies", "ttl_ms")
 
@@ -78,7 +78,7 @@ class StoredSession:
 
 
 class StoredLease:
-    """``keys`` were put with it, ``locks`` are held by it. ``meta`` is its owner's."""
+    """A lease. ``keys`` were put with it, ``locks`` are held by it, and ``meta`` is its owner's opaque data."""
 
     __slots__ = ("behaviour", "created", "id", "keys", "lock_delay_ms", "locks", "meta", "ttl_ms")
 
@@ -95,14 +95,14 @@ class StoredLease:
 
 
 class _View:
-    """The store as a commit finds it, and over it what it has changed so far (version 0: deleted)."""
+    """The store with a commit's pending changes on top of it. A change of version 0 is a deletion."""
 
     __slots__ = ("_size", "_store", "changed")
 
     def __init__(self, store: MvccStore) -> None:
         self._store = store
         self._size = 0
-        """Bytes that were read."""
+        """The number of bytes read so far."""
         self.changed: dict[bytes, StoredItem] = {}
 
     def get(self, key: bytes) -> StoredItem | None:
@@ -121,14 +121,16 @@ class _View:
         return found
 
     def read(self, start: bytes, end: bytes | None) -> list[StoredItem]:
-        """A range, or without an end one key."""
+        """Return the items of a range, or of the single key ``start`` if ``end`` is None."""
         if end is not None:
             return self.range(start, end)
         item = self.get(start)
         return [] if item is None else [item]
 
     def read_all(self, reads: Iterable[commands.Read], items: list[list[StoredItem]]) -> bool:
-        """Add what each finds to ``items``; False if all that was read of the view is too large."""
+        """Append the result of each read to ``items``. Return False if the view's reads exceed ``READ_MAX`` in
+        total.
+        """
         for start, end in reads:
             found = self.read(start, end)
             self._size += sum([len(item.key) + len(item.value) + ITEM_SIZE for item in found])
@@ -142,32 +144,36 @@ LEASE: Final = 0
 SESSION: Final = 1
 DELAY: Final = 2
 Timed = tuple[int, int | bytes]
-"""Something that lasts for a time: its kind, and its id or key."""
+"""An entry that can expire: its kind, and its id or key."""
 ENDED: Final = -1
 
 
 def _ignore_timer(item: Timed, ms: int) -> None:
-    """Who does not lead need not know."""
+    """Ignore a timer change. This is the default until an ``ExpiryTracker`` is attached."""
 
 
 class KvStateMachine:
+    """The replicated state of one shard."""
+
     def __init__(self) -> None:
         self.store = MvccStore()
         self.sessions: dict[int, StoredSession] = {}
         self.leases: dict[int, StoredLease] = {}
         self.delays: dict[bytes, int] = {}
-        """Keys whose lock was lost with its lease, and for how many milliseconds no client can take the lock."""
+        """The keys whose lock ended with its lease, and the milliseconds for which no client can acquire it."""
         self.locks = Locks()
-        """What is prepared for transactions over shards."""
+        """The intents of cross-shard transactions, and their locks."""
         self.outcomes = Outcomes()
         self.next_id = 1
-        """Of sessions and leases alike."""
+        """The next id of a session or lease."""
         self.lease_revision = 0
-        """Of the last change of leases; watched by those who list them."""
+        """The revision of the last change of the leases, for clients that watch the list of leases."""
         self.timed: Callable[[Timed, int], None] = _ignore_timer
-        """Told of each lease, session and delay that begins, with its milliseconds (0: it lasts until it is ended), and of each that ends, with ENDED."""
+        """Called when a lease, session or lock delay starts, with its milliseconds (0: no expiry), or ends, with
+        ENDED.
+        """
 
-    # ---- batches
+    # ---- Batches
 
     def apply(self, payload: bytes) -> list[bytes]:
         return self.apply_batch(commands.batch_of(payload))
@@ -186,7 +192,7 @@ class KvStateMachine:
         replies = session.replies
         if acked > session.acked:
             session.acked = acked
-            # they are in the order they came in, which is nearly that of their numbers
+            # The replies are in arrival order, which is nearly the order of their sequence numbers.
             while replies and (first := next(iter(replies))) < acked:
                 del replies[first]
         if seq < session.acked:
@@ -234,7 +240,7 @@ class KvStateMachine:
                 if self.delays.pop(key, None) is not None:
                     self.timed((DELAY, key), ENDED)
             return pack_done(store.revision, [0])
-        assert kind == COMPACT, f"a command of kind {kind}, which nobody checked"
+        assert kind == COMPACT, f"a command of kind {kind}, which was not validated"
         (revision,) = commands.numbers_of(body)
         if revision > store.revision:
             return pack_error(NO_SUCH_REVISION, store.revision)
@@ -246,7 +252,7 @@ class KvStateMachine:
         self.next_id += 1
         return id_
 
-    # ---- commits
+    # ---- Commits
 
     def _commit(self, commit: Parts) -> bytes:
         store = self.store
@@ -267,7 +273,7 @@ class KvStateMachine:
         return pack_done(store.revision, numbers, items)
 
     def _conflicts(self, conditions: list[Condition], writes: list[Write], view: "_View") -> list[KeyConflict]:
-        """What keeps a commit from being done."""
+        """Return the conditions and lock operations of a commit that fail."""
         conflicts: list[KeyConflict] = []
         for part, condition in enumerate(conditions):
             found = self._conflict(part, condition, view)
@@ -277,14 +283,14 @@ class KvStateMachine:
             if write.kind in (ACQUIRE, RELEASE):
                 item = view.get(write.key)
                 holder = item.holder if item is not None else 0
-                # who releases need not be there any more: then it does not hold the lock
+                # A release does not require the lease to exist. If it is gone, it does not hold the lock.
                 fits = holder == write.lease if write.kind == RELEASE else self._free(write, holder)
                 if not fits:
                     conflicts.append(_conflicting(part, write.key, item))
         return conflicts
 
     def _without_lease(self, writes: list[Write]) -> Write | None:
-        """The first that names a lease that there is not."""
+        """Return the first write that names a lease that does not exist, or None."""
         for write in writes:
             kind, lease = write.kind, write.lease
             if (kind == ACQUIRE or (kind == PUT and lease)) and lease not in self.leases:
@@ -292,7 +298,7 @@ class KvStateMachine:
         return None
 
     def _sequence(self, body: bytes) -> bytes:
-        """Commits one after another. What one of them lacks is told, and the rest looked at all the same, as if that one were not there."""
+        """Apply a SEQUENCE. A commit that fails is reported and skipped, and the later ones are still checked."""
         store = self.store
         commits = commands.sequence_of(body)
         if self.locks.intents and (blocking := self.locks.against(map(commands.commit_of, commits))):
@@ -318,14 +324,14 @@ class KvStateMachine:
         return pack_done(store.revision, numbers, items)
 
     def read_sequence(self, body: bytes) -> bytes:
-        """The result of a SEQUENCE without writes. It changes nothing, so it need not come from the log."""
+        """Return the result of a SEQUENCE without writes. It changes nothing, so it need not come from the log."""
         assert not any(commands.commit_of(commit)[1] for commit in commands.sequence_of(body)), (
             "a write outside the log"
         )
         return self._sequence(body)
 
     def _commit_one(self, put: Put) -> bytes:
-        """The same for what most commits are."""
+        """Apply a commit of a single put. This is the fast path of ``_commit``."""
         store = self.store
         key, value, flags, options, condition, number = put
         item = store.current.get(key)
@@ -348,10 +354,10 @@ class KvStateMachine:
         store.set(item)
         return pack_done_one(revision, item.version)
 
-    # ---- transactions over shards
+    # ---- Cross-shard transactions
 
     def _prepare(self, body: bytes) -> bytes:
-        """Keep an intent, or commit at once. If the same request comes again, it gets the same answer."""
+        """Store an intent, or commit in one phase. A repeated request gets the same result."""
         store, locks, outcomes = self.store, self.locks, self.outcomes
         id_, decision, deadline_ms, at_once, commit = commands.prepare_of(body)
         outcome = outcomes.of.get(id_)
@@ -365,7 +371,7 @@ class KvStateMachine:
                 return pack_error(commands.OTHER_INTENT, store.revision)
             return pack_done(store.revision, [commands.PREPARED, 0])
         intent = Intent(id_, decision, deadline_ms, commit)
-        # each of those that are prepared will have an outcome
+        # Every prepared intent will need room for an outcome.
         if len(outcomes.of) + len(locks.intents) >= intents.OUTCOMES_MAX or not locks.fits(intent):
             return pack_error(commands.FULL, store.revision)
         parts = conditions, writes, _ = commands.commit_of(commit)
@@ -397,12 +403,12 @@ class KvStateMachine:
             return pack_done(store.revision, [NOTHING.kind, 0])
         elif outcomes.full:
             return pack_error(commands.FULL, store.revision)
-        # also where nothing is prepared: what comes late is refused
+        # Record the abort even if nothing is prepared, so that a late prepare is rejected.
         outcomes.add(id_, commands.ABORTED, 0, until_ms)
         return pack_done(store.revision, [commands.ABORTED, 0])
 
     def _finished(self, id_: bytes, writes: list[Write], until_ms: int) -> bytes:
-        """Carry it out."""
+        """Apply an intent's writes, and record that it is committed."""
         view = _View(self.store)
         self._write(writes, view)
         self._install(view)
@@ -411,7 +417,7 @@ class KvStateMachine:
         return pack_done(revision, [commands.COMMITTED, revision])
 
     def _leased(self, intent: Intent) -> bool:
-        """Whether a lease may change one of the intent's keys: a lease can end at any time, whatever is locked."""
+        """Return True if a lease may change one of the intent's keys. A lease can end at any time, despite locks."""
         current = self.store.current
         for key in [*intent.shared, *[write.key for write in intent.writes]]:
             item = current.get(key)
@@ -426,7 +432,7 @@ class KvStateMachine:
         )
 
     def outcome(self, id_: bytes) -> tuple[int, int]:
-        """What became of an intent, and the revision at which it was committed."""
+        """Return an intent's state and its commit revision."""
         if id_ in self.locks.intents:
             return commands.PREPARED, 0
         found = self.outcomes.of.get(id_, NOTHING)
@@ -439,7 +445,7 @@ class KvStateMachine:
         kind = condition.kind
         if kind == UNCHANGED:
             changed = self.store.changed_after(condition.key, condition.value, condition.number)
-            # what was compacted meanwhile cannot be told apart from what changed
+            # If the revision has been compacted, a change cannot be ruled out.
             if changed is None and condition.number >= self.store.compacted:
                 return None
             return (
@@ -464,7 +470,7 @@ class KvStateMachine:
         return None if holds else _conflicting(part, condition.key, item)
 
     def _write(self, writes: list[Write], view: "_View") -> list[int]:
-        """Carry all of them out in the view, as of the next revision; the results in the writes' order."""
+        """Apply the writes to the view at the next revision, and return their results in order."""
         revision = self.store.revision + 1
         numbers: list[int] = []
         for write in writes:
@@ -489,19 +495,23 @@ class KvStateMachine:
         return numbers
 
     def _install(self, view: "_View") -> None:
-        """What was changed in the view becomes the store's next revision, if there is anything."""
+        """Make the view's changes, if there are any, the store's next revision."""
         store = self.store
         if not view.changed:
             return
-        # also where all that came went again: its revision was told
+        # Increment even if the changes cancel out, because the results refer to this revision.
         store.revision += 1
-        # in the order of the keys, as everything within one revision
+        # The changes of one revision are always in key order.
         for key, item in sorted(view.changed.items()):
             if item.version or key in store.current:
                 self._set(item)
 
     def _put(self, write: Write, revision: int, before: StoredItem | None) -> StoredItem:
-        """The key's next item. A put keeps its lock, though not how often it was taken, and nothing else but what its options say."""
+        """Return the key's next item.
+
+        A put keeps the lock's holder but resets the lock index. It keeps the lease and the flags only if its options
+        say so.
+        """
         kind, lease, flags = write.kind, write.lease, write.flags
         if before is None:
             version, created, lock_index, holder = 0, revision, 0, 0
@@ -522,7 +532,7 @@ class KvStateMachine:
         return StoredItem(write.key, write.value, version + 1, created, revision, lease, flags, lock_index, holder)
 
     def _set(self, item: StoredItem) -> None:
-        """Replace a key's item, and keep leases informed of their keys and locks."""
+        """Replace a key's item, and update the keys and locks of the affected leases."""
         key = item.key
         before = self.store.current.get(key)
         if before is not None and (before.lease or before.holder):
@@ -536,7 +546,7 @@ class KvStateMachine:
         if item.holder:
             self.leases[item.holder].locks[key] = None
 
-    # ---- leases
+    # ---- Leases
 
     def _grant(self, body: bytes) -> bytes:
         id_, ttl_ms, behaviour, lock_delay_ms, meta = commands.grant_of(body)
@@ -553,7 +563,7 @@ class KvStateMachine:
         return pack_done(self.store.revision, [id_])
 
     def _revoke(self, ids: Iterable[int]) -> bytes:
-        """Those that are there; what happens to their keys happens at one revision."""
+        """Revoke the leases that exist. All their keys change at one revision."""
         store = self.store
         revision = store.revision + 1
         changed: dict[bytes, StoredItem] = {}
@@ -594,15 +604,15 @@ class KvStateMachine:
                     self.timed((LEASE, id_), ENDED)
         return pack_done(store.revision, [gone])
 
-    # ---- for tests and the judge
+    # ---- For tests and the simulation's checks
 
     def digest(self) -> bytes:
-        """Equal for equal states, however they came about."""
+        """Return a hash that is equal for equal states, regardless of how they were reached."""
         hashed = blake2b(digest_size=16)
         store = self.store
         hashed.update(repr((store.revision, store.compacted, self.next_id, self.lease_revision)).encode())
         for key in sorted(store.keys(b"", b"")):
-            # A key with nothing to read is kept only for a snapshot under way. It is no part of the state.
+            # A key without readable items is kept only for a snapshot in progress, and is not part of the state.
             if readable := store.readable(key):
                 hashed.update(repr([item.fields() for item in readable]).encode())
         for id_, session in sorted(self.sessions.items()):
@@ -622,5 +632,5 @@ class KvStateMachine:
 def _conflicting(part: int, key: bytes, item: StoredItem | None) -> KeyConflict:
     if item is None:
         return KeyConflict(part, key, 0, 0)
-    # a deletion was changed at its revision, and has no version
+    # A tombstone has a revision, but is reported like a key that does not exist.
     return KeyConflict(part, key, item.version, item.modified if item.version else 0, item.holder)
