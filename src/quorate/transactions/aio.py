@@ -1,120 +1,73 @@
-"""The coordinator for asyncio.
+"""The transaction coordinator for asyncio.
 
-orders = Postgres("orders", "host=db1 dbname=shop user=app")
-stock = MariaDB("stock", host="db2", database="shop", user="app")
+Example::
 
-async with Coordinator("127.0.0.1:7002", [orders, stock]) as coordinator:
-    async with coordinator.transaction(timeout=5) as tx:
-        connection = await tx.enlist(orders)
-        await connection.execute("insert into orders …")
-        connection = await tx.enlist(stock)
-        async with connection.cursor() as cursor:
-            await cursor.execute("update stock set …")
-    # here it is committed everywhere, or an exception says that it is nowhere, or names it as in doubt
+    orders = Postgres("orders", "host=db1 dbname=shop user=app")
+    stock = MariaDB("stock", host="db2", database="shop", user="app")
+    async with Coordinator("127.0.0.1:7002", [orders, stock]) as coordinator:
+        async with coordinator.transaction(timeout=5) as tx:
+            connection = await tx.enlist(orders)
+            await connection.execute("insert into orders ...")
+            connection = await tx.enlist(stock)
+            async with connection.cursor() as cursor:
+                await cursor.execute("update stock set ...")
+        # Here it has committed everywhere. Otherwise an exception says that it aborted or is in doubt.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Coroutine
 from contextlib import suppress
 from inspect import isawaitable
-from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
-from quorate.transactions import config
+from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import BranchOptions
-from quorate.transactions.drivers.zookeeper import SCHEME
-from quorate.transactions.engine import APPLYING_MAX, OPEN, SWEEP_SECONDS, Engine, TransactionState, early_of, finished
+from quorate.transactions.engine import APPLYING_MAX, early_of, finished
 from quorate.transactions.errors import ConfigurationError
-from quorate.transactions.executors.aio import AsyncExecutor, StepHook, discard_result, no_hook
+from quorate.transactions.executors.aio import AsyncExecutor, discard_result
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.participants.znodes import AsyncZnodes
 from quorate.transactions.protocol.commit import CommitResult
-from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.protocol.records import DecisionRecord
-from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
-from quorate.transactions.write_set import AsyncKv, log_for
+from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.write_set import AsyncKv
 
 if TYPE_CHECKING:
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
 _CLOSE_SECONDS = 5.0
-_BATCH_SECONDS = 0.1
 
 
-class Coordinator:
-    """``decisions``: the address of a store's member, of a ZooKeeper ensemble (``zookeeper://host:port,host:port/chroot``), the path of a file, or a
-    DecisionLog. ``participants``: all that may take part, for recovery looks
-    after each of them. ``key``: the file of the key for coordinators, if a store on another machine has the decisions. ``space``: a name that all who share these databases and decisions use. ``timeout``: seconds, of a transaction.
-    ``acknowledge``: "applied" (a commit returns when every participant has committed) or "decided" (when it is sure that they will).
-    ``sweep_every``: seconds between rounds of recovery, of all coordinators together; None: this one makes none by itself.
+class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
+    """A two-phase commit coordinator (an XA transaction manager) for asyncio.
 
-    Raises UsageError, StorageError.
+    Use it with ``async with``, which calls ``start`` and ``close``. The arguments of the constructor are described in
+    ``coordinator.BaseCoordinator``.
     """
 
-    def __init__(
-        self,
-        decisions: str | Path | DecisionLog,
-        participants: Iterable[Any] = (),
-        *,
-        key: str | Path = "",
-        space: str = "default",
-        timeout: float = 5.0,
-        acknowledge: str = "applied",
-        sweep_every: float | None = SWEEP_SECONDS,
-        keep: float = KEEP_SECONDS,
-        watch: StepHook = no_hook,
-    ) -> None:
-        self._client: Client | None = None
-        chosen: DecisionLog
-        if isinstance(decisions, Path):
-            chosen = LocalLog(decisions)
-        elif isinstance(decisions, str) and decisions.startswith(SCHEME):
-            chosen = ZooKeeperLog(decisions, space)
-        elif isinstance(decisions, str):
-            self._client = Client(decisions, key=key)
-            chosen = KvLog(self._client, space)
-        else:
-            chosen = decisions
-        self.engine = Engine(chosen, participants, space, timeout, acknowledge, sweep_every, keep)
-        self.executor = AsyncExecutor(watch)
-        self._owns_log = chosen is not decisions
-        self._closed = False
-        self._begin()
-        fork.register(self)
+    _asynchronous = True
+    _client_class = Client
+    _executor_class = AsyncExecutor
 
-    def _begin(self) -> None:
-        """What is each process's own."""
+    def _init_process_state(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._sweeper: asyncio.Task[None] | None = None
-        self._followed: list[DecisionRecord] = []
-        self._noting: asyncio.Task[None] | None = None
+        self._completed: list[DecisionRecord] = []
+        self._amend_task: asyncio.Task[None] | None = None
         self.applying = 0
 
     def forked(self) -> None:
-        """In the child of a fork: the event loop and the connections are the parent's."""
+        """Leave the event loop and the connections to the parent after a fork."""
         fork.leave_to_parent((self._tasks, self._sweeper))
         self.engine.forked()
-        self._begin()
-
-    @classmethod
-    def from_file(cls, file: str | Path, **options: Any) -> "Coordinator":
-        """As the file says (``config``), but for ``options``. Raises ConfigError, and what making one does."""
-        return cls(**config.load(file).options(options))
-
-    @property
-    def metrics(self) -> Any:
-        return self.engine.metrics
+        self._init_process_state()
 
     async def __aenter__(self) -> "Coordinator":
         try:
@@ -130,10 +83,14 @@ class Coordinator:
         await self.close()
 
     def start(self) -> "asyncio.Task[None]":
-        """Look at the participants, and begin to sweep. Transactions can do without. The task, if awaited, raises ConfigurationError if a participant cannot take
-        part; the log tells it in any case."""
+        """Check the participants and start the recovery sweeps. Transactions also work without this call.
+
+        Returns:
+            The task of the check. Awaiting it raises ``ConfigurationError`` if a participant is misconfigured. That
+            error is logged in any case.
+        """
         if self._sweeper is None and self.engine.sweep_every is not None:
-            self._sweeper = asyncio.create_task(self._sweep_always(self.engine.sweep_every))
+            self._sweeper = asyncio.create_task(self._sweep_forever(self.engine.sweep_every))
         checking = self.in_background(self._check())
         checking.add_done_callback(discard_result)
         return checking
@@ -146,13 +103,14 @@ class Coordinator:
             raise
 
     async def close(self) -> None:
+        """Stop the sweeps, wait up to 5 seconds for background commits, and close all connections."""
         if self._sweeper is not None:
             self._sweeper.cancel()
             with suppress(asyncio.CancelledError):
                 await self._sweeper
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=_CLOSE_SECONDS)
-        await self._note()
+        await self._write_completed()
         for pool in self.engine.pools.values():
             pool.close()
         for participant in self.engine.participants.values():
@@ -164,70 +122,80 @@ class Coordinator:
         if self._client is not None:
             await self._client.close()
 
-    # ---- transactions
+    # ---- Transactions
 
     def transaction(self, timeout: float | None = None, *, acknowledge: str | None = None) -> "Transaction":
-        """For ``async with``."""
+        """Create a transaction, for use with ``async with``.
+
+        Args:
+            timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
+            acknowledge: "applied" or "decided", or None for the coordinator's setting.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
         return Transaction(self, self.engine.new_gtid(timeout), early_of(self.engine, acknowledge))
 
     def begin(self, gtid: Gtid) -> "Transaction":
-        """A transaction that SQLAlchemy named before."""
+        """Return a new transaction with an id that was already given to SQLAlchemy."""
         return Transaction(self, gtid, False)
 
-    def bind(self, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
-        """Make this coordinator decide the two-phase transactions of a SQLAlchemy engine, see ``quorate.transactions.sqlalchemy``. The engine."""
-        from quorate.transactions.sqlalchemy import bind
-
-        return bind(self, engine, participant, timeout=timeout)
-
     def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        """Run a coroutine in a task that ``close`` waits for."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def followed(self, record: DecisionRecord) -> None:
-        """All participants have followed: written down when there is time, so that recovery need not ask them."""
-        self._followed.append(finished(record))
-        if self._noting is None:
-            self._noting = self.in_background(self._note_soon())
+    def mark_completed(self, record: DecisionRecord) -> None:
+        """Record soon that all participants have applied the decision, so that recovery need not check them."""
+        self._completed.append(finished(record))
+        if self._amend_task is None:
+            self._amend_task = self.in_background(self._write_completed_soon())
 
-    async def _note_soon(self) -> None:
+    async def _write_completed_soon(self) -> None:
         try:
-            await asyncio.sleep(_BATCH_SECONDS)
+            await asyncio.sleep(BATCH_SECONDS)
         finally:
-            self._noting = None
-        await self._note()
+            self._amend_task = None
+        await self._write_completed()
 
-    async def _note(self) -> None:
-        records, self._followed = self._followed, []
+    async def _write_completed(self) -> None:
+        records, self._completed = self._completed, []
         if not records:
             return
         try:
-            await self.executor.run(call_method("log: amend", self.engine.log, "amend", records))
+            await self.executor.run(self._amend(records))
         except QuorateError as error:
-            # recovery asks the participants instead
-            log.info("finished transactions were not noted: %s", error)
+            # Recovery will query the participants instead.
+            log.info("completed transactions could not be marked in the log: %s", error)
 
-    # ---- recovery
+    # ---- Recovery
 
     async def sweep(self) -> SweepReport:
-        """A round of recovery, now. Raises QuorateError if the decision log is unavailable."""
+        """Run one recovery sweep now.
+
+        Returns:
+            A report of the branches that were found and resolved.
+
+        Raises:
+            QuorateError: The decision log is unavailable.
+        """
         return await self.executor.run(self.engine.sweep_now())
 
-    async def _sweep_always(self, every: float) -> None:
+    async def _sweep_forever(self, every: float) -> None:
         while True:
             try:
                 await self.executor.run(self.engine.sweep())
             except QuorateError as error:
-                log.warning("no recovery this time: %s", error)
+                log.warning("the recovery sweep failed: %s", error)
             except Exception:
-                log.exception("no recovery this time")
+                log.exception("the recovery sweep failed")
             await asyncio.sleep(every)
 
 
 async def _shielded(task: "asyncio.Task[Any]") -> None:
-    """What comes of it; it goes on if whoever waits is cancelled, and what comes of it then is in the log alone."""
+    """Await a task that continues if the caller is cancelled. Its outcome then appears only in the log."""
     try:
         await asyncio.shield(task)
     except asyncio.CancelledError:
@@ -235,26 +203,23 @@ async def _shielded(task: "asyncio.Task[Any]") -> None:
         raise
 
 
-class Transaction:
-    """Made by ``Coordinator.transaction``. Leaving the block commits, leaving it by an exception rolls back."""
+class Transaction(BaseTransaction):
+    """A distributed transaction, created by ``Coordinator.transaction``.
+
+    Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back.
+    """
+
+    coordinator: Coordinator
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
-        self.coordinator = coordinator
-        self._txn = TransactionState(coordinator.engine, gtid, early)
+        super().__init__(coordinator, gtid, early)
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
-        self._is_forsaken = False
-        """Whoever waited for its prepare was cancelled: nobody would end it before its time is up."""
-
-    @property
-    def gtid(self) -> str:
-        return self._txn.gtid.text
-
-    @property
-    def state(self) -> str:
-        """``active``, ``prepared``, ``committing``, ``committed``, ``aborted`` or ``in doubt``."""
-        return self._txn.state
+        self._prepare_cancelled = False
+        """True if the caller of ``prepare`` was cancelled. Nothing else would end the transaction before its
+        deadline.
+        """
 
     async def __aenter__(self) -> "Transaction":
         self._txn.enter()
@@ -264,7 +229,7 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if self._txn.state not in OPEN or (error is not None and self._txn.is_inherited):
+            if not self._must_end(error):
                 return
             if error is None:
                 await self.commit()
@@ -275,18 +240,31 @@ class Transaction:
             self._txn.leave()
 
     async def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
-        """Take part with a connection (idle, and the caller's: it is handed back as it was), or with a participant, or with the participant of that name,
-        for which a connection is opened. The connection, in the transaction; of other participants what their ``begin`` gives.
+        """Start a branch of this transaction in a participant.
 
-        ``resource``: which participant a connection belongs to, where that cannot be seen from it. ``isolation``: the level, such as "serializable"; by default the
-        connection's. ``read_only``: the program only reads there. The database refuses writes, and the branch costs no flush; locks are kept until the others are at
-        their end. Raises UsageError, ConfigurationError,
-        ParticipantError, Aborted if the time is up. Engines, connections and sessions of SQLAlchemy: see ``quorate.transactions.sqlalchemy``.
+        Args:
+            what: A participant or its name, for which the coordinator provides a connection; or an idle connection of
+                the caller, which is handed back unchanged at the end; or a SQLAlchemy engine, connection or session
+                (see ``quorate.transactions.sqlalchemy``).
+            resource: The participant, or its name, that a connection belongs to, if the coordinator cannot identify it.
+            isolation: The isolation level, such as "serializable". The default is the connection's level.
+            read_only: If true, the database rejects writes and the branch costs no disk flush. Its locks are kept until
+                the other branches have ended.
+
+        Returns:
+            The connection, inside the transaction. For a participant that is not a database, the result of its
+            ``begin``. Enlisting a participant again returns the same object.
+
+        Raises:
+            UsageError: The transaction is not active, or ``what`` cannot be enlisted.
+            ConfigurationError: The database is not set up for two-phase commit.
+            ParticipantError: The participant failed to start the branch.
+            AbortedError: The transaction's deadline has passed.
         """
         modes = BranchOptions(isolation, read_only)
         framework = framework_of(what)
         if framework == DJANGO:
-            raise UsageError("Django's connections wait in their thread: use quorate.transactions.sync.Coordinator")
+            raise UsageError("Django's connections are blocking: use quorate.transactions.sync.Coordinator")
         if framework == SQLALCHEMY:
             modes.check_none()
             from quorate.transactions.sqlalchemy.enlisted import EnlistedResources, in_greenlet
@@ -294,34 +272,38 @@ class Transaction:
             if self._enlisted is None:
                 self._enlisted = EnlistedResources(self)
             return await in_greenlet(self._enlisted.enlist, what, resource)
-        work = self._txn
-        participant, session, part = work.find(what, resource)
+        txn = self._txn
+        participant, session, part = txn.find(what, resource)
         if participant is None and session is not None:
-            participant, session, part = await self.coordinator.executor.run(work.identify(session))
+            participant, session, part = await self.coordinator.executor.run(txn.identify(session))
         if part is not None:
             return part.given
         given = None if session is None else what
-        return (await self.coordinator.executor.run(work.begin(participant, session, given, modes))).given
+        return (await self.coordinator.executor.run(txn.begin(participant, session, given, modes))).given
 
     @property
     def kv(self) -> "AsyncKv":
-        """Keys of the store that the decisions lie in, of whatever shards."""
+        """The keys of the store that holds the decision log, in any shard, as part of this transaction.
+
+        Raises:
+            UsageError: The decision log is not in the key-value store, or the transaction is not active.
+        """
         if self._kv is None:
-            self._txn.check_active()
-            decisions = log_for("kv", KvLog, self.coordinator.engine.log)
-            if not isinstance(decisions.client, Client):
-                raise UsageError("the decision log's client is of the other kind than the coordinator")
-            self._kv = AsyncKv(decisions.client)
+            self._kv = AsyncKv(self._kv_client(Client))
             self._txn.write_set = self._kv.write_set
         return self._kv
 
     async def prepare(self) -> None:
-        """The first half of a commit alone: after it the transaction can only be committed or rolled back. Raises Aborted."""
+        """Run only the first phase. Afterwards the transaction can only be committed or rolled back.
+
+        Raises:
+            AbortedError: A participant voted no, or the deadline passed.
+        """
         task = self.coordinator.in_background(self._prepare())
         try:
             await _shielded(task)
         except asyncio.CancelledError:
-            self._is_forsaken = True
+            self._prepare_cancelled = True
             raise
 
     async def _prepare(self) -> None:
@@ -330,23 +312,21 @@ class Transaction:
         except BaseException:
             self._txn.return_sessions()
             raise
-        if self._is_forsaken:
+        if self._prepare_cancelled:
             await self._rollback()
 
     @property
     def znodes(self) -> "AsyncZnodes":
-        """Znodes of the ensemble that the decisions lie in."""
+        """The znodes of the ensemble that holds the decision log, as part of this transaction.
+
+        Raises:
+            UsageError: The decision log is not in ZooKeeper, or the transaction is not active.
+        """
         self._txn.check_active()
         if self._znodes is None:
-            decisions = log_for("znodes", ZooKeeperLog, self.coordinator.engine.log)
-            self._znodes = AsyncZnodes(decisions.ensemble, self.coordinator.executor)
+            self._znodes = AsyncZnodes(self._ensemble(), self.coordinator.executor)
             self._txn.write_set = self._znodes.write_set
         return self._znodes
-
-    def on_commit(self, hook: Callable[[], Any]) -> None:
-        """Have ``hook``, a function or a coroutine function, called once the transaction is committed, in the order in which they were given, before ``commit`` returns; never if it
-        is aborted or in doubt. An exception of a hook is logged, and changes nothing."""
-        self._txn.on_commit(hook)
 
     async def _call_hooks(self) -> None:
         for hook in self._txn.due_hooks():
@@ -358,7 +338,15 @@ class Transaction:
                 self._txn.hook_failed(hook)
 
     async def commit(self) -> None:
-        """Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
+        """Commit the transaction, and run its ``on_commit`` hooks. The commit continues if the caller is cancelled.
+
+        Raises:
+            AbortedError: The transaction is rolled back everywhere.
+            NotYetAppliedError: The transaction is committed, but recovery must still notify some participants.
+            InDoubtError: The outcome is unknown to this process. All participants will still reach the same one.
+            HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
+            UsageError: The transaction has already ended.
+        """
         try:
             if self._enlisted is None:
                 await self.end_by_commit()
@@ -370,8 +358,8 @@ class Transaction:
             await self._call_hooks()
 
     async def end_by_commit(self) -> None:
-        """``commit`` without SQLAlchemy's part in it."""
-        # if the caller is cancelled while it is decided, it goes on to its end
+        """Commit without going through SQLAlchemy."""
+        # The commit runs to its end even if the caller is cancelled.
         task = self.coordinator.in_background(self._commit())
         try:
             await _shielded(task)
@@ -385,20 +373,19 @@ class Transaction:
         await self._call_hooks()
 
     async def _commit(self) -> None:
-        work, executor = self._txn, self.coordinator.executor
+        txn, executor = self._txn, self.coordinator.executor
         try:
-            ended: CommitResult = await executor.run(work.commit())
+            ended: CommitResult = await executor.run(txn.commit())
         except BaseException:
             self._txn.return_sessions()
             raise
+        self._release_if_applied(ended)
         if ended.applied:
-            self._txn.return_sessions()
-            if ended.decided is not None:
-                self.coordinator.followed(ended.decided)
-        elif self.coordinator.applying < APPLYING_MAX:
+            return
+        if self.coordinator.applying < APPLYING_MAX:
             self.coordinator.in_background(self._apply(ended))
         else:
-            # more is decided than can be applied: whoever adds to it waits
+            # Backpressure: too many decisions are waiting to be applied, so this caller waits.
             await self._apply(ended)
 
     async def _apply(self, ended: CommitResult) -> None:
@@ -406,15 +393,21 @@ class Transaction:
         try:
             record = await self.coordinator.executor.run(self._txn.apply(ended))
         except Exception:
-            log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})
+            self._log_apply_failure()
             return
         finally:
             self.coordinator.applying -= 1
             self._txn.return_sessions()
         if record is not None:
-            self.coordinator.followed(record)
+            self.coordinator.mark_completed(record)
 
     async def rollback(self) -> None:
+        """Roll back all branches.
+
+        Raises:
+            HeuristicOutcomeError: A branch was committed outside the coordinator.
+            UsageError: The transaction has already ended.
+        """
         if self._enlisted is None:
             await self.end_by_rollback()
         else:
@@ -423,7 +416,7 @@ class Transaction:
             await in_greenlet(self._enlisted.rollback)
 
     async def end_by_rollback(self) -> None:
-        """``rollback`` without SQLAlchemy's part in it."""
+        """Roll back without going through SQLAlchemy."""
         await _shielded(self.coordinator.in_background(self._rollback()))
 
     async def _rollback(self) -> None:

@@ -1,126 +1,85 @@
-"""The coordinator for programs without an event loop; any thread may use it.
+"""The transaction coordinator for blocking code. It is thread-safe.
+
+Example::
 
     with Coordinator("127.0.0.1:7002", [orders, stock]) as coordinator:
         with coordinator.transaction(timeout=5) as tx:
-            tx.enlist(orders).execute("insert into orders …")
+            tx.enlist(orders).execute("insert into orders ...")
             with tx.enlist(stock).cursor() as cursor:
-                cursor.execute("update stock set …")
+                cursor.execute("update stock set ...")
 
-What is asked of several participants at once is sent to all, and waited for in the calling thread; one thread of the coordinator's own
-sweeps, and does what is left to do after a commit.
+Requests to several participants are sent to all of them at once, and the calling thread waits for the responses. A
+background thread runs the recovery sweeps and the bookkeeping after commits.
 """
 
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from quorate.errors import QuorateError, UsageError
+from quorate.errors import QuorateError
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
-from quorate.transactions import config
+from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
-from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import (
     APPLYING_MAX,
     COMMITTED,
     ENDED,
-    OPEN,
-    SWEEP_SECONDS,
-    Engine,
-    TransactionState,
     early_of,
     finished,
 )
 from quorate.transactions.errors import AbortedError
-from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.participants.znodes import Znodes
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
-from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Flow, call_method
+from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.records import DecisionRecord
-from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
-from quorate.transactions.write_set import SyncKv, log_for
+from quorate.transactions.protocol.recovery import SweepReport
+from quorate.transactions.write_set import SyncKv
 
 if TYPE_CHECKING:
     from quorate.transactions.django import AtomicBlock
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
-_BATCH_SECONDS = 0.1
 _THREADS = 16
 
 
-class Coordinator:
-    """See ``aio.Coordinator``."""
+class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
+    """A two-phase commit coordinator (an XA transaction manager) for blocking code.
 
-    def __init__(
-        self,
-        decisions: str | Path | DecisionLog,
-        participants: Iterable[Any] = (),
-        *,
-        key: str | Path = "",
-        space: str = "default",
-        timeout: float = 5.0,
-        acknowledge: str = "applied",
-        sweep_every: float | None = SWEEP_SECONDS,
-        keep: float = KEEP_SECONDS,
-        watch: StepHook = no_hook,
-    ) -> None:
-        self._client: Client | None = None
-        chosen: DecisionLog
-        if isinstance(decisions, Path):
-            chosen = LocalLog(decisions)
-        elif isinstance(decisions, str) and decisions.startswith(SCHEME):
-            chosen = ZooKeeperLog(decisions, space)
-        elif isinstance(decisions, str):
-            self._client = Client(decisions, key=key)
-            chosen = KvLog(self._client, space)
-        else:
-            chosen = decisions
-        self.engine = Engine(chosen, participants, space, timeout, acknowledge, sweep_every, keep, False)
-        self._owns_log = chosen is not decisions
-        self.executor = BlockingExecutor(watch)
-        self._closing = False
-        self._sweeping = False
-        self._begin()
-        fork.register(self)
+    Use it with ``with``, which calls ``start`` and ``close``. The arguments of the constructor are described in
+    ``coordinator.BaseCoordinator``.
+    """
 
-    def _begin(self) -> None:
-        """What is each process's own. Threads are started when there is something to do."""
+    _asynchronous = False
+    _client_class = Client
+    _executor_class = BlockingExecutor
+    _closing = False
+    _sweeping = False
+
+    def _init_process_state(self) -> None:
+        """Create the thread pools. Their threads start on demand."""
         self.threads = self.executor.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
         self._appliers = ThreadPoolExecutor(_THREADS, "quorate-transactions-later")
-        """Of their own, for they wait for what ``threads`` do."""
-        self._followed: list[DecisionRecord] = []
+        """A separate pool, because its jobs wait for jobs in ``threads``."""
+        self._completed: list[DecisionRecord] = []
         self._applying = 0
         self._work_to_do = threading.Condition()
         self._helper: threading.Thread | None = None
 
     def forked(self) -> None:
-        """In the child of a fork: threads are gone, connections are the parent's."""
+        """Leave the threads and the connections to the parent after a fork."""
         fork.leave_to_parent((self.threads, self._appliers))
         self.engine.forked()
-        self._begin()
-
-    @classmethod
-    def from_file(cls, file: str | Path, **options: Any) -> "Coordinator":
-        """As the file says (``config``), but for ``options``. Raises ConfigError, and what making one does."""
-        return cls(**config.load(file).options(options))
-
-    @property
-    def metrics(self) -> Any:
-        return self.engine.metrics
+        self._init_process_state()
 
     def __enter__(self) -> "Coordinator":
         try:
@@ -136,14 +95,20 @@ class Coordinator:
         self.close()
 
     def start(self) -> None:
-        """Look at the participants, and begin to sweep. Transactions can do without. Raises ConfigurationError if a participant cannot take part; of one
-        that is out of reach the log tells."""
+        """Check the participants and start the recovery sweeps. Transactions also work without this call.
+
+        An unreachable participant is only logged.
+
+        Raises:
+            ConfigurationError: A participant is misconfigured.
+        """
         self.executor.run(self.engine.check())
         with self._work_to_do:
             self._sweeping = self.engine.sweep_every is not None
             self._wake_helper()
 
     def close(self) -> None:
+        """Stop the sweeps, wait for background commits, and close all connections."""
         with self._work_to_do:
             if self._closing:
                 return
@@ -162,34 +127,38 @@ class Coordinator:
         if self._client is not None:
             self._client.close()
 
-    # ---- transactions
+    # ---- Transactions
 
     def transaction(self, timeout: float | None = None, *, acknowledge: str | None = None) -> "Transaction":
-        """For ``with``."""
+        """Create a transaction, for use with ``with``.
+
+        Args:
+            timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
+            acknowledge: "applied" or "decided", or None for the coordinator's setting.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
         if self._sweeping and self._helper is None:
-            # in the child of a fork
+            # This is a forked child, which has no background thread yet.
             self.start()
         return Transaction(self, self.engine.new_gtid(timeout), early_of(self.engine, acknowledge))
 
     def begin(self, gtid: Gtid) -> "Transaction":
-        """A transaction that SQLAlchemy named before."""
+        """Return a new transaction with an id that was already given to SQLAlchemy."""
         return Transaction(self, gtid, False)
 
-    def bind(self, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
-        """Make this coordinator decide the two-phase transactions of a SQLAlchemy engine, see ``quorate.transactions.sqlalchemy``. The engine."""
-        from quorate.transactions.sqlalchemy import bind
-
-        return bind(self, engine, participant, timeout=timeout)
-
-    def followed(self, record: DecisionRecord) -> None:
-        """All participants have followed: written down when there is time, so that recovery need not ask them."""
+    def mark_completed(self, record: DecisionRecord) -> None:
+        """Record soon that all participants have applied the decision, so that recovery need not check them."""
         with self._work_to_do:
-            self._followed.append(finished(record))
-            if len(self._followed) == 1:
+            self._completed.append(finished(record))
+            if len(self._completed) == 1:
                 self._wake_helper()
 
     def later(self, work: Callable[[], None]) -> bool:
-        """Do it in a thread of ours; False if they have enough to do."""
+        """Run a function in a background thread. Return False if too many are running, or the coordinator is
+        closing.
+        """
         with self._work_to_do:
             if self._closing or self._applying >= APPLYING_MAX:
                 return False
@@ -204,38 +173,42 @@ class Coordinator:
             with self._work_to_do:
                 self._applying -= 1
 
-    # ---- the helper
+    # ---- The background thread
 
     def _wake_helper(self) -> None:
         if self._helper is None:
-            self._helper = threading.Thread(target=self._help, name="quorate-transactions-helper", daemon=True)
+            self._helper = threading.Thread(
+                target=self._run_background, name="quorate-transactions-helper", daemon=True
+            )
             self._helper.start()
         self._work_to_do.notify()
 
-    def _help(self) -> None:
+    def _run_background(self) -> None:
         sweep_at = 0.0
         while True:
             with self._work_to_do:
-                while not (self._followed or self._closing):
+                while not (self._completed or self._closing):
                     wait = None if not self._sweeping else sweep_at - time.monotonic()
                     if wait is not None and wait <= 0:
                         break
                     self._work_to_do.wait(wait)
                 closing = self._closing
-                if self._followed and not closing:
-                    # more will follow
-                    self._work_to_do.wait(_BATCH_SECONDS)
-                records, self._followed = self._followed, []
+                if self._completed and not closing:
+                    # Wait for more records, to write them in one batch.
+                    self._work_to_do.wait(BATCH_SECONDS)
+                records, self._completed = self._completed, []
             if records:
-                self._guarded("finished transactions were not noted", partial(self._note, records))
+                self._guarded(
+                    "completed transactions could not be marked in the log", partial(self._write_completed, records)
+                )
             if closing:
                 return
             if self._sweeping and time.monotonic() >= sweep_at:
-                self._guarded("no recovery this time", lambda: self.executor.run(self.engine.sweep()))
+                self._guarded("the recovery sweep failed", lambda: self.executor.run(self.engine.sweep()))
                 sweep_at = time.monotonic() + (self.engine.sweep_every or 0.0)
 
-    def _note(self, records: list[DecisionRecord]) -> None:
-        self.executor.run(call_method("log: amend", self.engine.log, "amend", records))
+    def _write_completed(self, records: list[DecisionRecord]) -> None:
+        self.executor.run(self._amend(records))
 
     def _guarded(self, what: str, do: Callable[[], Any]) -> None:
         try:
@@ -246,30 +219,32 @@ class Coordinator:
             log.exception(what)
 
     def sweep(self) -> SweepReport:
-        """A round of recovery, now. Raises QuorateError if the decision log is unavailable."""
+        """Run one recovery sweep now.
+
+        Returns:
+            A report of the branches that were found and resolved.
+
+        Raises:
+            QuorateError: The decision log is unavailable.
+        """
         return self.executor.run(self.engine.sweep_now())
 
 
-class Transaction:
-    """Made by ``Coordinator.transaction``. Leaving the block commits, leaving it by an exception rolls back."""
+class Transaction(BaseTransaction):
+    """A distributed transaction, created by ``Coordinator.transaction``.
+
+    Leaving the ``with`` block commits it. Leaving the block with an exception rolls it back.
+    """
+
+    coordinator: Coordinator
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
-        self.coordinator = coordinator
-        self._txn = TransactionState(coordinator.engine, gtid, early)
+        super().__init__(coordinator, gtid, early)
         self._kv: SyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._blocks: list[AtomicBlock] = []
-        """Of Django."""
+        """The atomic blocks of enlisted Django connections."""
         self._znodes: Znodes | None = None
-
-    @property
-    def gtid(self) -> str:
-        return self._txn.gtid.text
-
-    @property
-    def state(self) -> str:
-        """``active``, ``prepared``, ``committing``, ``committed``, ``aborted`` or ``in doubt``."""
-        return self._txn.state
 
     def __enter__(self) -> "Transaction":
         self._txn.enter()
@@ -279,7 +254,7 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if self._txn.state not in OPEN or (error is not None and self._txn.is_inherited):
+            if not self._must_end(error):
                 return
             if error is None:
                 self.commit()
@@ -290,7 +265,10 @@ class Transaction:
             self._txn.leave()
 
     def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
-        """See ``aio.Transaction.enlist``. Connections of Django: see ``quorate.transactions.django``."""
+        """Start a branch in a participant, and return its connection. See ``aio.Transaction.enlist``.
+
+        ``what`` may also be a Django connection: see ``quorate.transactions.django``.
+        """
         modes = BranchOptions(isolation, read_only) if isolation or read_only else DEFAULT_OPTIONS
         framework = framework_of(what)
         if framework:
@@ -309,50 +287,48 @@ class Transaction:
         return self._take(what, resource, modes).given
 
     def take(self, connection: Any, resource: Any) -> Session:
-        """Have a driver's connection take part. Its session. Raises as ``enlist`` does."""
+        """Enlist a driver's connection, and return its session. The errors are those of ``enlist``."""
         part = self._take(connection, resource)
         session: Session = part.participant.session_of(part.branch)
         return session
 
     def _take(self, what: Any, resource: Any, modes: BranchOptions = DEFAULT_OPTIONS) -> EnlistedBranch:
-        work = self._txn
-        participant, session, part = work.find(what, resource)
+        txn = self._txn
+        participant, session, part = txn.find(what, resource)
         if participant is None and session is not None:
-            participant, session, part = self.coordinator.executor.run(work.identify(session))
+            participant, session, part = self.coordinator.executor.run(txn.identify(session))
         if part is not None:
             return part
         given = None if session is None else what
-        return self.coordinator.executor.run(work.begin(participant, session, given, modes))
+        return self.coordinator.executor.run(txn.begin(participant, session, given, modes))
 
     @property
     def kv(self) -> "SyncKv":
-        """Keys of the store that the decisions lie in, of whatever shards."""
+        """The keys of the store that holds the decision log, in any shard, as part of this transaction.
+
+        Raises:
+            UsageError: The decision log is not in the key-value store, or the transaction is not active.
+        """
         if self._kv is None:
-            self._txn.check_active()
-            decisions = log_for("kv", KvLog, self.coordinator.engine.log)
-            if not isinstance(decisions.client, Client):
-                raise UsageError("the decision log's client is of the other kind than the coordinator")
-            self._kv = SyncKv(decisions.client)
+            self._kv = SyncKv(self._kv_client(Client))
             self._txn.write_set = self._kv.write_set
         return self._kv
 
     @property
     def znodes(self) -> "Znodes":
-        """Znodes of the ensemble that the decisions lie in."""
+        """The znodes of the ensemble that holds the decision log, as part of this transaction.
+
+        Raises:
+            UsageError: The decision log is not in ZooKeeper, or the transaction is not active.
+        """
         self._txn.check_active()
         if self._znodes is None:
-            decisions = log_for("znodes", ZooKeeperLog, self.coordinator.engine.log)
-            self._znodes = Znodes(decisions.ensemble, self.coordinator.executor)
+            self._znodes = Znodes(self._ensemble(), self.coordinator.executor)
             self._txn.write_set = self._znodes.write_set
         return self._znodes
 
-    def on_commit(self, hook: Callable[[], Any]) -> None:
-        """Have ``hook`` called once the transaction is committed, in the order in which they were given, in the thread that commits; never if it is aborted or
-        in doubt. An exception of a hook is logged, and changes nothing."""
-        self._txn.on_commit(hook)
-
     def conclude(self) -> None:
-        """After the end, in the thread of the program: Django's connections are its own again, and hooks are called."""
+        """Hand Django's connections back and run the hooks. It is called in the application's thread after the end."""
         if self._txn.state not in ENDED:
             return
         hooks = self._txn.due_hooks()
@@ -366,7 +342,15 @@ class Transaction:
                 self._txn.hook_failed(hook)
 
     def commit(self) -> None:
-        """Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
+        """Commit the transaction, and run its ``on_commit`` hooks.
+
+        Raises:
+            AbortedError: The transaction is rolled back everywhere.
+            NotYetAppliedError: The transaction is committed, but recovery must still notify some participants.
+            InDoubtError: The outcome is unknown to this process. All participants will still reach the same one.
+            HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
+            UsageError: The transaction has already ended.
+        """
         try:
             self._check_django()
             if self._enlisted is None:
@@ -377,7 +361,7 @@ class Transaction:
             self.conclude()
 
     def _check_django(self) -> None:
-        """Raises Aborted if it would not commit."""
+        """Roll back and raise AbortedError if Django has marked a connection for rollback."""
         for block in self._blocks:
             why, cause = block.why_not()
             if why:
@@ -385,16 +369,20 @@ class Transaction:
                 raise AbortedError(self.gtid, why) from cause
 
     def end_by_commit(self) -> None:
-        """``commit`` without SQLAlchemy's part in it."""
-        ended = self._half(self._txn.commit())
+        """Commit without going through SQLAlchemy."""
+        ended = self._run_decision(self._txn.commit())
         if not ended.applied and not self.coordinator.later(lambda: self.apply(ended)):
-            # more is decided than can be applied: whoever adds to it waits
+            # Backpressure: too many decisions are waiting to be applied, so this caller waits.
             self.apply(ended)
 
-    # ---- a commit in halves, for bridges to what has a two-phase commit of its own
+    # ---- The separate phases, for frameworks that have their own two-phase commit
 
     def prepare(self) -> None:
-        """Have all vote: after it the transaction can only be committed or rolled back. Raises Aborted."""
+        """Run only the first phase. Afterwards the transaction can only be committed or rolled back.
+
+        Raises:
+            AbortedError: A participant voted no, or the deadline passed.
+        """
         try:
             self.coordinator.executor.run(self._txn.prepare())
         except BaseException:
@@ -402,34 +390,42 @@ class Transaction:
             raise
 
     def decide(self) -> CommitResult:
-        """Take the decision. Unless it is applied already, ``apply`` has to follow. Raises Aborted, InDoubt."""
-        return self._half(self._txn.decide())
+        """Write the decision. Unless the result says that it is applied, the caller must call ``apply``.
 
-    def _half(self, flow: Flow[CommitResult]) -> CommitResult:
+        Raises:
+            AbortedError: The transaction is rolled back everywhere.
+            InDoubtError: It is unknown whether the decision was written.
+        """
+        return self._run_decision(self._txn.decide())
+
+    def _run_decision(self, flow: Flow[CommitResult]) -> CommitResult:
         try:
             ended = self.coordinator.executor.run(flow)
         except BaseException:
             self._txn.return_sessions()
             raise
-        if ended.applied:
-            self._txn.return_sessions()
-            if ended.decided is not None:
-                self.coordinator.followed(ended.decided)
+        self._release_if_applied(ended)
         return ended
 
     def apply(self, ended: CommitResult) -> None:
-        """Carry out what was decided; what cannot be reached is left to recovery."""
+        """Send the decision to the participants. Unreachable ones are left to recovery."""
         try:
             record = self.coordinator.executor.run(self._txn.apply(ended))
         except Exception:
-            log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})
+            self._log_apply_failure()
             return
         finally:
             self._txn.return_sessions()
         if record is not None:
-            self.coordinator.followed(record)
+            self.coordinator.mark_completed(record)
 
     def rollback(self) -> None:
+        """Roll back all branches.
+
+        Raises:
+            HeuristicOutcomeError: A branch was committed outside the coordinator.
+            UsageError: The transaction has already ended.
+        """
         try:
             self._roll_back()
         finally:
@@ -442,7 +438,7 @@ class Transaction:
             self._enlisted.rollback()
 
     def end_by_rollback(self) -> None:
-        """``rollback`` without SQLAlchemy's part in it."""
+        """Roll back without going through SQLAlchemy."""
         try:
             self.coordinator.executor.run(self._txn.rollback())
         finally:

@@ -1,0 +1,213 @@
+"""The parts of ``Coordinator`` and ``Transaction`` that are the same in ``aio`` and ``sync``."""
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, ClassVar, Generic, Self, TypeVar
+
+from quorate.errors import UsageError
+from quorate.kv.client.aio import Client as AsyncClient
+from quorate.kv.client.sync import Client
+from quorate.runtime.process import fork
+from quorate.transactions import config
+from quorate.transactions.drivers.ensemble import Ensemble
+from quorate.transactions.drivers.zookeeper import SCHEME
+from quorate.transactions.engine import OPEN, SWEEP_SECONDS, Engine, TransactionState
+from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
+from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.gtid import Gtid
+from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.logs.local import LocalLog
+from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.protocol.commit import CommitResult
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Flow, call_method
+from quorate.transactions.protocol.records import DecisionRecord
+from quorate.transactions.protocol.recovery import KEEP_SECONDS
+from quorate.transactions.write_set import log_for
+
+log = logging.getLogger("quorate.transactions")
+
+BATCH_SECONDS = 0.1
+"""The time for which completed transactions are collected, so that one write to the log marks all of them."""
+
+ClientT = TypeVar("ClientT", AsyncClient, Client)
+ExecutorT = TypeVar("ExecutorT", AsyncExecutor, BlockingExecutor)
+
+
+class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
+    """Opens the decision log and owns the engine. A subclass adds the background work and the waiting."""
+
+    _asynchronous: ClassVar[bool]
+    _client_class: type[ClientT]
+    _executor_class: type[ExecutorT]
+
+    def __init__(
+        self,
+        decisions: str | Path | DecisionLog,
+        participants: Iterable[Any] = (),
+        *,
+        key: str | Path = "",
+        space: str = "default",
+        timeout: float = 5.0,
+        acknowledge: str = "applied",
+        sweep_every: float | None = SWEEP_SECONDS,
+        keep: float = KEEP_SECONDS,
+        watch: StepHook = no_hook,
+    ) -> None:
+        """Create a coordinator.
+
+        Args:
+            decisions: The decision log: the "host:port" of members of the key-value store, the address of a ZooKeeper
+                ensemble (``zookeeper://host:port,host:port/chroot``), the ``Path`` of a file, or a ``DecisionLog``.
+            participants: Every participant that a transaction may enlist. Recovery sweeps all of them.
+            key: The path of the coordinators' key, if the decisions are in a store on another machine.
+            space: The namespace of transaction ids. All coordinators that share these databases and this decision
+                log must use the same one.
+            timeout: The default time limit of a transaction, in seconds.
+            acknowledge: With "applied", a commit returns when every participant has committed. With "decided", it
+                returns as soon as the decision is durable.
+            sweep_every: The seconds between recovery sweeps, counted across all coordinators. None disables this
+                coordinator's own sweeps.
+            keep: The seconds after its deadline for which the record of a finished transaction is kept.
+            watch: Called before and after each step of the protocol, for tests and fault injection.
+
+        Raises:
+            UsageError: An argument is invalid.
+            StorageError: The file of the decision log cannot be opened.
+        """
+        self._client: ClientT | None = None
+        decision_log: DecisionLog
+        if isinstance(decisions, Path):
+            decision_log = LocalLog(decisions)
+        elif isinstance(decisions, str) and decisions.startswith(SCHEME):
+            decision_log = ZooKeeperLog(decisions, space)
+        elif isinstance(decisions, str):
+            self._client = self._client_class(decisions, key=key)
+            decision_log = KvLog(self._client, space)
+        else:
+            decision_log = decisions
+        self.engine = Engine(
+            decision_log, participants, space, timeout, acknowledge, sweep_every, keep, self._asynchronous
+        )
+        self.executor: ExecutorT = self._executor_class(watch)
+        self._owns_log = decision_log is not decisions
+        self._init_process_state()
+        fork.register(self)
+
+    @classmethod
+    def from_file(cls, file: str | Path, **options: Any) -> Self:
+        """Create a coordinator from a configuration file.
+
+        Args:
+            file: The path of a TOML file, as described in ``quorate.transactions.config``.
+            **options: Arguments of the constructor, which override the file.
+
+        Raises:
+            ConfigError: The file is unreadable or invalid. The errors of the constructor are also possible.
+        """
+        return cls(**config.load(file).options(options))
+
+    @property
+    def metrics(self) -> Any:
+        """The coordinator's ``metrics.Metrics``, which is a prometheus_client collector."""
+        return self.engine.metrics
+
+    def bind(self, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
+        """Make this coordinator decide the two-phase transactions of a SQLAlchemy engine.
+
+        See ``quorate.transactions.sqlalchemy``.
+
+        Args:
+            engine: An ``AsyncEngine`` for the asyncio coordinator, or an ``Engine`` for the blocking one.
+            participant: The participant, or its name, that is this engine's database. None infers it from the URL.
+            timeout: The time limit of the engine's transactions in seconds, or None for the coordinator's.
+
+        Returns:
+            ``engine``.
+
+        Raises:
+            UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
+        """
+        from quorate.transactions.sqlalchemy import bind
+
+        return bind(self, engine, participant, timeout=timeout)
+
+    @abstractmethod
+    def begin(self, gtid: Gtid) -> Any:
+        """Return a new transaction with an id that was already given to SQLAlchemy."""
+
+    @abstractmethod
+    def mark_completed(self, record: DecisionRecord) -> None:
+        """Record soon that all participants have applied the decision, so that recovery need not check them."""
+
+    @abstractmethod
+    def forked(self) -> None:
+        """Leave the background work and the connections to the parent after a fork."""
+
+    @abstractmethod
+    def _init_process_state(self) -> None:
+        """Create the state that a forked child must not share with its parent."""
+
+    def _amend(self, records: list[DecisionRecord]) -> Flow[None]:
+        return call_method("log: amend", self.engine.log, "amend", records)
+
+
+class BaseTransaction:
+    """The state of a transaction, and the steps of its commit that do not wait."""
+
+    coordinator: BaseCoordinator[Any, Any]
+
+    def __init__(self, coordinator: BaseCoordinator[Any, Any], gtid: Gtid, early: bool) -> None:
+        self.coordinator = coordinator
+        self._txn = TransactionState(coordinator.engine, gtid, early)
+
+    @property
+    def gtid(self) -> str:
+        """The global transaction id, as ``quorate txn show`` takes it."""
+        return self._txn.gtid.text
+
+    @property
+    def state(self) -> str:
+        """One of "active", "prepared", "committing", "committed", "aborted" and "in doubt"."""
+        return self._txn.state
+
+    def on_commit(self, hook: Callable[[], Any]) -> None:
+        """Register a function to call once the transaction has committed.
+
+        Hooks run in the order of registration, before ``commit`` returns, in the thread or task that commits. They
+        never run if the transaction is aborted or in doubt. An exception in a hook is logged and otherwise ignored.
+
+        Args:
+            hook: A function without arguments. The asyncio coordinator also accepts a coroutine function.
+
+        Raises:
+            UsageError: The transaction is not active, or ``hook`` is not such a function.
+        """
+        self._txn.on_commit(hook)
+
+    def _must_end(self, error: BaseException | None) -> bool:
+        """Return True if leaving the ``with`` block must commit or roll back. ``error`` is the block's exception."""
+        return self._txn.state in OPEN and not (error is not None and self._txn.is_inherited)
+
+    def _kv_client(self, kind: type[ClientT]) -> ClientT:
+        """Return the client of the store that holds the decision log. Raises UsageError."""
+        self._txn.check_active()
+        client = log_for("kv", KvLog, self.coordinator.engine.log).client
+        if not isinstance(client, kind):
+            raise UsageError("the decision log's client is of the other kind than the coordinator")
+        return client
+
+    def _ensemble(self) -> Ensemble:
+        """Return the ensemble that holds the decision log. Raises UsageError."""
+        return log_for("znodes", ZooKeeperLog, self.coordinator.engine.log).ensemble
+
+    def _release_if_applied(self, ended: CommitResult) -> None:
+        if ended.applied:
+            self._txn.return_sessions()
+            if ended.decided is not None:
+                self.coordinator.mark_completed(ended.decided)
+
+    def _log_apply_failure(self) -> None:
+        log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})
