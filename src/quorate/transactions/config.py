@@ -1,39 +1,40 @@
-"""The file that tells who takes part in transactions and where their decisions lie (TOML): programs load a coordinator from it, and
-``quorate txn`` looks after the same transactions.
+"""The TOML file that configures the participants and the decision log.
+
+Applications create a coordinator from it, and ``quorate txn`` uses it to manage the same transactions::
 
     [transactions]
-    space = "shop"                               # the same for all who share these databases
-    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # members of our store; or "zookeeper://host:2181,…"; or the path of a file, such as "./decisions"
-    key = "coordinators.key"                     # for members of our store on other machines
-    timeout = 5.0                                # seconds, of a transaction
+    space = "shop"                               # the same for all coordinators that share these databases
+    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # the key-value store, "zookeeper://host:2181,...", or "./file"
+    key = "coordinators.key"                     # for a store on other machines
+    timeout = 5.0                                # the time limit of a transaction, in seconds
     acknowledge = "applied"                      # or "decided"
-    sweep_every = 10.0                           # seconds between rounds of recovery
-    keep = 60.0                                  # seconds that a finished decision is kept
+    sweep_every = 10.0                           # seconds between recovery sweeps
+    keep = 60.0                                  # seconds for which a finished decision is kept
 
     [[participants]]
     name = "orders"
     kind = "postgres"
-    conninfo = "host=db1 dbname=shop user=app"   # as libpq takes it, several hosts and services, too; passwords may be in its passfile
-    prepare_statements = true                    # false behind a PgBouncer that pools transactions
-    max_open = 16                                # connections that transactions open at once
+    conninfo = "host=db1 dbname=shop user=app"   # any libpq string; several hosts, services and passfiles work
+    prepare_statements = true                    # false behind PgBouncer in transaction pooling mode
+    max_open = 16                                # the maximum number of connections for transactions
 
     [[participants]]
     name = "stock"
     kind = "mariadb"
-    host = "db2"                                 # or unix_socket = "…"; or read_default_file = "…", as MariaDB's own clients read it
+    host = "db2"                                 # or unix_socket, or read_default_file (a MariaDB option file)
     port = 3306
     database = "shop"
     user = "app"
-    password_file = "stock.password"             # or password = "…"
-    ignore_tables = ["counters"]                 # known to have no transactions
+    password_file = "stock.password"             # or password
+    ignore_tables = ["counters"]                 # tables that are known to be non-transactional
 
     [[participants]]
     name = "inventory"
-    kind = "kv"                                  # a store of ours other than the one that the decisions lie in
+    kind = "kv"                                  # a key-value store other than the one with the decisions
     addresses = "10.0.1.1:7002,10.0.1.2:7002"
     key = "inventory.key"
 
-Paths are relative to the file. Only space, decisions and the participants have to be there.
+Paths are relative to the file. Only ``space``, ``decisions`` and the participants are required.
 """
 
 import os
@@ -57,7 +58,11 @@ _OPEN_MAX = 100_000
 
 
 class Config:
-    """``decisions`` and ``key``: as a coordinator takes them. ``specifications``: makes one participant each, in the file's order."""
+    """A parsed configuration file.
+
+    ``specifications`` has a factory for each participant, by name and in the file's order. The other attributes are the
+    coordinator's arguments.
+    """
 
     __slots__ = ("acknowledge", "decisions", "file", "keep", "key", "space", "specifications", "sweep_every", "timeout")
 
@@ -84,7 +89,7 @@ class Config:
         self.keep = keep
 
     def participants(self) -> list[Any]:
-        """New ones, for one coordinator. Raises ConfigError."""
+        """Create new participants for one coordinator. Raises ConfigError."""
         made = []
         for name, make in self.specifications.items():
             try:
@@ -100,17 +105,28 @@ class Config:
         return made
 
     def options(self, changed: Mapping[str, Any]) -> dict[str, Any]:
-        """What a coordinator is made with; ``changed`` stands instead of what the file says. Raises ConfigError."""
+        """Return the coordinator's arguments, with those in ``changed`` overriding the file. Raises ConfigError."""
         return {
-            "decisions": self.decisions, "key": self.key, "participants": self.participants(), "space": self.space, "timeout": self.timeout,
-            "acknowledge": self.acknowledge, "sweep_every": self.sweep_every, "keep": self.keep, **changed,
-        }  # fmt: skip
+            "decisions": self.decisions,
+            "key": self.key,
+            "participants": self.participants(),
+            "space": self.space,
+            "timeout": self.timeout,
+            "acknowledge": self.acknowledge,
+            "sweep_every": self.sweep_every,
+            "keep": self.keep,
+            **changed,
+        }
 
 
 def load(file: str | Path) -> Config:
-    """Raises ConfigError, which names the file and the key."""
+    """Read and validate a configuration file.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid. The message names the file and the key.
+    """
     name = str(file)
-    # with the engine come the drivers' sessions: not before the file is right
+    # Imported here, because the engine pulls in the drivers' sessions.
     from quorate.transactions.engine import SWEEP_SECONDS
     from quorate.transactions.protocol.recovery import KEEP_SECONDS
 
@@ -152,7 +168,7 @@ def _decisions(table: Table) -> str | Path:
     text = table.text("decisions")
     if text.startswith(SCHEME) or ("@" not in text and all(is_host_port(part) for part in text.split(","))):
         return text
-    # a forgotten port must not make a file
+    # A path needs an explicit prefix, so that an address without a port does not create a file.
     if text.startswith(("/", "./", "../")):
         return _near(table, text)
     text = _LOGIN.sub(r"\1***@", text)
@@ -220,7 +236,7 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
 
 
 def _password(table: Table) -> str:
-    """The first line of the file."""
+    """Return the first line of the password file."""
     path = _near(table, table.text("password_file"))
     try:
         with open(path, encoding="utf-8") as file:
@@ -248,4 +264,4 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
 
 
 KINDS: dict[str, Callable[[str, Table], Callable[[], Any]]] = {"postgres": _postgres, "mariadb": _mariadb, "kv": _kv}
-"""Of each kind, what reads its table and gives what makes the participant."""
+"""For each kind of participant, the function that parses its table and returns a factory."""

@@ -1,7 +1,9 @@
-"""PostgreSQL and MariaDB, named and reachable: what a coordinator is told of, and what its recovery connects to.
+"""The PostgreSQL and MariaDB participants, with the settings by which the coordinator and recovery connect.
 
-orders = Postgres("orders", "host=db1 dbname=shop user=app")
-stock = MariaDB("stock", host="db2", database="shop", user="app", password="…")
+Example::
+
+    orders = Postgres("orders", "host=db1 dbname=shop user=app")
+    stock = MariaDB("stock", host="db2", database="shop", user="app", password="...")
 """
 
 from collections.abc import Sequence
@@ -17,7 +19,7 @@ from quorate.transactions.participants.postgres import PostgresParticipant
 
 CONNECT_SECONDS = 5.0
 MAX_OPEN = 16
-"""Connections that the transactions of one coordinator open, if nothing else is said."""
+"""The default limit on the connections that one coordinator opens for transactions."""
 
 
 def _at_least_one(name: str, max_open: int) -> int:
@@ -27,11 +29,23 @@ def _at_least_one(name: str, max_open: int) -> int:
 
 
 class Postgres(PostgresParticipant):
+    """A PostgreSQL database (version 13 or later) as a participant. It needs ``max_prepared_transactions`` above 0."""
+
     def __init__(self, name: str, conninfo: str, *, max_open: int = MAX_OPEN, **options: Any) -> None:
-        """``conninfo``: as psycopg takes it, key=value or a URL; what it does not say libpq takes from its environment variables and service file. Of several hosts the one that takes
-        writes is connected to. The user must be the one whose connections are enlisted, or a superuser: PostgreSQL lets no others end what that user prepared.
-        ``options``: what psycopg's ``connect`` takes besides, for connections that transactions open: ``row_factory``, ``prepare_threshold`` (None behind a PgBouncer that pools
-        transactions), … ``max_open``: so many connections at once; a transaction that needs one more waits for its turn. Raises UsageError."""
+        """Describe the database. No connection is opened yet.
+
+        Args:
+            name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
+            conninfo: A libpq connection string or URL. libpq's environment variables and service file fill in the rest.
+                Of several hosts, the writable one is used. The user must be that of the enlisted connections, or a
+                superuser, because PostgreSQL lets no other user end a prepared transaction.
+            max_open: The maximum number of connections for transactions. Further transactions wait in order.
+            **options: Further arguments of ``psycopg.connect`` for those connections, such as ``row_factory``. Set
+                ``prepare_threshold=None`` behind PgBouncer in transaction pooling mode.
+
+        Raises:
+            UsageError: An argument is invalid.
+        """
         import psycopg
 
         from quorate.transactions.drivers.psycopg import connect, settings_of, to_writable
@@ -45,13 +59,13 @@ class Postgres(PostgresParticipant):
             raise UsageError(f"{name}: autocommit is the coordinator's to choose")
         self.max_open = _at_least_one(name, max_open)
         self._options = options
-        # what a service file says only libpq knows
+        # Only libpq knows the contents of a service file.
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
         super().__init__(name, Pool(name, lambda: connect(self.conninfo, CONNECT_SECONDS)), database)
         fork.register(self)
 
     def connect(self) -> Session:
-        """For a transaction of a program that blocks."""
+        """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
         from quorate.transactions.drivers.psycopg import connect
 
         return connect(self.conninfo, CONNECT_SECONDS, **self._options)
@@ -69,6 +83,11 @@ class Postgres(PostgresParticipant):
 
 
 class MariaDB(MariaDBParticipant):
+    """A MariaDB database (version 10.5.2 or later) as a participant, through XA.
+
+    The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+    """
+
     def __init__(
         self,
         name: str,
@@ -78,9 +97,20 @@ class MariaDB(MariaDBParticipant):
         max_open: int = MAX_OPEN,
         **options: Any,
     ) -> None:
-        """``options``: what PyMySQL and aiomysql take besides: ``host`` (127.0.0.1 if nothing says where the server is) and ``port``, or ``unix_socket``, or ``read_default_file``;
-        ``user``, ``password``, ``ssl``, … ``ignore_tables``: those of the database that have no transactions, and are known to. ``max_open``: as for Postgres.
-        The table ``quorate_txn`` is made in the database. Raises UsageError."""
+        """Describe the database. No connection is opened yet.
+
+        Args:
+            name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
+            database: The name of the database.
+            ignore_tables: The tables of the database that are known to be non-transactional. Any other such table is a
+                configuration error.
+            max_open: The maximum number of connections for transactions. Further transactions wait in order.
+            **options: Connection arguments of PyMySQL and aiomysql: ``host`` and ``port``, ``unix_socket`` or
+                ``read_default_file``; ``user``, ``password``, ``ssl`` and others. The default host is 127.0.0.1.
+
+        Raises:
+            UsageError: The name or ``max_open`` is invalid.
+        """
         from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
@@ -97,7 +127,7 @@ class MariaDB(MariaDBParticipant):
         return connect(self.parameters, CONNECT_SECONDS)
 
     async def connect_async(self) -> Session:
-        import aiomysql  # type: ignore[import-untyped]  # it has no types
+        import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
         import pymysql
 
         from quorate.transactions.drivers.aiomysql import AiomysqlSession

@@ -1,15 +1,18 @@
-"""Django: its connections in transactions of a coordinator.
+"""The Django integration: enlist Django's connections in a coordinator's transaction.
+
+Example::
 
     with coordinator.transaction() as tx:
         tx.enlist(connections["default"])
         tx.enlist(connections["stock"])
-        Order.objects.create(item="apples")          # in a transaction over both, and over whatever else takes part
+        Order.objects.create(item="apples")     # commits atomically with all other participants
 
-For Django the transaction is an outermost ``atomic`` block: a real one is entered when the connection takes part, and left when the transaction has ended. So everything of Django's that
-looks for such a block finds it: ``atomic`` makes savepoints, ``select_for_update`` works, ``protocol.commit`` is refused. The block is kept from sending anything to the server itself,
-for the branch there is the coordinator's.
+To Django, the transaction is an outermost ``atomic`` block. A real one is entered when the connection is enlisted, and
+left when the transaction has ended. So Django behaves as it does inside such a block: ``atomic`` creates savepoints,
+``select_for_update`` works, and ``transaction.commit`` is rejected. The block itself sends nothing to the server,
+because the coordinator owns the branch.
 
-``participant`` makes the participant for a database of the settings.
+``participant`` creates the participant for a database in the settings.
 """
 
 from collections.abc import Callable, Iterator
@@ -32,8 +35,15 @@ _MARIADB_KEYS = (
 
 
 def participant(alias: str = "default", name: str = "") -> Postgres | MariaDB:
-    """For the coordinator: the database that ``settings.DATABASES`` has under this alias. ``name``: what recovery finds its branches by, the alias if not given.
-    Raises UsageError."""
+    """Create the coordinator's participant for a database in ``settings.DATABASES``.
+
+    Args:
+        alias: The database's alias.
+        name: The participant's name, by which recovery finds its branches. The default is the alias.
+
+    Raises:
+        UsageError: The database is neither PostgreSQL nor MariaDB, or the name is invalid.
+    """
     wrapper = connections[alias]
     parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
     if wrapper.vendor == "postgresql":
@@ -47,7 +57,7 @@ def participant(alias: str = "default", name: str = "") -> Postgres | MariaDB:
 
 
 class AtomicBlock:
-    """The outermost atomic block of one connection, for as long as the transaction lasts."""
+    """The outermost atomic block of one connection, which lasts as long as the transaction."""
 
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
         self.wrapper = wrapper
@@ -63,11 +73,11 @@ class AtomicBlock:
 
     @contextmanager
     def _quiet(self) -> Iterator[None]:
-        """Django changes its own state, and tells the server nothing."""
+        """Let Django change its own state without sending anything to the server."""
         own = vars(self.wrapper)
         own["_commit"] = own["_rollback"] = lambda: None
         if self.wrapper.vendor == "mysql":
-            # psycopg keeps it to itself, and Django's server-side cursors look at it there
+            # psycopg keeps autocommit on the client side, where Django's server-side cursors read it.
             own["_set_autocommit"] = lambda autocommit: None
         try:
             yield
@@ -76,7 +86,7 @@ class AtomicBlock:
                 own.pop(name, None)
 
     def why_not(self) -> tuple[str, BaseException | None]:
-        """Why it cannot be committed, by Django's account; "" if it can."""
+        """Return the reason why Django would not commit, and its cause. The reason is "" if it would."""
         wrapper = self.wrapper
         if wrapper.savepoint_ids:
             raise UsageError(f"an atomic block of the database {wrapper.alias!r} is open: leave it before the commit")
@@ -87,14 +97,14 @@ class AtomicBlock:
         return "", None
 
     def leave(self, committed: bool) -> list[Callable[[], Any]]:
-        """The transaction has ended. What was to be called after a commit."""
+        """Leave the block after the transaction has ended. Return Django's ``on_commit`` hooks if it committed."""
         wrapper = self.wrapper
         hooks = [hook for _, hook, *_ in wrapper.run_on_commit] if committed else []
         wrapper.run_on_commit = []
-        # blocks that are still open find that all is over
+        # Inner blocks that are still open must find that the transaction has ended.
         wrapper.savepoint_ids, wrapper.atomic_blocks = [], [self._atomic]
         if self._session is None:
-            # it may have been broken when its branch could not begin: Django tests it before the next request
+            # The branch failed to begin, so the connection may be broken. Django will test it before the next request.
             wrapper.errors_occurred = True
         elif self._session.state() != sessions.IDLE:
             with suppress(Exception):
@@ -106,10 +116,10 @@ class AtomicBlock:
 
 
 def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any) -> Any:
-    """See ``Transaction.enlist``. ``blocks``: of the transaction; a new one is added. The connection."""
+    """Enlist a Django connection and return it. Its atomic block is appended to the transaction's ``blocks``."""
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(
-            f"{type(what).__qualname__} cannot be enlisted; of Django's a connection can, such as connections['default']"
+            f"{type(what).__qualname__} cannot be enlisted; expected a Django connection, such as connections['default']"
         )
     wrapper = connections[what.alias]
     if isinstance(what, BaseDatabaseWrapper) and what is not wrapper:

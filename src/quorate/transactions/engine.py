@@ -1,4 +1,4 @@
-"""What the coordinator for event loops and the one for threads have in common: names, participants, and a transaction's course from its begin to its end."""
+"""The coordinator's logic, independent of how it waits: ids, participants, recovery and a transaction's life cycle."""
 
 import inspect
 import logging
@@ -60,12 +60,14 @@ SWEEP_SECONDS = 10.0
 MEASURE_SECONDS = 5.0
 IDENTIFY_SECONDS = 5.0
 CHECK_SECONDS = 5.0
-"""For a look at the servers when a coordinator starts."""
+"""The time limit for checking the servers when a coordinator starts."""
 APPLYING_MAX = 16
-"""Transactions that are decided and acknowledged, and not applied yet; each has its connections still."""
+"""The maximum number of acknowledged transactions that are not applied yet. Each still holds its connections."""
 
 
 class Engine:
+    """A coordinator's participants, connection pools, decision log and metrics."""
+
     def __init__(
         self,
         decisions: DecisionLog,
@@ -86,17 +88,17 @@ class Engine:
         self.keep = keep
         self.participants: dict[str, Any] = {}
         self.pools: dict[str, Pool] = {}
-        """Connections for transactions that were not handed one, by participant."""
+        """The connection pools, by participant, for transactions that bring no connection."""
         self.metrics = Metrics()
         self._identities: dict[str, str] = {}
-        """What the servers of participants said they are, when they were asked last."""
+        """The identity that each participant's server last reported."""
         self._identified: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
-        """Participants of connections."""
+        """The participant of each connection that has been identified."""
         self._set_identity()
         for participant in participants:
             self.register(participant)
         self.store: Kv | None = None
-        """The store that the decisions lie in, for what is in other shards of it."""
+        """The participant for the other shards of the store that holds the decision log."""
         if isinstance(decisions, KvLog):
             self.store = Kv(STORE, decisions.client, decisions)
             self.register(self.store)
@@ -106,7 +108,7 @@ class Engine:
         self.by = f"{socket.gethostname()}:{self.pid}:{secrets.token_hex(3)}"
 
     def forked(self) -> None:
-        """In the child of a fork. Participants and logs are told by themselves."""
+        """Reset the engine in a forked child. Participants and logs register for the fork themselves."""
         self._set_identity()
         self.metrics.forked()
         for pool in self.pools.values():
@@ -114,7 +116,7 @@ class Engine:
 
     def register(self, participant: Any) -> None:
         if not isinstance(participant, Participant):
-            raise UsageError(f"{participant!r} is no participant: its class is not derived from Participant")
+            raise UsageError(f"{participant!r} is not a participant: its class is not derived from Participant")
         name = gtids.check_name(participant.name)
         if self.participants.get(name, participant) is not participant:
             raise UsageError(f"there are two participants named {name!r}")
@@ -130,8 +132,10 @@ class Engine:
         return gtids.new(self.space, time.time(), seconds, secrets.randbits(gtids.RANDOM_BITS))
 
     def find(self, what: Any, resource: Any) -> tuple[Any, Session | None]:
-        """The participant, and the session of the connection that was given, if one was. No participant if the servers have to be asked which it is (``identify``).
-        Raises UsageError."""
+        """Return the participant of ``what``, and its session if it is a connection.
+
+        The participant is None if the servers must be queried to find it (``identify``). Raises UsageError.
+        """
         if isinstance(what, str):
             return self.named(what), None
         for participant in self.participants.values():
@@ -151,7 +155,7 @@ class Engine:
         fitting = self._of_kind(kind)
         if not fitting:
             raise UsageError(f"the connection is to {kind}, and the coordinator has no participant of that kind")
-        # whether the only one is of the connection's server is looked at before it is used
+        # If there is only one candidate, its setup check verifies the connection's server before use.
         return (fitting[0] if len(fitting) == 1 else self._identified.get(session.connection)), session
 
     @property
@@ -162,8 +166,11 @@ class Engine:
         return [one for one in self.databases if one.kind == kind]
 
     def identify(self, session: Session) -> Flow[Any]:
-        """The participant whose database the session is connected to. The servers are asked who they are, for one has many addresses, and an address may lead to another server
-        after a failover. Raises UsageError."""
+        """Return the participant whose database the session is connected to. Raises UsageError.
+
+        The servers are queried for their identity, because a server has many addresses, and an address may lead to
+        another server after a failover.
+        """
         if session.state() != IDLE:
             raise UsageError("the connection is in a transaction already; commit or roll back before it is enlisted")
         candidates = self._of_kind(session.kind)
@@ -186,9 +193,9 @@ class Engine:
                 if fitting
                 else "none of the coordinator's participants is"
             )
-            but = "".join(f"; {name} cannot be asked ({why})" for name, why in sorted(unreachable.items()))
+            but = "".join(f"; {name} cannot be queried ({why})" for name, why in sorted(unreachable.items()))
             raise UsageError(
-                f"{how} the {session.kind} database that this connection is of{but}; name the participant: enlist(connection, resource=…), "
+                f"{how} the {session.kind} database of this connection{but}; name the participant: enlist(connection, resource=…), "
                 f"one of {', '.join(sorted(one.name for one in fitting or candidates))}"
             )
         self._identified[session.connection] = fitting[0]
@@ -202,7 +209,10 @@ class Engine:
             raise UsageError(f"there is no participant {name!r}; the coordinator has {known}") from None
 
     def check(self) -> Flow[None]:
-        """Whether all can take part. One that is out of reach is looked at when it is first used, and the log says so. Raises ConfigurationError."""
+        """Check that all databases can take part. Raises ConfigurationError.
+
+        An unreachable database is logged, and checked on first use.
+        """
         databases = self.databases
         results = yield from gather(
             [call_method(f"{one.name}: check the server", one, "check_server") for one in databases], CHECK_SECONDS
@@ -215,10 +225,10 @@ class Engine:
                     raise result.error
                 log.warning("%s cannot be checked now: %s", name, result.error, extra={"participant": name})
 
-    # ---- recovery
+    # ---- Recovery
 
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
-        """A round of recovery; None if somebody else had one just now. Raises QuorateError."""
+        """Run a recovery sweep, or return None if another coordinator has just run one. Raises QuorateError."""
         if self.sweep_every is not None:
             claimed = yield from call_method(
                 "sweep log: claim", self.log, "claim_sweep", self.by, now(), self.sweep_every
@@ -233,7 +243,7 @@ class Engine:
         except QuorateError:
             self.metrics.sweep_failed()
             raise
-        # of several databases on one server each lists the others' branches too
+        # Databases on the same server list each other's branches too.
         report.foreign = [
             (participant, name)
             for participant, name in report.foreign
@@ -248,20 +258,20 @@ class Engine:
                 for of, at, what in report.heuristic
             ],
             *[
-                (logging.ERROR, "%s is decided, and whether %s has followed cannot be told", of, at)
+                (logging.ERROR, "%s is decided, but it is unknown whether %s has applied the decision", of, at)
                 for of, at in report.unknown
             ],
         ]
         for level, message, gtid, participant in entries:
             log.log(level, message, gtid, participant, extra={"gtid": gtid, "participant": participant})
         for why in report.unreadable:
-            log.error("the decision log holds something that is no record: %s", why)
+            log.error("the decision log holds an invalid record: %s", why)
         for participant, why in report.unreachable.items():
             log.warning("recovery cannot reach %s: %s", participant, why, extra={"participant": participant})
         return report
 
     def _measure(self, report: SweepReport) -> Flow[dict[str, Mapping[str, float]]]:
-        """What participants that can be reached tell of themselves."""
+        """Return the gauges of the reachable participants."""
         listing = {name for _, name, _ in report.in_doubt}
         names = [name for name in self.participants if name not in report.unreachable or name in listing]
         results = yield from gather(
@@ -272,13 +282,13 @@ class Engine:
 
 
 def log_warnings(database: DatabaseParticipant[Any]) -> None:
-    """What it has found out about its server, once."""
+    """Log a database's pending warnings about its server, each only once."""
     while database.warnings:
         log.warning("%s", database.warnings.pop(), extra={"participant": database.name})
 
 
 class TransactionState:
-    """One transaction. ``write_set``: what it has in the store that the decisions lie in."""
+    """The state of one transaction. ``write_set`` has its reads and writes in the store of the decision log."""
 
     def __init__(self, engine: Engine, gtid: gtids.Gtid, early: bool) -> None:
         self.engine = engine
@@ -287,23 +297,23 @@ class TransactionState:
         self.early = early
         self.state = ACTIVE
         self.busy = False
-        """Its sessions are in use for its end."""
+        """True while a commit or rollback is using the sessions."""
         self._ending = threading.Lock()
         self.parts: list[EnlistedBranch] = []
         self._readers: list[EnlistedBranch] = []
         self.voted_yes: list[EnlistedBranch] = []
-        """Once it is prepared."""
+        """The branches that voted yes, once the transaction is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
-        """The coordinator's connections that it uses."""
+        """The pooled connections that the transaction uses."""
         self._lent: list[EnlistedBranch] = []
-        """Those with connections of the caller's, which are his again when the commit returns."""
+        """The branches on the caller's own connections, which the caller gets back when the commit returns."""
         self.write_set: WriteSet | ZnodeWriteSet | None = None
         self._attached_writes: Any = None
-        """What of it rides in the decision, once that is known."""
+        """The part of the write set that commits with the decision, once that is known."""
         self._hooks: list[Callable[[], Any]] = []
-        """Of ``on_commit``."""
+        """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
-        """What ended the program's block, if it is rolled back."""
+        """The exception that ended the application's block, if there was one."""
         self._trace = trace_of(gtid.text)
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
@@ -315,21 +325,23 @@ class TransactionState:
         self._hooks.append(hook)
 
     def due_hooks(self) -> list[Callable[[], Any]]:
-        """Those to call now: all, once, if the transaction is committed."""
+        """Return the hooks to call now: all of them, only once, if the transaction is committed."""
         if self.state != COMMITTED:
             return []
         hooks, self._hooks = self._hooks, []
         return hooks
 
     def hook_failed(self, hook: Callable[[], Any]) -> None:
-        """Called where its exception is handled."""
+        """Log a hook's exception. Must be called in an ``except`` block."""
         log.exception(
-            "transaction %s is committed, and %r, which was to be called then, failed", self.gtid, hook,
+            "transaction %s is committed, but its on_commit hook %r failed",
+            self.gtid,
+            hook,
             extra={"gtid": self.gtid.text},
-        )  # fmt: skip
+        )
 
     def left(self) -> float:
-        """Seconds until the time is up. Raises Aborted."""
+        """Return the seconds until the deadline. Raises AbortedError if it has passed."""
         left = self.gtid.deadline - time.time()
         if left <= 0:
             raise AbortedError(self.gtid.text, "the time is up")
@@ -339,12 +351,12 @@ class TransactionState:
         self._check(ACTIVE)
 
     def check_open(self) -> None:
-        """It is neither ended nor about to be."""
+        """Raise UsageError unless the transaction is active or prepared."""
         self._check(*OPEN)
 
     @property
     def is_inherited(self) -> bool:
-        """It was begun by the process that this one was forked from."""
+        """True if the transaction was begun by the parent of this forked process."""
         return self._pid != self.engine.pid
 
     def _check(self, *states: str) -> None:
@@ -356,17 +368,17 @@ class TransactionState:
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: nothing can be done in it any more")
 
     def find(self, what: Any, resource: Any) -> tuple[Any, Session | None, EnlistedBranch | None]:
-        """The participant, the session, and the part if it is enlisted already. No participant: see ``Engine.find``."""
+        """Return the participant, the session, and the branch if it is already enlisted. See ``Engine.find``."""
         self.check_active()
         participant, session = self.engine.find(what, resource)
         return self._taking_part(participant, session)
 
     def identify(self, session: Session) -> Flow[tuple[Any, Session | None, EnlistedBranch | None]]:
-        """The same for a session whose server has to be asked."""
+        """Return the same as ``find``, for a session whose server must be queried."""
         try:
             found = yield from with_timeout(self.left(), self.engine.identify(session))
         except StepTimeoutError as error:
-            # the next statement would get the answer that is still to come
+            # Otherwise the next statement would get the pending response.
             session.disconnect()
             raise AbortedError(self.gtid.text, f"the connection to {session.kind}: {error}") from error
         return self._taking_part(found, session)
@@ -385,8 +397,12 @@ class TransactionState:
     def begin(
         self, participant: Any, session: Session | None, given: Any = None, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[EnlistedBranch]:
-        """Start the participant's branch. ``given``: the caller's connection, maybe wrapped. Raises UsageError if ``modes`` mean nothing to the participant; Aborted if that
-        does not answer before the time is up."""
+        """Start the participant's branch. ``given`` is the caller's connection, which may be wrapped.
+
+        Raises:
+            UsageError: The participant does not support ``modes``.
+            AbortedError: The participant did not respond before the deadline.
+        """
         branch = Branch(self.gtid, participant.name)
         part = EnlistedBranch(branch, participant)
         try:
@@ -409,7 +425,7 @@ class TransactionState:
         if pool is not None:
             return self._begin_on_own(part, pool, modes)
         if str(modes):
-            raise UsageError(f"{participant.name} is no database: it has no {modes}")
+            raise UsageError(f"{participant.name} is not a database: it does not support {modes}")
         return call_method(f"{participant.name}: begin", participant, "begin", part.branch)
 
     def _begin_on_lent(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
@@ -423,12 +439,12 @@ class TransactionState:
             part.reads = part.participant.reads(part.branch)
         except BaseException:
             if session.state() == BROKEN:
-                # the next statement would get the answer that is still to come
+                # Otherwise the next statement would get the pending response.
                 session.disconnect()
             raise
 
     def _begin_on_own(self, part: EnlistedBranch, pool: Pool, modes: BranchOptions) -> Flow[Any]:
-        """On a connection of the coordinator's. The server may have ended a kept one while it was idle: then nothing was done yet, and the next one is tried."""
+        """Start the branch on a pooled connection. If the server has closed an idle one, try the next."""
         while True:
             session, kept = yield from pool.take()
             try:
@@ -442,13 +458,16 @@ class TransactionState:
                 return session.connection
 
     def return_sessions(self) -> None:
-        """Give the coordinator's connections back, unless another task or thread is ending the transaction with them."""
+        """Return the pooled connections, unless another task or thread is ending the transaction with them."""
         while self._borrowed and not self.busy:
             pool, session = self._borrowed.pop()
             pool.give_back(session)
 
     def _leave_open(self, state: str) -> str:
-        """Of several who want to end it, on several threads or tasks, one may. The state it was in. Raises UsageError."""
+        """Move from an open state to ``state``, and return the previous state.
+
+        If several threads or tasks try to end the transaction, one succeeds and the others get UsageError.
+        """
         with self._ending:
             self.check_open()
             before, self.state = self.state, state
@@ -456,8 +475,10 @@ class TransactionState:
         return before
 
     def prepare(self) -> Flow[None]:
-        """The first half of a commit that somebody else has a part in: all have voted, and nothing more can be done in it. ``commit`` or ``rollback``
-        has to follow. Raises Aborted, HeuristicOutcome."""
+        """Run the first phase, for a caller that drives the phases itself. ``commit`` or ``rollback`` must follow.
+
+        Raises AbortedError or HeuristicOutcomeError.
+        """
         with self._ending:
             self.check_active()
             self.state = COMMITTING
@@ -468,7 +489,7 @@ class TransactionState:
             flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
-            # only a decision could commit it, and nobody but us would write that
+            # Only a commit decision could commit it, and only this process would write one.
             outcome = "heuristic" if isinstance(error, HeuristicOutcomeError) else "aborted"
             self._ended(ABORTED, outcome, started, error, logging.INFO)
             self.let_go()
@@ -476,11 +497,11 @@ class TransactionState:
         self.state = PREPARED
 
     def _can_acknowledge_early(self) -> bool:
-        """Whether the caller's connections could be given back at the decision: those that their branches are bound to cannot."""
+        """Return True if the caller's connections can be returned at the decision, before the second phase."""
         return not any(part.participant.bound_to_session for part in self._lent)
 
     def commit(self) -> Flow[CommitResult]:
-        """Of one that is prepared the second half. Raises what ``commit.commit`` does."""
+        """Commit, or run the second phase if prepared. The errors are those of ``protocol.commit.commit``."""
         ended = yield from self._commit(self.early and self._can_acknowledge_early())
         if not ended.applied:
             yield from self._end_readers()
@@ -489,7 +510,10 @@ class TransactionState:
         return ended
 
     def decide(self) -> Flow[CommitResult]:
-        """The same, but that the caller applies it, before he gives connections back. Raises Aborted, InDoubt."""
+        """Run the commit up to the decision. The caller must apply it before it returns the connections.
+
+        Raises AbortedError or InDoubtError.
+        """
         return (yield from self._commit(True))
 
     def _commit(self, early: bool) -> Flow[CommitResult]:
@@ -533,7 +557,7 @@ class TransactionState:
         return self._with_readers(flow) if self._readers else flow
 
     def _with_readers(self, flow: Flow[Value]) -> Flow[Value]:
-        """What ends the transaction, if it fails, ends the branches that only read, too."""
+        """Run a flow that ends the transaction. If it fails, end the read-only branches too."""
         try:
             return (yield from flow)
         except Exception:
@@ -541,13 +565,16 @@ class TransactionState:
             raise
 
     def _end_readers(self) -> Flow[None]:
-        """Branches that were declared read only have kept their locks until here."""
+        """End the read-only branches, which have kept their locks until now."""
         readers = [part for part in self._readers if part.participant.session_of(part.branch) is not None]
         if readers:
             yield from abort(readers)
 
     def _split_writes(self) -> Flow[None]:
-        """What of the log's own store rides in the decision, and what is in other shards of it and becomes a branch. Raises Aborted."""
+        """Split the write set into the part that commits with the decision, and a branch for the other shards.
+
+        Raises AbortedError.
+        """
         store = self.engine.store
         if isinstance(self.write_set, ZnodeWriteSet):
             self._attached_writes = self.write_set.attached_writes()
@@ -567,7 +594,7 @@ class TransactionState:
                 self.parts.append(EnlistedBranch(branch, store))
 
     def _ended(self, state: str, outcome: str, started: float | None, error: BaseException | None, level: int) -> None:
-        """What the program is message, counted, logged and traced."""
+        """Set the final state, and report it to the metrics, the trace and the log."""
         self.state = state
         seconds = None if started is None else time.perf_counter() - started
         self.engine.metrics.ended(outcome, seconds)
@@ -590,7 +617,9 @@ class TransactionState:
             )
 
     def apply(self, ended: CommitResult) -> Flow[DecisionRecord | None]:
-        """What was left for after the decision. The record, if all have followed."""
+        """Run the second phase after an early acknowledgement. Return the record if all participants have applied
+        it.
+        """
         assert ended.decided is not None
         try:
             flow = apply(ended.decided, ended.parts, self.engine.log)
@@ -608,11 +637,11 @@ class TransactionState:
         return ended.decided
 
     def rollback(self) -> Flow[None]:
-        """Raises HeuristicOutcome, if somebody else has committed some of it."""
+        """Roll back. Raises HeuristicOutcomeError if a branch was committed outside the coordinator."""
         was_prepared = self._leave_open(ABORTED) == PREPARED
         self._ended(ABORTED, "aborted", None, self.cause, logging.DEBUG)
         parts = self.voted_yes if was_prepared else self.parts
-        # what is not prepared ends with its connection at the latest
+        # An unprepared branch ends at the latest when its connection closes.
         no = [] if was_prepared else parts
         flow = abort_transaction(self.gtid, parts, self.engine.log, self.engine.by, "its program rolled it back", no)
         try:
@@ -626,7 +655,7 @@ class TransactionState:
             self.let_go()
 
     def enter(self) -> None:
-        """The program's block begins."""
+        """Note that the application's ``with`` block begins."""
         self.engine.metrics.begun()
         if self._trace is not None:
             self._trace.enter()
@@ -636,7 +665,7 @@ class TransactionState:
             self._trace.leave()
 
     def let_go(self) -> None:
-        """Connections that still hold a branch are broken off, so that recovery can end it."""
+        """Release all branches. A connection that still holds one is closed, so that recovery can end the branch."""
         for part in self.parts:
             part.participant.let_go(part.branch)
         self.busy = False
@@ -660,7 +689,15 @@ def early_of(engine: Engine, acknowledge: str | None) -> bool:
 
 
 def finished(record: DecisionRecord) -> DecisionRecord:
-    """The record that says that all have followed."""
+    """Return a copy of the record that says that all participants have applied the decision."""
     return DecisionRecord(
-        record.gtid, record.decision, record.branches, record.at, record.by, record.reason, True, record.heuristic, record.resolved
-    )  # fmt: skip
+        record.gtid,
+        record.decision,
+        record.branches,
+        record.at,
+        record.by,
+        record.reason,
+        True,
+        record.heuristic,
+        record.resolved,
+    )

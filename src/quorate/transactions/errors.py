@@ -1,4 +1,4 @@
-"""What a transaction may raise, besides UsageError for what cannot be done as asked."""
+"""The errors of transactions and participants. Invalid calls raise ``quorate.errors.UsageError``."""
 
 from collections.abc import Mapping, Sequence
 
@@ -6,7 +6,11 @@ from quorate.errors import QuorateError, UsageError
 
 
 class TransactionError(QuorateError):
-    """Base. ``gtid``: the transaction's name, for ``quorate txn show``."""
+    """The base class of errors about a transaction's outcome.
+
+    Attributes:
+        gtid: The global transaction id, for ``quorate txn show``.
+    """
 
     def __init__(self, gtid: str, message: str) -> None:
         super().__init__(f"transaction {gtid}: {message}")
@@ -14,15 +18,21 @@ class TransactionError(QuorateError):
 
 
 class AbortedError(TransactionError):
-    """It is committed nowhere, and never will be. ``__cause__`` is the participant's error, if it was one's."""
+    """The transaction is not committed anywhere, and never will be. ``__cause__`` is the participant's error, if
+    any.
+    """
 
 
 class InDoubtError(TransactionError):
-    """Whether it is committed is not known here. It is decided once, and every participant will follow."""
+    """This process does not know the outcome. There will be one decision, and every participant will apply it."""
 
 
 class NotYetAppliedError(InDoubtError):
-    """It is committed for good, and some participants have not heard of it yet; recovery tells them when they can be reached."""
+    """The transaction is committed, but some participants have not applied it. Recovery will notify them.
+
+    Attributes:
+        waiting: The last error of each of those participants, by name.
+    """
 
     def __init__(self, gtid: str, waiting: Mapping[str, str]) -> None:
         self.waiting = dict(waiting)
@@ -31,24 +41,35 @@ class NotYetAppliedError(InDoubtError):
 
 
 class HeuristicOutcomeError(TransactionError):
-    """A participant was made to end its part otherwise than decided, by somebody else. Data has to be mended by hand. ``recorded``: the decision log
-    keeps it, for ``quorate txn list``."""
+    """A branch was ended against the decision, outside the coordinator. The data must be repaired by hand.
+
+    This is XA's heuristic outcome.
+
+    Attributes:
+        decision: "commit" or "abort".
+        others: The actual outcome of each deviating branch, by participant.
+        recorded: True if the decision log has recorded it, so that ``quorate txn list`` shows it.
+    """
 
     def __init__(self, gtid: str, decision: str, others: Mapping[str, str], recorded: bool = True) -> None:
         self.decision = decision
         self.others = dict(others)
         self.recorded = recorded
         message = "; ".join(f"{name} {what}" for name, what in sorted(others.items()))
-        lost = "" if recorded else " (and the decision log could not be told)"
+        lost = "" if recorded else " (and the decision log could not be updated)"
         super().__init__(gtid, f"decided to {decision}, but {message}{lost}")
 
 
 class ConfigurationError(UsageError):
-    """A participant cannot take part as it is set up."""
+    """A participant is not set up for two-phase commit. The message says what to change."""
 
 
 class ParticipantError(QuorateError):
-    """What a participant says; ``code``: SQLSTATE or the server's number, "" if there is none."""
+    """An error of a participant.
+
+    Attributes:
+        code: The SQLSTATE or the server's error number, or "" if there is none.
+    """
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
@@ -56,11 +77,15 @@ class ParticipantError(QuorateError):
 
 
 class VotedNoError(ParticipantError):
-    """The participant will not commit: nothing of its part is kept."""
+    """The participant will not commit, and keeps none of the branch's work."""
 
 
 class BranchEndedError(ParticipantError):
-    """The branch was ended on its own connection, behind the coordinator's back. ``what``: what is known of it, such as "committed on its own connection"."""
+    """The branch was ended on its own connection, bypassing the coordinator.
+
+    Attributes:
+        what: The known outcome, such as "committed on its own connection".
+    """
 
     def __init__(self, what: str) -> None:
         super().__init__(f"it was {what}")
@@ -68,16 +93,17 @@ class BranchEndedError(ParticipantError):
 
 
 class UnknownBranchError(ParticipantError):
-    """The participant has no such prepared branch. That does not say what became of it."""
+    """The participant has no such prepared branch (XAER_NOTA in XA). This does not say how the branch ended."""
 
 
 class ConnectionBrokenError(ParticipantError):
-    """What was asked last may have been done or not."""
+    """The connection broke, so the last request may or may not have been applied."""
 
 
 class StepTimeoutError(ParticipantError):
-    """There was no answer in time; it may come to pass yet."""
+    """The response did not arrive in time. The request may still be applied."""
 
 
 def describe(errors: Sequence[BaseException]) -> str:
+    """Join the messages of several errors. An error without a message is shown as its class name."""
     return "; ".join(str(error) or type(error).__name__ for error in errors)

@@ -1,4 +1,4 @@
-"""What the bridges to SQLAlchemy and Django need of a coordinator and its transactions, whether on an event loop or not."""
+"""The interfaces of coordinators and transactions that the SQLAlchemy and Django integrations use."""
 
 from typing import Any, Protocol
 
@@ -8,7 +8,7 @@ from quorate.transactions.gtid import Gtid
 
 
 class TransactionApi(Protocol):
-    """What its methods give is awaited where ``Engine.asynchronous`` is set."""
+    """A transaction of either kind. The results of its methods are awaitable if ``Engine.asynchronous`` is true."""
 
     _txn: TransactionState
 
@@ -26,12 +26,16 @@ class TransactionApi(Protocol):
 
 
 class BlockingTransactionApi(TransactionApi, Protocol):
+    """A transaction of the blocking coordinator."""
+
     def take(self, connection: Any, resource: Any) -> Session: ...
 
 
 class CoordinatorApi(Protocol):
+    """A coordinator of either kind."""
+
     engine: Engine
     executor: Any
 
     def begin(self, gtid: Gtid) -> TransactionApi:
-        """A transaction that was named before."""
+        """Return a new transaction with an id that was created earlier."""

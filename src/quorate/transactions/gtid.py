@@ -1,10 +1,11 @@
-"""Names of transactions: ``q.<space>.<time><random>.<timeout>``, such as ``q.shop.01JDE0Z3V5ZK6Y7W8X9A0B1C2D.4w8``.
+"""Global transaction ids: ``q.<space>.<time><random>.<timeout>``, such as ``q.shop.01jde0z3v5zk6y7w8x9a0b1c2d.4w8``.
 
-The space says whose it is: recovery touches no others. Time and timeout say when anybody may abort it, by a decision, who finds it prepared and
-undecided. The clock decides only when that is tried, never what comes of it.
+The space identifies the owner: recovery touches no other spaces. The time and the timeout give the deadline, after
+which any process that finds the transaction prepared and undecided may write an abort decision. The clock affects only
+when that is tried, never safety.
 
-The time (10 characters) and the random part (16) are a ULID; the timeout is in milliseconds; all are Crockford's base 32. It is at most 64 bytes, the limit
-of X/Open XA for a global transaction's name.
+The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. All three are in
+Crockford's base 32. An id has at most 64 bytes, which is the limit of X/Open XA for a global transaction id.
 """
 
 import re
@@ -39,21 +40,28 @@ def _decode(text: str) -> int:
 
 
 def check_space(space: str) -> str:
-    """Raises UsageError."""
+    """Return the name of a space. Raises UsageError unless it has 1 to 20 characters of a-z, 0-9, _ and -."""
     if not _SPACE.match(space):
-        raise UsageError(f"{space!r} is no name of a space, expected 1 to {SPACE_MAX} of a-z, 0-9, _ and -")
+        raise UsageError(f"{space!r} is not a valid space name, expected 1 to {SPACE_MAX} of a-z, 0-9, _ and -")
     return space
 
 
 def check_name(name: str) -> str:
-    """Of a participant. Raises UsageError."""
+    """Return a participant's name. Raises UsageError unless it has 1 to 40 characters of a-z, 0-9, _ and -."""
     if not _NAME.match(name):
-        raise UsageError(f"{name!r} is no name of a participant, expected 1 to {NAME_MAX} of a-z, 0-9, _ and -")
+        raise UsageError(f"{name!r} is not a valid participant name, expected 1 to {NAME_MAX} of a-z, 0-9, _ and -")
     return name
 
 
 class Gtid:
-    """``began`` and ``deadline``: seconds since 1970."""
+    """A parsed global transaction id.
+
+    Attributes:
+        text: The id as text.
+        space: The space that it belongs to.
+        began: The start of the transaction, in seconds since the Unix epoch.
+        deadline: The end of its time limit, in seconds since the Unix epoch.
+    """
 
     __slots__ = ("began", "deadline", "space", "text")
 
@@ -77,7 +85,10 @@ class Gtid:
 
 
 def new(space: str, now: float, timeout: float, random: int) -> Gtid:
-    """``random``: 80 bits of it. Raises UsageError for a timeout that is none."""
+    """Create an id from the Unix time, the timeout in seconds, and 80 random bits.
+
+    Raises UsageError if the timeout is out of range.
+    """
     if not 0.001 <= timeout <= TIMEOUT_MAX:
         raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX:g}")
     began = int(now * 1000)
@@ -87,13 +98,13 @@ def new(space: str, now: float, timeout: float, random: int) -> Gtid:
 
 
 def parse(text: str) -> Gtid | None:
-    """None if that is no name of ours."""
+    """Parse a global transaction id. Return None if the text is not a valid Quorate id."""
     found = _TEXT.match(text)
     if found is None:
         return None
     space, time, _, timeout = found.groups()
     began, lasting = _decode(time), _decode(timeout)
     if not 0 < lasting <= TIMEOUT_MAX * 1000:
-        # nobody would ever find that its time is up
+        # Such a transaction might never be considered overdue.
         return None
     return Gtid(text, space, began / 1000, (began + lasting) / 1000)

@@ -1,7 +1,7 @@
-"""Metrics and traces of a transaction: how long each participant took for each phase, and OpenTelemetry spans if the user traces.
+"""Measures how long each participant takes for each phase, and creates OpenTelemetry spans if tracing is on.
 
-``observed`` wraps a flow and times each request to a participant or to the log (``orders: prepare``, ``log: decide``), also
-requests that run side by side. It does not see the statements that a participant sends to its own database.
+``observed`` wraps a flow and times each request to a participant or to the log (``orders: prepare``, ``log: decide``),
+including concurrent ones. It does not see the statements that a participant sends to its database.
 """
 
 import time
@@ -17,7 +17,7 @@ LOG = "log"
 
 @lru_cache
 def _seen(point: str) -> tuple[str, str] | None:
-    """Which phase that is, and whose; None if it is none."""
+    """Return the phase and the participant that a step's name refers to, or None if it is not a phase."""
     owner, _, what = point.rpartition(": ")
     if what not in PHASES:
         return None
@@ -25,7 +25,7 @@ def _seen(point: str) -> tuple[str, str] | None:
 
 
 def observed(flow: Flow[Value], metrics: Metrics, trace: Trace | None) -> Flow[Value]:
-    """The same flow; its phases are seen. ``trace``: None if the program does not trace."""
+    """Wrap a flow so that its phases are measured. ``trace`` is None if the application does not trace."""
     try:
         step = next(flow)
         while True:
@@ -43,7 +43,7 @@ def observed(flow: Flow[Value], metrics: Metrics, trace: Trace | None) -> Flow[V
                     if span is not None:
                         span.ended(None, error)
                 if not isinstance(error, Exception):
-                    # it is given up
+                    # The flow is being closed or cancelled.
                     raise
                 step = flow.throw(error)
             else:

@@ -1,8 +1,11 @@
-"""What a coordinator counts and measures; a collector of prometheus_client's (``REGISTRY.register(coordinator.metrics)``), which is imported only when
-somebody scrapes. Any thread may count.
+"""A coordinator's metrics. They are thread-safe.
 
-What is told of participants (in doubt, foreign, unreachable, their own gauges) is as of the last sweep that *this* coordinator made: of several that
-share a decision log only one sweeps at a time, so the current numbers are those of the one that swept last, or of ``quorate txn serve``, which always does.
+``Metrics`` is a prometheus_client collector: use ``REGISTRY.register(coordinator.metrics)``. That package is imported
+only when the metrics are scraped.
+
+The gauges of participants (in doubt, foreign, unreachable, and their own) come from the last sweep of *this*
+coordinator. Among coordinators that share a decision log, only one sweeps at a time. So the current values are those of
+the coordinator that swept last, or of ``quorate txn serve``, which always sweeps.
 """
 
 import threading
@@ -17,14 +20,14 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
-"""Upper ends of the histograms' buckets, in seconds: from one flush of a fast disk to a lock timeout."""
+"""The upper bounds of the histogram buckets in seconds, from one flush of a fast disk to a lock timeout."""
 HEURISTICS_MAX = 1000
 OUTCOMES = ("committed", "aborted", "in doubt", "not yet applied", "heuristic")
 Labels = tuple[tuple[str, str], ...]
 
 
 class Histogram:
-    """``counts``: of each bucket alone, the last one for what is above all bounds. Guarded by the metrics' lock."""
+    """A histogram, guarded by the metrics' lock. ``counts`` is not cumulative, and its last bucket is unbounded."""
 
     __slots__ = ("counts", "sum")
 
@@ -38,55 +41,57 @@ class Histogram:
 
 
 class Metrics:
+    """The counters, histograms and gauges of one coordinator."""
+
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
-        """``clock``: seconds since 1970."""
+        """Create the metrics. ``clock`` returns the Unix time in seconds."""
         self._clock = clock
         self.forked()
 
     def forked(self) -> None:
-        """In the child of a fork, which counts what it does itself."""
+        """Reset all metrics, so that a forked child counts only its own work."""
         self._lock = threading.Lock()
         self.begun_total = 0
         self.ended_total = dict.fromkeys(OUTCOMES, 0)
         self.commit_seconds = Histogram()
         self.phase_seconds: dict[tuple[str, str], Histogram] = {}
-        """By phase and participant, which is "" where the decision log is asked."""
+        """The durations by phase and participant. The participant is "" for the decision log."""
         self.heuristic_total: dict[tuple[str, str], int] = {}
-        """By participant and what became of its branch."""
+        """The heuristic outcomes, by participant and outcome."""
         self._heuristics: dict[tuple[str, str, str], None] = {}
-        """Those counted that a sweep may still tell of: transaction, participant, outcome."""
+        """The (transaction, participant, outcome) triples that are counted and that a sweep may report again."""
         self.sweeps_total = {"made": 0, "failed": 0}
         self.last_sweep = 0.0
-        """Seconds since 1970, 0 if there was none."""
+        """The Unix time of the last sweep in seconds, or 0."""
         self.recovered_total: dict[tuple[str, str], int] = {}
-        """By participant and how."""
+        """The branches that recovery ended, by participant and action."""
         self.report: SweepReport | None = None
-        """Of the last sweep."""
+        """The report of the last sweep."""
         self.measured: dict[str, Mapping[str, float]] = {}
-        """What participants told of themselves then."""
+        """The participants' own gauges at the last sweep."""
         self._participants: list[str] = []
 
-    # ---- counting
+    # ---- Recording
 
     def begun(self) -> None:
         with self._lock:
             self.begun_total += 1
 
     def ended(self, outcome: str, seconds: float | None = None) -> None:
-        """``outcome``: one of OUTCOMES; ``seconds``: how long the commit took, if one was asked for."""
+        """Count a transaction with one of ``OUTCOMES``. ``seconds`` is the duration of its commit, if it had one."""
         with self._lock:
             self.ended_total[outcome] += 1
             if seconds is not None:
                 self.commit_seconds.observe(seconds)
 
     def heuristic(self, gtid: str, others: Mapping[str, str]) -> None:
-        """``others``: what became of branches that somebody ended otherwise than decided, by participant."""
+        """Count the heuristic outcomes of a transaction. ``others`` has the outcomes by participant."""
         with self._lock:
             for participant, what in others.items():
                 self._heuristic((gtid, participant, what))
 
     def _heuristic(self, found: tuple[str, str, str]) -> None:
-        """Each is counted once, however often it is met."""
+        """Count a heuristic outcome once, however often it is reported."""
         if found not in self._heuristics:
             self._heuristics[found] = None
             self.heuristic_total[found[1:]] = self.heuristic_total.get(found[1:], 0) + 1
@@ -111,7 +116,7 @@ class Metrics:
                     key = (participant, how)
                     self.recovered_total[key] = self.recovered_total.get(key, 0) + 1
             self.report = report
-            # what an earlier sweep told of is told of again until somebody has seen to it
+            # Every sweep reports a heuristic outcome again until an operator acknowledges it.
             reported = dict.fromkeys([*report.heuristic, *report.unresolved])
             for found in reported:
                 self._heuristic(found)
@@ -122,10 +127,10 @@ class Metrics:
         with self._lock:
             self.sweeps_total["failed"] += 1
 
-    # ---- for Prometheus
+    # ---- Prometheus
 
     def exposition(self) -> bytes:
-        """In Prometheus' text format, with the process's own."""
+        """Return these metrics and those of the process, in Prometheus' text format."""
         from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
         registry: CollectorRegistry = CollectorRegistry(auto_describe=False)
@@ -140,25 +145,28 @@ class Metrics:
 
     def _of_transactions(self) -> "Iterator[Metric]":
         yield _family("begun", "Transactions begun", "counter", [((), self.begun_total)])
-        yield _family("ended", "Transactions ended, by what their program was told", "counter", _by(self.ended_total, "outcome"))  # fmt: skip
-        yield _histogram(
-            "commit_seconds", "Time that commits took, as their callers waited", [((), self.commit_seconds)]
+        yield _family(
+            "ended",
+            "Transactions ended, by the outcome reported to the application",
+            "counter",
+            _by(self.ended_total, "outcome"),
         )
+        yield _histogram("commit_seconds", "Duration of commits, as seen by their callers", [((), self.commit_seconds)])
         yield _histogram(
             "phase_seconds",
-            "Time that a participant took for a phase; the decision has none",
+            "Duration of each phase, by participant; the decide phase has no participant",
             [((("phase", phase), ("participant", of)), found) for (phase, of), found in self.phase_seconds.items()],
         )
         yield _family(
             "heuristic",
-            "Branches found that somebody ended otherwise than decided",
+            "Branches that were ended against the decision",
             "counter",
             [((("participant", of), ("outcome", what)), count) for (of, what), count in self.heuristic_total.items()],
         )
 
     def _of_recovery(self) -> "Iterator[Metric]":
         yield _family("sweeps", "Rounds of recovery", "counter", _by(self.sweeps_total, "result"))
-        yield _family("last_sweep_timestamp_seconds", "When the last one was made", "gauge", [((), self.last_sweep)])
+        yield _family("last_sweep_timestamp_seconds", "Unix time of the last sweep", "gauge", [((), self.last_sweep)])
         yield _family(
             "recovered",
             "Branches that recovery ended",
@@ -173,17 +181,34 @@ class Metrics:
         for _, name, age in report.in_doubt:
             oldest[name] = max(age, oldest.get(name, 0.0))
         unreachable = {name: float(name in report.unreachable) for name in names}
-        # nobody knows what is at one that could not be asked: no number is better than an old one, or 0; one that lists a branch and would not end it was asked
+        # An unreachable participant gets no value, which is better than a stale one or 0. One that listed a branch but
+        # failed to end it counts as reachable.
         listing = {name for _, name, _ in report.in_doubt}
         reachable = [name for name in names if name not in report.unreachable or name in listing]
         gauges = (
-            ("in_doubt", "Branches prepared and not ended", _count(reachable, [name for _, name, _ in report.in_doubt])),
-            ("oldest_in_doubt_seconds", "Age of the oldest of them", {name: oldest[name] for name in reachable}),
+            (
+                "in_doubt",
+                "Branches prepared and not ended",
+                _count(reachable, [name for _, name, _ in report.in_doubt]),
+            ),
+            (
+                "oldest_in_doubt_seconds",
+                "Age of the oldest prepared branch",
+                {name: oldest[name] for name in reachable},
+            ),
             ("foreign", "Prepared branches that are not ours", _count(reachable, [name for name, _ in report.foreign])),
-            ("unreachable", "1 if it could not be asked", unreachable),
-            ("unknown", "Branches that are committed, and it cannot be told whether there", _count(reachable, [name for _, name in report.unknown])),
-            ("unresolved", "Heuristic outcomes on record that no operator has acknowledged", _count(names, [name for _, name, _ in report.unresolved])),
-        )  # fmt: skip
+            ("unreachable", "1 if the participant was unreachable", unreachable),
+            (
+                "unknown",
+                "Branches of decided transactions whose outcome is unknown",
+                _count(reachable, [name for _, name in report.unknown]),
+            ),
+            (
+                "unresolved",
+                "Heuristic outcomes on record that no operator has acknowledged",
+                _count(names, [name for _, name, _ in report.unresolved]),
+            ),
+        )
         for name, text, values in gauges:
             yield _family(name, f"{text}, at the last sweep", "gauge", _by(values, "participant"))
         for gauge in sorted({gauge for measured in self.measured.values() for gauge in measured}):
@@ -193,8 +218,8 @@ class Metrics:
 
 _TEXTS = {
     "prepared_slots_used": "Prepared transactions of the whole server",
-    "prepared_slots_max": "How many there may be (max_prepared_transactions)",
-    "oldest_prepared_age_transactions": "How many transactions ago the oldest of the server was prepared; vacuum waits for it",
+    "prepared_slots_max": "Limit of prepared transactions (max_prepared_transactions)",
+    "oldest_prepared_age_transactions": "Age of the server's oldest prepared transaction, which holds back vacuum",
     "prepared_branches": "Prepared branches of the whole server",
     "lost_branches": "Branches that the server keeps locked and does not list, until it restarts",
 }

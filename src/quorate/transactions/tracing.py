@@ -1,11 +1,14 @@
-"""Spans of OpenTelemetry, if the program uses it: one for each transaction, in the context of whoever makes it, and below it one for each phase of each
+"""OpenTelemetry spans, if the application traces.
+
+There is one span for each transaction, in the context of its creator, with a child span for each phase of each
 participant.
 
-Nothing of OpenTelemetry is imported here: a program that traces has imported it. One that does not pays for a look into a dictionary for each
-transaction.
+This module does not import OpenTelemetry, because an application that traces has already imported it. One that does not
+trace pays one dictionary lookup per transaction.
 
-Attributes, as OpenTelemetry's conventions have them where they have any: ``quorate.gtid``, ``quorate.participant``, ``quorate.phase``,
-``quorate.outcome`` (of a transaction: committed, aborted, in doubt, not yet applied, heuristic; of a prepare: yes, read only, no).
+The attributes follow OpenTelemetry's conventions where there are any: ``quorate.gtid``, ``quorate.participant``,
+``quorate.phase`` and ``quorate.outcome``. The outcome of a transaction is committed, aborted, in doubt, not yet applied
+or heuristic. That of a prepare is yes, read only or no.
 """
 
 import sys
@@ -17,7 +20,7 @@ _SCOPE = "quorate.transactions"
 
 
 class Trace:
-    """Of one transaction: its span, which is the current one between ``enter`` and ``leave``."""
+    """The span of one transaction, which is the current span between ``enter`` and ``leave``."""
 
     __slots__ = ("_api", "_context", "_gtid", "_span", "_token", "_tracer")
 
@@ -27,11 +30,11 @@ class Trace:
         self._gtid = gtid
         self._token: Any = None
         self._span = tracer.start_span("transaction", attributes={"quorate.gtid": gtid})
-        # given to every child, for they may begin in other threads and tasks
+        # Passed to every child span, because they may start in other threads and tasks.
         self._context = api.set_span_in_context(self._span)
 
     def enter(self) -> None:
-        """What the program does in the transaction is below its span."""
+        """Make this span the parent of the spans that the application creates in the transaction."""
         self._token = _contexts().attach(self._context)
 
     def leave(self) -> None:
@@ -49,7 +52,7 @@ class Trace:
         return Span(self._api, self._tracer.start_span(name, context=self._context, kind=kind, attributes=attributes))
 
     def ended(self, outcome: str, error: BaseException | None) -> None:
-        """Nothing happens the second time."""
+        """End the span. A second call does nothing."""
         if self._span is None:
             return
         self._span.set_attribute("quorate.outcome", outcome)
@@ -58,6 +61,8 @@ class Trace:
 
 
 class Span:
+    """The span of one phase of one participant."""
+
     __slots__ = ("_api", "_span")
 
     def __init__(self, api: Any, span: Any) -> None:
@@ -71,19 +76,19 @@ class Span:
 
 
 def trace_of(gtid: str) -> Trace | None:
-    """None if nobody traces."""
+    """Start the trace of a transaction, or return None if tracing is off."""
     api: Any = sys.modules.get(_API)
     if api is None:
         return None
     provider = api.get_tracer_provider()
     if isinstance(provider, (api.ProxyTracerProvider, api.NoOpTracerProvider)):
-        # it is imported, by a library perhaps, and spans would go nowhere
+        # The API is imported, perhaps by a library, but no provider is configured.
         return None
     return Trace(api, provider.get_tracer(_SCOPE), gtid)
 
 
 def _contexts() -> Any:
-    # it comes with the API
+    # The API package always imports this module.
     return sys.modules["opentelemetry.context"]
 
 

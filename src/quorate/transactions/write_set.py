@@ -1,7 +1,7 @@
-"""What a transaction reads and writes in a store: what was read has to hold when it commits, and what is written waits until then.
+"""A transaction's reads and writes in a store. Reads are validated at the commit, and writes are buffered until then.
 
-In the shard, or the ensemble, where the decision lies it rides in the decision itself, so that the store needs no prepare (``logs``); elsewhere in our store it
-becomes a branch (``participants.kv``).
+In the shard or the ensemble that holds the decision log, they are attached to the decision itself, so that the store
+needs no prepare (``logs``). In any other shard they become a branch (``participants.kv``).
 """
 
 from collections.abc import Callable, Sequence
@@ -23,26 +23,26 @@ Log = TypeVar("Log", KvLog, ZooKeeperLog)
 
 
 def log_for(attribute: str, kind: type[Log], decisions: DecisionLog) -> Log:
-    """The log, if its store is the one that ``tx.kv`` or ``tx.znodes`` writes to. Raises UsageError."""
+    """Return the decision log if it is in the store that ``tx.kv`` or ``tx.znodes`` needs. Raises UsageError."""
     if isinstance(decisions, kind):
         return decisions
-    where, instead = "in no store that could be written to with them", ""
+    where, instead = "not in a store that a transaction can write to", ""
     if isinstance(decisions, KvLog):
         where, instead = "in the key-value store", ": use tx.kv"
     elif isinstance(decisions, ZooKeeperLog):
         where, instead = "in ZooKeeper", ": use tx.znodes"
-    raise UsageError(f"there is no tx.{attribute}, for the decisions of this coordinator lie {where}{instead}")
+    raise UsageError(f"there is no tx.{attribute}, because this coordinator's decision log is {where}{instead}")
 
 
 class WriteSet:
-    """Of keys."""
+    """The key reads and writes that commit with a transaction."""
 
     def __init__(self) -> None:
         self._conditions: dict[tuple[str, bytes], Condition] = {}
         self._writes: dict[bytes, Write] = {}
 
     def saw(self, key: str | bytes, item: Item | None) -> None:
-        """The first read of a key is the one that has to hold."""
+        """Record a read. Only the first read of a key is validated."""
         self._conditions.setdefault(("read", key_bytes(key)), modified_at(key, 0 if item is None else item.modified))
 
     def put(self, key: str | bytes, value: bytes, version: int | None) -> None:
@@ -58,7 +58,7 @@ class WriteSet:
             self._conditions["write", key_bytes(key)] = version_is(key, version)
 
     def mark(self) -> Callable[[], None]:
-        """What takes back all that is written from now on; what was read has to hold all the same."""
+        """Return a function that undoes all later writes, as a savepoint does. Later reads are still validated."""
         conditions, writes = dict(self._conditions), dict(self._writes)
 
         def undo() -> None:
@@ -76,58 +76,86 @@ class WriteSet:
 
 
 class AsyncKv:
-    """Reads are linearizable, and hold until the commit: if a key that was read has changed by then, the transaction is aborted. Writes are done
-    with the commit."""
+    """The keys of an asyncio transaction (``tx.kv``).
+
+    Reads are linearizable, and validated at the commit: the transaction aborts if a key that it read has changed.
+    Writes are applied at the commit, and the transaction's own reads do not see them.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
         self.write_set = WriteSet()
         self._client = client
 
     async def get(self, key: str | bytes) -> bytes | None:
+        """Return a key's value, or None if it does not exist.
+
+        Raises:
+            quorate.kv.client.KvError: The read failed.
+            UsageError: The key is empty or too long.
+        """
         item = await self._client.get(key)
         self.write_set.saw(key, item)
         return None if item is None else item.value
 
     def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
-        """``version``: only if it has that one; 0: only if it does not exist."""
+        """Set a key at the commit.
+
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            value: The value, at most 1 MiB.
+            version: If given, the transaction aborts unless the key has this version. 0 means that it must not exist.
+
+        Raises:
+            UsageError: The key or the value has an invalid size.
+        """
         self.write_set.put(key, value, version)
 
     def delete(self, key: str | bytes, *, version: int | None = None) -> None:
+        """Delete a key at the commit. ``version`` and the errors are those of ``put``."""
         self.write_set.delete(key, version)
 
 
 class SyncKv:
-    """The same for programs that block."""
+    """The keys of a blocking transaction (``tx.kv``). See ``AsyncKv``."""
 
     def __init__(self, client: Client) -> None:
         self.write_set = WriteSet()
         self._client = client
 
     def get(self, key: str | bytes) -> bytes | None:
+        """Return a key's value, or None if it does not exist. See ``AsyncKv.get``."""
         item = self._client.get(key)
         self.write_set.saw(key, item)
         return None if item is None else item.value
 
     def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
+        """Set a key at the commit. See ``AsyncKv.put``."""
         self.write_set.put(key, value, version)
 
     def delete(self, key: str | bytes, *, version: int | None = None) -> None:
+        """Delete a key at the commit. See ``AsyncKv.delete``."""
         self.write_set.delete(key, version)
 
 
 class ZnodeWriteSet:
-    """Of znodes. Operations are done in the order in which they were asked for, after what was read has been checked."""
+    """The znode reads and writes that commit with a transaction.
+
+    The reads are validated first, and the writes follow in order.
+    """
 
     def __init__(self) -> None:
         self._read: dict[tuple[str, int | None], Operation] = {}
-        """By path and version; version -1 is any, None that there is no such znode. A znode that was seen in two states has two, and they cannot both hold."""
+        """The read set, by path and version. -1 is any version, and None means that the znode does not exist.
+
+        A znode that was read in two states has two entries, which cannot both hold.
+        """
         self._writes: list[Operation] = []
 
     def saw(self, path: str, version: int) -> None:
         self._read.setdefault((path, version), znodes.check(path, version))
 
     def saw_none(self, path: str) -> None:
-        """``path``: of the znode that would have to be created first, whose parent there is."""
+        """Record that a znode does not exist. ``path`` is the first missing ancestor, whose parent exists."""
         self._read.setdefault((path, None), znodes.create(path))
 
     def check(self, path: str, version: int) -> None:
@@ -144,9 +172,9 @@ class ZnodeWriteSet:
         self._writes.append(znodes.delete(self._unwritten(path, version), -1 if version is None else version))
 
     def _unwritten(self, path: str, version: int | None) -> str:
-        """The path; a version cannot be asked of what this transaction changes before."""
+        """Validate and return the path. A znode that this transaction has already written has no version to check."""
         if version is not None and not (type(version) is int and version >= -1):
-            raise UsageError(f"{version!r} is no version of a znode, expected a number")
+            raise UsageError(f"{version!r} is not a znode version, expected a number")
         if version is not None and any(write.path == path for write in self._writes):
             raise UsageError(
                 f"znode {path} is written by this transaction before, so that it has no version to be checked"
@@ -154,10 +182,10 @@ class ZnodeWriteSet:
         return check_path(path)
 
     def attached_writes(self) -> Any:
-        """None if nothing was read or written."""
+        """Return the operations to attach to the decision, or None if nothing was read or written."""
         if not self._read and not self._writes:
             return None
-        # a multi can check that a znode exists, not that it does not: creating it succeeds only then
+        # A multi cannot check that a znode is absent, but creating it succeeds only in that case.
         first: dict[str, str] = {}
         for write in self._writes:
             first.setdefault(write.path, write.kind)

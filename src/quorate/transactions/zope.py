@@ -1,25 +1,30 @@
-"""A bridge to Zope's ``transaction``: participants of a coordinator in its transactions, beside its other data managers.
+"""The integration with Zope's ``transaction`` package: a coordinator's participants as one of its data managers.
+
+Example::
 
     with transaction.manager:
         ours = join(coordinator)
-        ours.enlist("orders").execute("insert into orders …")
-        zodb_root["last"] = …
+        ours.enlist("orders").execute("insert into orders ...")
+        zodb_root["last"] = ...
 
-``transaction`` calls ``tpc_begin`` of all its data managers, in the order of their sort keys, then ``commit`` of all, ``tpc_vote`` of all, ``tpc_finish`` of
-all. What is refused before the last vote is undone everywhere; ``tpc_finish`` must not fail. Ours follows from that:
+``transaction`` calls ``tpc_begin`` on all data managers in the order of their sort keys, then ``commit`` on all, then
+``tpc_vote``, and then ``tpc_finish``. A failure up to the last vote aborts all of them, and ``tpc_finish`` must not
+fail. This data manager maps these calls as follows:
 
-- ``commit`` prepares. Whatever ordinary reason a participant has to say no, it says before anybody has voted, so also before those data managers that
-  commit for good when they vote (zope.sqlalchemy without two phases, whose keys begin with "~").
-- ``tpc_vote`` takes the decision, as the last of all votes: the sort key is the highest there can be. The decision can still be refused (the time is up,
-  recovery was faster, a key of the store has changed), so it belongs into a vote; and nobody may say no after it, so it belongs at the end.
-- ``tpc_finish`` carries it out, after the others have finished: the shorter is the time in which a crash leaves them behind. It does not fail; who cannot be reached
-  follows by recovery.
+- ``commit`` prepares. So a participant votes no before any data manager has voted, including those that commit for good
+  in their vote (zope.sqlalchemy without two phases, whose sort keys begin with "~").
+- ``tpc_vote`` writes the decision, as the last vote, because its sort key is the highest possible. The decision can
+  still fail (the deadline passed, recovery aborted first, or a key of the store changed), so it must be in a vote. No
+  data manager may vote no after it, so it must be last.
+- ``tpc_finish`` applies the decision after the other data managers have finished, which shortens the window in which a
+  crash leaves them behind. It does not fail. Recovery handles unreachable participants.
 
-So one lost answer splits nothing that is enlisted here. What stays open beside data managers that keep no decision log is theirs: one that fails in its ``tpc_finish``,
-or whose process dies between our decision and its ``tpc_finish``, is left behind; and if our decision log cannot say whether it took the decision (InDoubt), they
-are told to abort.
+So a lost response never breaks atomicity among the participants that are enlisted here. Data managers without a
+decision log keep their own risks. One that fails in its ``tpc_finish``, or whose process dies between the decision and
+its ``tpc_finish``, is left behind. If it is unknown whether the decision was written (``InDoubtError``), they are
+aborted.
 
-There is one decision in a transaction, so it takes data managers of one coordinator only.
+A transaction has one decision, so it accepts the data manager of only one coordinator.
 """
 
 import logging
@@ -45,16 +50,26 @@ from quorate.transactions.write_set import SyncKv
 log = logging.getLogger("quorate.transactions")
 
 _LAST = "\U0010ffff"
-"""The highest code point: no key that does not begin with it comes after it."""
+"""The highest code point, which sorts after every key that does not begin with it."""
 _OURS = object()
-"""Under this the data manager is found in its transaction."""
+"""The key under which Zope's transaction stores this data manager."""
 
 
 def join(
     coordinator: Coordinator, transaction: Any = None, *, timeout: float | None = None, acknowledge: str | None = None
 ) -> "DataManager":
-    """The coordinator's data manager in a transaction of ``transaction``, or in the current one of a manager, by default of the thread's; made if there is none.
-    ``timeout`` and ``acknowledge``: as in ``Coordinator.transaction``, when it is made. Raises UsageError."""
+    """Return the coordinator's data manager in a Zope transaction, and create it if there is none.
+
+    Args:
+        coordinator: A ``quorate.transactions.sync.Coordinator``.
+        transaction: A Zope transaction, or a transaction manager whose current transaction is used. The default is the
+            thread's manager.
+        timeout: The time limit in seconds, as in ``Coordinator.transaction``. It applies only to a new data manager.
+        acknowledge: "applied" or "decided". It applies only to a new data manager.
+
+    Raises:
+        UsageError: The coordinator is not a blocking one, or another coordinator has joined the transaction.
+    """
     if not isinstance(coordinator, Coordinator):
         raise UsageError(
             f"{type(coordinator).__name__} is not a Coordinator of quorate.transactions.sync, and Zope's transaction knows no event loop"
@@ -84,7 +99,11 @@ def join(
 
 @implementer(ISavepointDataManager, IRetryDataManager)
 class DataManager:
-    """Made by ``join``. ``joined``: it takes part; once it was aborted a new one has to."""
+    """A Zope ``IDataManager`` that wraps a coordinator's transaction. Create it with ``join``.
+
+    Attributes:
+        joined: True while it takes part. After an abort, ``join`` creates a new data manager.
+    """
 
     def __init__(self, coordinator: Coordinator, manager: Any, timeout: float | None, acknowledge: str | None) -> None:
         self.coordinator = coordinator
@@ -97,17 +116,18 @@ class DataManager:
 
     @property
     def gtid(self) -> str:
+        """The global transaction id."""
         return self._tx.gtid
 
     @property
     def state(self) -> str:
-        """See ``sync.Transaction.state``."""
+        """The transaction's state. See ``sync.Transaction.state``."""
         return self._tx.state
 
-    # ---- work
+    # ---- Work
 
     def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
-        """See ``aio.Transaction.enlist``."""
+        """Start a branch in a participant, and return its connection. See ``aio.Transaction.enlist``."""
         if framework_of(what) == DJANGO:
             raise UsageError(
                 "Django's connections take part in a transaction of the coordinator's own, not in one of Zope's"
@@ -115,7 +135,7 @@ class DataManager:
         known = len(self._tx._txn.parts)
         given = self._tx.enlist(what, resource, isolation=isolation, read_only=read_only)
         for part in self._tx._txn.parts[known:]:
-            # to a savepoint from before it took part it goes back by undoing everything
+            # Rolling back to a savepoint from before the enlistment undoes all of this participant's work.
             if self._savepoints:
                 undo = self._mark(part)
                 for savepoint in self._savepoints:
@@ -123,23 +143,29 @@ class DataManager:
         return given
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
-        """See ``sync.Transaction.on_commit``. The other data managers have finished then."""
+        """Register a hook, which runs after the other data managers have finished. See
+        ``sync.Transaction.on_commit``.
+        """
         self._tx.on_commit(hook)
 
     @property
     def kv(self) -> SyncKv:
-        """See ``sync.Transaction.kv``."""
+        """The keys of the store that holds the decision log. See ``sync.Transaction.kv``."""
         if self._tx._kv is None:
             undo = self._tx.kv.write_set.mark()
             for savepoint in self._savepoints:
                 savepoint.undo.append(undo)
         return self._tx.kv
 
-    # ---- savepoints
+    # ---- Savepoints
 
     @property
     def savepoint(self) -> "Callable[[], _Savepoint]":
-        """There is none as long as a participant takes part that can do without: ``transaction`` then knows what to do."""
+        """The function that creates a savepoint.
+
+        The attribute is missing while a participant without savepoints is enlisted, which is what ``transaction`` tests
+        for.
+        """
         for part in self._tx._txn.parts:
             if not isinstance(part.participant, DatabaseParticipant):
                 raise AttributeError(f"{part.name} has no savepoints")
@@ -153,7 +179,7 @@ class DataManager:
         return made
 
     def _mark(self, part: EnlistedBranch) -> Callable[[], None]:
-        """What undoes all that the participant does from now on."""
+        """Set a savepoint in a branch, and return the function that rolls back to it."""
         participant = part.participant
         session = participant.session_of(part.branch) if isinstance(participant, DatabaseParticipant) else None
         if session is None:
@@ -170,30 +196,33 @@ class DataManager:
         run(f"SAVEPOINT {name}")
         return partial(run, f"ROLLBACK TO SAVEPOINT {name}")
 
-    # ---- the end
+    # ---- Two-phase commit
 
-    def sortKey(self) -> str:  # noqa: N802  # as IDataManager has it
+    def sortKey(self) -> str:  # noqa: N802  # the name is IDataManager's
         return f"{_LAST}quorate:{self.gtid}"
 
     def abort(self, transaction: Any) -> None:
+        """Roll back, unless the transaction is decided or in doubt."""
         self._leave()
 
     def tpc_begin(self, transaction: Any) -> None:
         return
 
     def commit(self, transaction: Any) -> None:
-        """Prepare, unless nobody else is there to wait for. Raises Aborted."""
+        """Prepare, unless this is the only data manager. Raises AbortedError."""
         if not self._alone(transaction):
             self._tx.prepare()
 
     def tpc_vote(self, transaction: Any) -> None:
-        """Decide. Raises Aborted, InDoubt."""
+        """Write the decision. Raises AbortedError or InDoubtError."""
         self._ended = self._tx.decide()
 
     def tpc_finish(self, transaction: Any) -> None:
+        """Apply the decision. It never fails."""
         self._carry_out()
 
     def tpc_abort(self, transaction: Any) -> None:
+        """Roll back, or apply the decision if it is already a commit."""
         if self._ended is not None and not self._ended.applied:
             log.error(
                 "%s is committed, and another data manager of its transaction failed after the decision",
@@ -216,24 +245,27 @@ class DataManager:
         try:
             self._tx.apply(ended)
         except Exception:
-            # it is decided: the rest can be done by recovery, and nobody could do anything about it here
-            log.exception("%s is committed, and was not carried out here", self.gtid, extra={"gtid": self.gtid})
+            # The transaction is decided. Recovery will apply it, and the caller could do nothing about this error.
+            log.exception("%s is committed, and was not applied here", self.gtid, extra={"gtid": self.gtid})
 
     def _leave(self) -> None:
-        """Roll back, unless it is decided or in doubt."""
+        """Roll back, unless the transaction is decided or in doubt."""
         self.joined = False
         if self._tx.state in (ACTIVE, PREPARED):
             self._tx.rollback()
 
     def _alone(self, transaction: Any) -> bool:
-        """Whether the transaction has no other data manager; then a single participant need not prepare. It does not say so in public: if it cannot be known, we prepare."""
+        """Return True if there is no other data manager, so that a single participant need not prepare.
+
+        ``transaction`` has no public way to tell. If its private attribute is missing, the result is False.
+        """
         resources = getattr(transaction, "_resources", None)
         return isinstance(resources, list) and len(resources) == 1 and resources[0] is self
 
-    # ---- again
+    # ---- Retries
 
     def should_retry(self, exception: BaseException) -> bool:
-        """Whether it lost to another transaction and can be done again: never if it may be committed."""
+        """Return True if the exception is a conflict. A transaction that may have committed is never retried."""
         if self._tx.state in (COMMITTED, IN_DOUBT) or isinstance(exception, InDoubtError):
             return False
         return is_conflict(exception, lock_wait_timeout=True)
@@ -241,7 +273,7 @@ class DataManager:
 
 @implementer(IDataManagerSavepoint)
 class _Savepoint:
-    """``undo``: for each participant, and for the keys."""
+    """A savepoint, with an undo function for each participant and for the keys."""
 
     def __init__(self, undo: list[Callable[[], None]]) -> None:
         self.undo = undo

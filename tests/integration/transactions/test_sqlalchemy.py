@@ -908,7 +908,7 @@ def test_asynchronous_two_phase(bank: Bank, decisions: Path, drivers: tuple[str,
             # asyncpg does not tell a failed transaction before it is asked
             with pytest.raises(AbortedError, match=r"orders: (a statement failed|current transaction is aborted)"):
                 await session.commit()
-        await shop.coordinator._note()
+        await shop.coordinator._write_completed()
         records = shop.coordinator.engine.log.records()
         assert [len(record.branches) for record in records] == [2]
         await shop.clean()

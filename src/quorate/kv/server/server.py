@@ -24,7 +24,7 @@ from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
 _OLD_PROTOCOL = (
-    b"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report:"
+    b"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report: "
     b"try again, or use a newer client"
 )
 _DECISIONS = b"keys that begin with quorate/txn/ hold the decisions of transactions: clients cannot read or change them"

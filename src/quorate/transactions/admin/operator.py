@@ -1,9 +1,8 @@
-"""What an operator does about one transaction: look at it, have its decision carried out, abort it while it is undecided, or acknowledge that
-somebody ended a branch otherwise and the data was mended by hand.
+"""An operator's actions on one transaction: examine it, complete it, abort it, or acknowledge a heuristic outcome.
 
-An operator may abort whatever is undecided, at any time, by the same compare-and-set by which coordinators decide: whoever comes later loses. Nobody can
-commit by hand what is undecided: which participants take part is written down with the decision alone, and one that has not prepared would lose
-its part. A decision that stands is never changed.
+An operator may abort an undecided transaction at any time, with the same compare-and-set that coordinators use, so the
+first writer wins. An undecided transaction cannot be committed by hand: only the decision lists its participants, and
+one that has not prepared would lose its work. A stored decision is never changed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,8 +22,15 @@ NOT_CONFIGURED = "there is no such participant in the configuration"
 
 
 class BranchStatus:
-    """A branch, as its participant tells now. ``prepared``: as it is listed, None if it is not; ``error``: why the participant, or ``blocking_error``:
-    why its locks, could not be asked."""
+    """The current state of a branch, as its participant reports it.
+
+    Attributes:
+        prepared: The participant's entry for the branch, or None if it is not prepared.
+        outcome: The branch's outcome, or None if the participant could not be queried.
+        error: The reason why the participant could not be queried, or "".
+        blocking: The branch's locks and their waiters, if they were requested.
+        blocking_error: The reason why the locks could not be queried, or "".
+    """
 
     __slots__ = ("blocking", "blocking_error", "branch", "error", "outcome", "participant", "prepared")
 
@@ -39,8 +45,14 @@ class BranchStatus:
 
 
 class TransactionReport:
-    """``record``: the decision, None if there is none; ``forgotten``: it was decided so long ago that the record is gone. ``branches``: those of the record, and
-    those that are prepared. ``unreachable``: participants of which it is not known whether they have one."""
+    """The state of one transaction in the decision log and in all participants.
+
+    Attributes:
+        record: The decision, or None if there is none.
+        forgotten: True if the transaction is so old that its record has been deleted.
+        branches: The branches that the record names, and those that are prepared.
+        unreachable: The error of each participant that may or may not have a branch.
+    """
 
     __slots__ = ("branches", "forgotten", "gtid", "record", "time", "unreachable")
 
@@ -57,12 +69,17 @@ class TransactionReport:
 
     @property
     def nothing(self) -> bool:
-        """Nobody who could be asked knows of it."""
+        """True if neither the log nor any reachable participant knows the transaction."""
         return (self.record is None or self.forgotten) and not self.branches
 
 
 class CompletionReport:
-    """What came of carrying a decision out. ``ended``: participant → Outcome; ``waiting``: participant → why it has not followed."""
+    """The result of applying a decision.
+
+    Attributes:
+        ended: The outcome of each branch that has ended, by participant.
+        waiting: The reason why a branch has not ended, by participant.
+    """
 
     __slots__ = ("ended", "record", "waiting")
 
@@ -72,13 +89,13 @@ class CompletionReport:
         self.waiting: dict[str, str] = {}
 
     def against(self) -> dict[str, str]:
-        """Branches that were ended otherwise."""
+        """Return the outcomes that contradict the decision, by participant."""
         expected = Outcome.COMMITTED if self.record.decision is Decision.COMMIT else Outcome.ABORTED
         return {name: outcome.value for name, outcome in self.ended.items() if outcome is not expected}
 
 
 class Operator:
-    """``by``: who is at work, for the record."""
+    """The actions of one operator. ``by`` identifies the operator in the records that are written."""
 
     def __init__(self, participants: Mapping[str, Any], log: DecisionLog, space: str, by: str) -> None:
         self.participants = participants
@@ -87,22 +104,25 @@ class Operator:
         self.by = by
 
     def gtid(self, text: str) -> Gtid:
-        """Raises UsageError for what is not ours to touch."""
+        """Parse a transaction id. Raises UsageError if it is foreign or belongs to another space."""
         found = parse(text)
         if found is None:
             raise UsageError(
-                f"{text!r} is no name of a transaction of ours; branches of others are never touched: whoever prepared it has to end it"
+                f"{text!r} is not a Quorate transaction id; foreign branches must be ended by the system that prepared them"
             )
         if found.space != self.space:
             raise UsageError(
-                f"{text} is of the space {found.space!r}, and the configuration of {self.space!r}: only its own coordinators may end it"
+                f"{text} belongs to the space {found.space!r}, but the configuration is for {self.space!r}: only its own coordinators may end it"
             )
         return found
 
-    # ---- looking
+    # ---- Inspection
 
     def examine(self, gtid: Gtid, locks: bool = False) -> Flow[TransactionReport]:
-        """``locks``: ask what it keeps from others, too. Raises QuorateError if the log is unavailable."""
+        """Return the state of a transaction, and with ``locks`` also its locks.
+
+        Raises QuorateError if the log is unavailable.
+        """
         record: DecisionRecord | None = yield from call_method("log: read", self.log, "read", gtid)
         status = TransactionReport(gtid, record, (yield from now()))
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
@@ -147,10 +167,13 @@ class Operator:
                 found.blocking_error = str(error)
         return found
 
-    # ---- deciding
+    # ---- Decisions
 
     def abort(self, gtid: Gtid, reason: str) -> Flow[CompletionReport]:
-        """Decide to abort it if it is undecided, and carry that out. Raises UsageError if it is committed, or nobody knows of it."""
+        """Write an abort decision if there is no decision, and apply it.
+
+        Raises UsageError if the transaction is committed or unknown.
+        """
         status = yield from self.examine(gtid)
         record = status.record
         if record is None:
@@ -172,13 +195,13 @@ class Operator:
         return (yield from self._complete(record))
 
     def commit(self, gtid: Gtid) -> Flow[CompletionReport]:
-        """Carry a COMMIT out. Raises UsageError if that is not what is decided."""
+        """Apply an existing commit decision. Raises UsageError if there is none."""
         status = yield from self.examine(gtid)
         record = status.record
         if record is None:
             self._check_known(status)
             raise UsageError(
-                f"transaction {gtid} is undecided, and cannot be committed by hand: who takes part is not known before the decision, and a participant "
+                f"transaction {gtid} is undecided, and cannot be committed by hand: its participants are not known before the decision, and a participant "
                 "that has not prepared would lose its part; abort it, or wait for its coordinator"
             )
         if status.forgotten:
@@ -192,10 +215,10 @@ class Operator:
     def _check_known(self, status: TransactionReport) -> None:
         if status.nothing and not status.unreachable:
             raise UsageError(
-                f"nobody knows of transaction {status.gtid}: it never was, or it is finished and its record is forgotten"
+                f"unknown transaction {status.gtid}: it never existed, or it is finished and its record has been deleted"
             )
 
-    # ---- carrying out
+    # ---- Completion
 
     def _complete(self, record: DecisionRecord) -> Flow[CompletionReport]:
         report = CompletionReport(record)
@@ -213,14 +236,17 @@ class Operator:
         followed = not against and not report.waiting
         if record.reason == TOO_LATE or (followed and record.done) or not (followed or against):
             return report
-        # as a coordinator and recovery write it down, so that nobody has to ask again
+        # Record the result as a coordinator or recovery would, so that the participants need not be queried again.
         record.done = record.done or followed
         record.heuristic.update(against)
         yield from call_method("log: amend", self.log, "amend", [record])
         return report
 
     def _end(self, name: str, record: DecisionRecord) -> Flow[Outcome | None]:
-        """What became of the branch, None if there is none. As recovery does it: a slow prepare may land after the first list."""
+        """Apply the decision to one participant. Return the branch's outcome, or None if it has no branch.
+
+        Like recovery, it lists the branches several times, because a slow prepare may arrive after the first list.
+        """
         participant, kept = self.participants.get(name), record.branch(name)
         if participant is None:
             raise QuorateError(NOT_CONFIGURED)
@@ -239,15 +265,15 @@ class Operator:
             outcome = yield from call_method(f"{name}: outcome", participant, "outcome", kept)
             if outcome not in (Outcome.COMMITTED, Outcome.ABORTED):
                 if record.decision is Decision.ABORT:
-                    # nothing is prepared, and not every participant remembers a rollback
+                    # Nothing is prepared, and not every participant remembers a rollback.
                     return None
-                raise QuorateError("what became of it cannot be told")
+                raise QuorateError("its outcome cannot be determined")
         return outcome
 
-    # ---- heuristic outcomes
+    # ---- Heuristic outcomes
 
     def acknowledge(self, gtid: Gtid, reason: str) -> Flow[DecisionRecord]:
-        """Close the record of a transaction that was ended otherwise somewhere. Raises UsageError if there is nothing to acknowledge."""
+        """Close the record of a transaction with a heuristic outcome. Raises UsageError if it has none."""
         if not reason:
             raise UsageError("an acknowledgement needs a --reason, which is kept with the decision")
         status = yield from self.examine(gtid)
@@ -278,12 +304,14 @@ class Operator:
         return record
 
     def _check_ended(self, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:
-        """Raises if one may still be ended as decided."""
+        """Raise an error if a branch may still end as decided."""
         for found in branches:
             if found.prepared is not None:
-                raise UsageError(f"it is still prepared at {found.participant}: have its decision carried out first")
+                raise UsageError(f"it is still prepared at {found.participant}: apply its decision first")
             if found.error and found.error != NOT_CONFIGURED:
-                raise QuorateError(f"{found.participant} cannot be asked what became of its branch: {found.error}")
+                raise QuorateError(
+                    f"{found.participant} cannot be queried for the outcome of its branch: {found.error}"
+                )
             participant = self.participants.get(found.participant)
             if (
                 found.outcome is Outcome.UNKNOWN
@@ -291,7 +319,7 @@ class Operator:
                 and participant.unknown_for_now
             ):
                 raise QuorateError(
-                    f"{found.participant} cannot tell yet what became of its branch: a connection still has it, or the server has to be restarted"
+                    f"{found.participant} cannot report the outcome of its branch yet: a connection still has it, or the server has to be restarted"
                 )
         for name, why in unreachable.items():
-            raise QuorateError(f"{name} cannot be asked whether it has a branch: {why}")
+            raise QuorateError(f"{name} cannot be queried for its branches: {why}")

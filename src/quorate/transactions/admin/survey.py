@@ -1,6 +1,7 @@
-"""A survey of all transactions that the decision log or a participant knows of. It changes nothing.
+"""A read-only listing of all transactions that the decision log or a participant knows.
 
-It asks the participants first and the decision log afterwards. So a listed branch without a decision had none when it was listed.
+The participants are queried first and the decision log afterwards. So a listed branch without a decision had none when
+it was listed.
 """
 
 from collections.abc import Mapping
@@ -15,11 +16,11 @@ from quorate.transactions.protocol.participant import Listed, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 REQUEST_SECONDS = 15.0
-"""For one participant's list."""
+"""The time limit for one participant's list."""
 
 
 class TransactionStatus:
-    """What is known of a transaction. ``record``: its decision, None if there is none; ``prepared``: its prepared branches, by participant."""
+    """A transaction's decision (``record``, or None), and its prepared branches by participant (``prepared``)."""
 
     __slots__ = ("gtid", "prepared", "record")
 
@@ -37,7 +38,7 @@ class TransactionStatus:
         return time > self.gtid.deadline + GRACE_SECONDS
 
     def state(self, time: float) -> str:
-        """In a few words."""
+        """Return a short description of the state."""
         record = self.record
         if record is None:
             return "undecided, its time is up" if self.overdue(time) else "undecided, in its time"
@@ -51,7 +52,7 @@ class TransactionStatus:
 
 
 class ForeignBranch:
-    """A prepared branch that recovery leaves alone, and ``why``."""
+    """A prepared branch that recovery leaves alone, with the reason in ``why``."""
 
     __slots__ = ("age", "name", "owner", "participant", "why")
 
@@ -64,7 +65,14 @@ class ForeignBranch:
 
 
 class Survey:
-    """``transactions``: oldest first. ``log_error``: why the decision log could not be read, "" if it was; then nothing is known of decisions."""
+    """The result of ``survey``.
+
+    Attributes:
+        transactions: The transactions of this space, oldest first.
+        foreign: The prepared branches that recovery leaves alone.
+        unreachable: The error of each participant that could not be queried.
+        log_error: The reason why the decision log could not be read, or "". If it is set, no decisions are known.
+    """
 
     def __init__(self, time: float) -> None:
         self.time = time
@@ -113,7 +121,10 @@ def _take(
 
 
 def why_foreign(prepared: Prepared, participants: Mapping[str, Any], space: str) -> str | None:
-    """None if it belongs to another of the participants, whose database is on the same server: that one lists it too."""
+    """Return the reason why a branch is foreign.
+
+    Return None if it belongs to another participant on the same server, which lists it too.
+    """
     return why_foreign_name(prepared.name, participants, space)
 
 

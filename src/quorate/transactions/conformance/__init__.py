@@ -1,4 +1,6 @@
-"""The kit that tests a participant of one's own: every rule that the protocol relies on, each with its why.
+"""A test kit for your own participants. It checks every rule that the protocol relies on.
+
+Example::
 
     from quorate.transactions.conformance import Conformance, Harness
 
@@ -14,15 +16,15 @@
     class TestMineOnAnEventLoop(TestMine):
         asynchronous = True
 
-pytest finds a test for each rule in it. Without pytest, ``broken(Mine)`` gives what is broken. A rule that needs what the harness does not offer, or an optional method that the
-participant does not have, is skipped (``unittest.SkipTest``).
+pytest finds one test for each rule. Without pytest, ``broken(Mine)`` returns the rules that fail. A rule is skipped
+(``unittest.SkipTest``) if it needs an optional method that the harness or the participant does not have.
 
 ``harness``
-    what the author of a system tells the kit;
+    The interface through which the kit controls your system.
 ``rules``
-    the rules;
+    The rules, each with its reason.
 ``checks``
-    how they ask.
+    The helpers that the rules use.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,7 +43,17 @@ __all__ = ["RULES", "Broken", "BrokenRuleError", "Conformance", "Harness", "Rule
 
 
 def hold(rule: Rule, make: Callable[[], Harness], asynchronous: bool = False) -> None:
-    """Try one rule, on a system of its own. Raises Broken, and SkipTest if it cannot be tried."""
+    """Check one rule on a fresh system.
+
+    Args:
+        rule: One of ``RULES``.
+        make: Creates the harness, for example a subclass of ``Harness``.
+        asynchronous: If true, the participant runs on an event loop.
+
+    Raises:
+        BrokenRuleError: The participant violates the rule.
+        unittest.SkipTest: The rule needs an optional method that is missing.
+    """
     harness = make()
     if lacking := rule.lacking(type(harness)):
         raise SkipTest(f"the harness has no {', '.join(lacking)}")
@@ -61,7 +73,7 @@ def hold(rule: Rule, make: Callable[[], Harness], asynchronous: bool = False) ->
 
 
 def broken(make: Callable[[], Harness], asynchronous: bool = False) -> dict[str, BrokenRuleError]:
-    """The rules that do not hold, by name."""
+    """Check all rules, and return the errors of those that fail, by rule name. The arguments are those of ``hold``."""
     found = {}
     for rule in RULES:
         try:
@@ -74,12 +86,17 @@ def broken(make: Callable[[], Harness], asynchronous: bool = False) -> dict[str,
 
 
 class Conformance:
-    """For a test suite: subclass it, and set ``harness`` to a Harness's class, or to anything that is called for one, once for each test."""
+    """The base class of a test suite with one test for each rule.
+
+    Attributes:
+        harness: A subclass of ``Harness``, or any callable that returns a harness. It is called once for each test.
+        asynchronous: If true, the participant runs on an event loop.
+    """
 
     harness: ClassVar[Callable[[], Harness]]
     asynchronous: ClassVar[bool] = False
     without: ClassVar[Sequence[str]] = ()
-    """Rules that are not to be tried, by name: there are no tests for them, not even skipped ones."""
+    """The names of rules to leave out. They get no tests, not even skipped ones."""
 
     def __init_subclass__(cls) -> None:
         for name in cls.without:
@@ -88,7 +105,7 @@ class Conformance:
             setattr(cls, f"test_{name}", None)
 
     def make(self) -> Harness:
-        """Override it where a harness is made by more than its class."""
+        """Create the harness of one test. Override it if the harness needs arguments."""
         return type(self).harness()
 
 

@@ -1,4 +1,7 @@
-"""How a rule asks: a participant through a shell, so that plain methods, coroutine functions and flows look alike, and each finding told with its rule."""
+"""The helpers that the rules use.
+
+They call a participant through an executor, so that plain methods, coroutine functions and flows look alike.
+"""
 
 import asyncio
 import secrets
@@ -24,7 +27,7 @@ _POLL_SECONDS = 0.02
 
 
 class BrokenRuleError(AssertionError):
-    """A rule that a participant does not keep."""
+    """A participant violates a rule. ``rule`` is its name, and the message gives the finding and the rule's reason."""
 
     def __init__(self, rule: str, found: str, why: str) -> None:
         self.rule = rule
@@ -32,11 +35,11 @@ class BrokenRuleError(AssertionError):
 
 
 class CheckFailedError(Exception):
-    """What a rule found, told on as Broken."""
+    """A failed check inside a rule. It is reported as ``BrokenRuleError``."""
 
 
 class Check:
-    """What a rule is handed. ``asynchronous``: by the shell of event loops."""
+    """The context of one rule. With ``asynchronous``, calls run on an event loop."""
 
     def __init__(self, harness: Harness, asynchronous: bool) -> None:
         self.harness = harness
@@ -56,10 +59,10 @@ class Check:
                 self._loop.close()
 
     def do(self, method: str, *arguments: Any) -> Any:
-        """A method of the harness."""
+        """Call a method of the harness."""
         return self.run(call_method(f"harness: {method}", self.harness, method, *arguments))
 
-    # ---- for rules
+    # ---- For the rules
 
     def participant(self, name: str = NAME) -> "ParticipantProbe":
         return ParticipantProbe(self, self.do("participant", name))
@@ -99,14 +102,14 @@ class Check:
 
 
 class ParticipantProbe:
-    """A participant, and what a coordinator asks of it."""
+    """Calls a participant (``it``) in the way a coordinator does."""
 
     def __init__(self, check: Check, participant: Any) -> None:
         self.check = check
         self.it = participant
 
     def has(self, method: str) -> bool:
-        """Whether it has a way of its own to do that."""
+        """Return True if the participant overrides this optional method."""
         return getattr(type(self.it), method, None) is not getattr(Participant, method)
 
     def needs(self, method: str) -> None:
@@ -120,7 +123,7 @@ class ParticipantProbe:
         return self.check.run(self.flow(method, *arguments))
 
     def error_of(self, method: str, *arguments: Any) -> Exception | None:
-        """The error with which it refuses; None if it does not."""
+        """Call a method, and return its exception, or None if it succeeds."""
         try:
             self.call(method, *arguments)
         except Exception as error:
@@ -131,7 +134,7 @@ class ParticipantProbe:
         self.check.do("work", self.it, branch, key)
 
     def prepared(self, branch: Branch, key: str) -> Branch:
-        """Work, and a yes. The branch, as the decision's record would give it to another process."""
+        """Do work and expect a yes vote. Return the branch as another process would read it from the decision."""
         self.work(branch, key)
         vote = self.call("prepare", branch)
         self.check.expect(vote is Vote.YES, f"prepare gave {vote!r} where work was done, expected {Vote.YES}")
@@ -144,12 +147,12 @@ class ParticipantProbe:
         return self.finish(Decision.ABORT, branch)
 
     def finish(self, decision: Decision, branch: Branch) -> Outcome:
-        """As commit and recovery do: an UnknownBranch is judged by the outcome."""
+        """Apply a decision as a coordinator does: after UnknownBranchError, the result is the branch's outcome."""
         found: Outcome = self.check.run(finish_once(decision, EnlistedBranch(branch, self.it)))
         return found
 
     def recovered(self, branch: Branch) -> Outcome:
-        """Committed as recovery does it."""
+        """Fence and commit the branch, as recovery does."""
         self.call("fence", branch)
         return self.commit(branch)
 
@@ -160,7 +163,7 @@ class ParticipantProbe:
         return found
 
     def listed(self, branch: Branch) -> Prepared | None:
-        """The branch among what is prepared, as one of ours."""
+        """Return the branch's entry in the result of ``recover``, or None."""
         found = [
             prepared
             for prepared in self.call("recover")
@@ -176,7 +179,7 @@ class ParticipantProbe:
 
 
 def kept(branch: Branch) -> Branch:
-    """The same branch, from its record."""
+    """Return a copy of the branch with only the fields that a decision record stores."""
     return Branch(branch.gtid, branch.participant, branch.token)
 
 

@@ -1,4 +1,4 @@
-"""What a system's author tells the conformance kit: how to get a participant, how to work, and how to do harm."""
+"""The interface through which the conformance kit controls a system: participants, work and faults."""
 
 import inspect
 from collections.abc import Callable
@@ -12,15 +12,17 @@ _RENAMED = {"look": "read", "lose_answer": "lose_response", "patience": "timeout
 
 
 class Harness:
-    """One system, with nothing in it; each test has one of its own. Methods may be plain, coroutine functions or flows, as a participant's.
+    """One empty instance of the system under test. Each test gets its own.
 
-    The first group has to be there. What of the second is left out leaves out the rules that need it, each of which is then reported as skipped.
+    The methods may be plain functions, coroutine functions or flows, like those of a participant. ``participant``,
+    ``work``, ``seen`` and ``restart`` are required. If an optional method is missing, the rules that need it are
+    reported as skipped.
     """
 
     asynchronous = False
-    """The test runs on an event loop: participants and connections may be asynchronous. Set by the kit."""
+    """Set by the kit: true if the test runs on an event loop, so that participants may be asynchronous."""
     timeout = 10.0
-    """Seconds in which the system notices that a connection broke."""
+    """The seconds within which the system notices a broken connection."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -29,54 +31,64 @@ class Harness:
                 setattr(cls, new, inspect.getattr_static(cls, old))
 
     def open(self) -> Any:
-        """Make the system."""
+        """Start the system."""
 
     def close(self) -> Any:
-        """End it, and what is left of connections."""
+        """Stop the system, and close the remaining connections."""
 
     def participant(self, name: str) -> Any:
-        """A new Participant of the system, as another process would have: it shares no memory with those before. Two of different names take part separately."""
+        """Return a new ``Participant`` with this name, as another process would create it.
+
+        It must share no memory with earlier ones. Participants with different names have separate branches.
+        """
         raise NotImplementedError
 
     def work(self, participant: Any, branch: Branch, key: str) -> Any:
-        """Write something that can be found under ``key``, in the branch, which is begun if it was not yet."""
+        """Write something under ``key`` in the branch. Begin the branch first if necessary."""
         raise NotImplementedError
 
     def seen(self, key: str) -> Any:
-        """How often what was written under ``key`` can be seen by everybody: 0 or 1, if all is well."""
+        """Return how many times the write under ``key`` is visible to all clients. A correct system returns 0 or 1."""
         raise NotImplementedError
 
     def restart(self) -> Any:
-        """The system ends as if the power failed, and starts again. Participants made before are of no use any more."""
+        """Stop the system as in a power failure, and start it again. Earlier participants are not used afterwards."""
         raise NotImplementedError
 
-    # ---- if it can be done
+    # ---- Optional methods
 
     def read(self, participant: Any, branch: Branch) -> Any:
         """Begin the branch, and only read in it."""
         raise NotImplementedError
 
     def spoil(self, participant: Any, branch: Branch) -> Any:
-        """Do something in the branch, where work was done, after which it cannot be committed, and hide the error."""
+        """Make a branch that has done work unable to commit, and swallow the error."""
         raise NotImplementedError
 
     def leave(self, participant: Any, branch: Branch) -> Any:
-        """The process that works for the branch dies: its connection breaks, and it tells nobody anything."""
+        """Simulate the death of the branch's process: break its connection without any notice."""
         raise NotImplementedError
 
     def foreign(self) -> Any:
-        """Have something prepared that no coordinator of ours knows; its name, as ``recover`` should list it. ``close`` has to end it."""
+        """Prepare a transaction that is not Quorate's, and return its name as ``recover`` should list it.
+
+        ``close`` must end that transaction.
+        """
         raise NotImplementedError
 
     def lose_response(self, participant: Any, method: str) -> AbstractContextManager[Any]:
-        """Within it, what the participant asks of the system for ``method`` (``prepare``, ``commit`` or ``commit_one_phase``) is done, and the answer is lost."""
+        """Return a context in which the system executes the request of ``method``, but its response is lost.
+
+        ``method`` is "prepare", "commit" or "commit_one_phase".
+        """
         raise NotImplementedError
 
     def down(self) -> AbstractContextManager[Any]:
-        """Within it the system cannot be reached."""
+        """Return a context in which the system is unreachable."""
         raise NotImplementedError
 
 
 def offers(harness: type[Harness], method: str) -> bool:
+    """Return True if a harness class overrides this optional method."""
     inherited: Callable[..., Any] = getattr(Harness, method)
     return getattr(harness, method) is not inherited

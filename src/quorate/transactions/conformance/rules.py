@@ -1,6 +1,6 @@
-"""What the protocol relies on, rule by rule: the docstring of each says why. Names are those of the tests.
+"""The rules that ``protocol.commit`` and ``protocol.recovery`` rely on.
 
-``commit.py`` and ``recovery.py`` are where it is relied on.
+A function's name is the name of its test, and its docstring is the reason that a failure shows.
 """
 
 import time
@@ -25,7 +25,13 @@ SIDE_BY_SIDE = 6
 
 
 class Rule:
-    """``why``: what goes wrong if it is broken. ``needs``: methods of the harness that can be left out."""
+    """A rule of the participant interface.
+
+    Attributes:
+        name: The name of the rule, and of its test after ``test_``.
+        why: The reason why the protocol needs the rule.
+        needs: The optional methods of the harness that the rule uses.
+    """
 
     __slots__ = ("check", "name", "needs", "why")
 
@@ -49,12 +55,15 @@ def rule(*needs: str) -> Callable[[Callable[[Check], None]], None]:
     return add
 
 
-# ---- the interface
+# ---- The interface
 
 
 @rule()
 def it_is_a_participant_and_has_its_name(check: Check) -> None:
-    """Coordinators refuse anything else; recovery finds branches by the name, so it is the same in every process."""
+    """Coordinators accept only a Participant.
+
+    Recovery finds branches by its name, which must be the same in every process.
+    """
     probe = check.participant()
     check.expect(isinstance(probe.it, Participant), "its class is not derived from Participant")
     check.expect(probe.it.name == NAME, f"its name is {probe.it.name!r}, expected the one it was given, {NAME!r}")
@@ -62,7 +71,7 @@ def it_is_a_participant_and_has_its_name(check: Check) -> None:
 
 @rule()
 def the_longest_names_are_distinguished(check: Check) -> None:
-    """A name that is cut is another transaction's name: recovery would end the wrong branch, or none."""
+    """A truncated name may be another transaction's name, so recovery would end the wrong branch or none."""
     name = "n" * NAME_MAX
     probe = check.participant(name)
     branches = [check.branch(name, "s" * SPACE_MAX, timeout) for timeout in (86_399.0, 86_400.0)]
@@ -76,12 +85,12 @@ def the_longest_names_are_distinguished(check: Check) -> None:
     check.expect_seen("long-1", 0, "rolled back")
 
 
-# ---- votes
+# ---- Votes
 
 
 @rule()
 def work_is_not_seen_before_the_commit(check: Check) -> None:
-    """Others may still vote no."""
+    """Another participant may still vote no."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "early")
@@ -94,14 +103,14 @@ def work_is_not_seen_before_the_commit(check: Check) -> None:
 
 @rule()
 def all_of_the_work_is_committed(check: Check) -> None:
-    """The least there is to atomicity."""
+    """Atomicity requires that a commit applies all the work of the branch."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "one")
     probe.work(branch, "other")
     probe.call("prepare", branch)
     found = probe.commit(branch)
-    check.expect(found is Outcome.COMMITTED, f"commit of a prepared branch came to {found}")
+    check.expect(found is Outcome.COMMITTED, f"commit of a prepared branch resulted in {found}")
     check.expect_seen("one", 1, "committed")
     check.expect_seen("other", 1, "committed")
     check.expect(probe.listed(branch) is None, "it is still listed as prepared after the commit")
@@ -109,7 +118,7 @@ def all_of_the_work_is_committed(check: Check) -> None:
 
 @rule()
 def a_yes_survives_a_restart(check: Check) -> None:
-    """The decision may come at any later time, and finds its branch by recovery's list alone."""
+    """The decision may arrive at any later time, and recovery finds the branch only in the list of prepared ones."""
     branch = check.participant().prepared(check.branch(), "kept")
     check.restart()
     other = check.participant()
@@ -119,13 +128,13 @@ def a_yes_survives_a_restart(check: Check) -> None:
     found = other.outcome(branch)
     check.expect(found is Outcome.PREPARED, f"after the restart its outcome is {found}, expected {Outcome.PREPARED}")
     found = other.recovered(branch)
-    check.expect(found is Outcome.COMMITTED, f"commit after the restart came to {found}")
+    check.expect(found is Outcome.COMMITTED, f"commit after the restart resulted in {found}")
     check.expect_seen("kept", 1, "committed after the restart")
 
 
 @rule()
 def a_commit_survives_a_restart(check: Check) -> None:
-    """Once all have answered to the commit, its decision is forgotten."""
+    """The decision is deleted once all participants have acknowledged the commit."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "durable")
     probe.commit(branch)
@@ -137,7 +146,10 @@ def a_commit_survives_a_restart(check: Check) -> None:
 
 @rule()
 def a_rollback_does_not_become_a_commit_by_a_restart(check: Check) -> None:
-    """A rollback need not be durable: what is found prepared again is aborted again, for there is no decision to commit it. But it has to be possible."""
+    """A rollback need not be durable, because a branch that reappears has no commit decision and is aborted again.
+
+    But that second rollback must be possible.
+    """
     probe = check.participant()
     branch = probe.prepared(check.branch(), "gone")
     probe.rollback(branch)
@@ -154,20 +166,20 @@ def a_rollback_does_not_become_a_commit_by_a_restart(check: Check) -> None:
 
 @rule()
 def a_prepared_branch_can_be_rolled_back_after_a_restart(check: Check) -> None:
-    """What nobody decided is aborted by recovery."""
+    """Recovery aborts a transaction that has no decision."""
     branch = check.participant().prepared(check.branch(), "undecided")
     check.restart()
     other = check.participant()
     other.call("fence", branch)
     found = other.rollback(branch)
-    check.expect(found is Outcome.ABORTED, f"rollback after the restart came to {found}")
+    check.expect(found is Outcome.ABORTED, f"rollback after the restart resulted in {found}")
     check.expect_seen("undecided", 0, "rolled back after the restart")
     check.expect(other.listed(branch) is None, "it is still listed as prepared after the rollback")
 
 
 @rule()
 def work_that_is_not_prepared_does_not_survive_a_restart(check: Check) -> None:
-    """Nobody would ever end it: it is on no list."""
+    """An unprepared branch is not listed, so nothing would ever end it."""
     branch = check.branch()
     check.participant().work(branch, "unprepared")
     check.restart()
@@ -182,24 +194,26 @@ def work_that_is_not_prepared_does_not_survive_a_restart(check: Check) -> None:
 
 @rule()
 def the_vote_is_a_vote(check: Check) -> None:
-    """Anything but YES, GUARDS and READ_ONLY counts as no, so that a participant that says "True" aborts all that it takes part in."""
+    """Any result but YES, GUARDS or READ_ONLY counts as no, so a participant that returns True aborts all its
+    transactions.
+    """
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "vote")
     vote = probe.call("prepare", branch)
-    check.expect(isinstance(vote, Vote), f"prepare gave {vote!r}, expected a Vote")
-    check.expect(vote is Vote.YES, f"prepare gave {vote} where work was done, expected {Vote.YES}")
+    check.expect(isinstance(vote, Vote), f"prepare returned {vote!r}, expected a Vote")
+    check.expect(vote is Vote.YES, f"prepare returned {vote} where work was done, expected {Vote.YES}")
     probe.rollback(branch)
 
 
 @rule("read")
 def a_branch_that_only_read_leaves_nothing_behind(check: Check) -> None:
-    """Of one that voted READ_ONLY no more is heard; one that votes YES or GUARDS is committed like any other."""
+    """A branch that votes READ_ONLY gets no second phase. One that votes YES or GUARDS is committed like any other."""
     probe = check.participant()
     branch = check.branch()
     check.do("read", probe.it, branch)
     vote = probe.call("prepare", branch)
-    check.expect(vote in (Vote.YES, Vote.GUARDS, Vote.READ_ONLY), f"prepare gave {vote!r} where nothing was written")
+    check.expect(vote in (Vote.YES, Vote.GUARDS, Vote.READ_ONLY), f"prepare returned {vote!r} where nothing was written")
     if vote is not Vote.READ_ONLY:
         probe.commit(branch)
     probe.let_go(branch)
@@ -208,7 +222,7 @@ def a_branch_that_only_read_leaves_nothing_behind(check: Check) -> None:
 
 @rule("spoil")
 def a_branch_that_cannot_commit_votes_no(check: Check) -> None:
-    """A yes is a promise. The others would commit."""
+    """A yes vote is a promise to commit, and the other participants will commit because of it."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "spoilt")
@@ -219,19 +233,19 @@ def a_branch_that_cannot_commit_votes_no(check: Check) -> None:
         vote = probe.call("prepare", branch)
     except Exception as error:
         raised = error
-    check.expect(raised is not None or vote is Vote.NO, f"prepare gave {vote!r}, and it cannot be committed")
+    check.expect(raised is not None or vote is Vote.NO, f"prepare returned {vote!r}, and it cannot be committed")
     probe.error_of("rollback", branch)
     probe.let_go(branch)
     check.expect_seen("spoilt", 0, "it voted no")
     check.eventually(lambda: probe.listed(branch) is None, "it voted no, was rolled back, and is listed as prepared")
 
 
-# ---- the end
+# ---- Commit and rollback
 
 
 @rule()
 def rollback_before_prepare(check: Check) -> None:
-    """That is how a transaction ends whose program raised an exception."""
+    """A transaction ends in this way when the application raises an exception."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "never")
@@ -245,11 +259,14 @@ def rollback_before_prepare(check: Check) -> None:
 
 @rule()
 def rollback_of_a_prepared_branch(check: Check) -> None:
-    """Somebody else voted no. And its outcome is told, for otherwise an operator's rollback of a committed transaction could not be found out."""
+    """Another participant may vote no.
+
+    The outcome must be reported, or an operator's rollback of a committed transaction could not be detected.
+    """
     probe = check.participant()
     branch = probe.prepared(check.branch(), "refused")
     found = probe.rollback(branch)
-    check.expect(found is Outcome.ABORTED, f"rollback of a prepared branch came to {found}")
+    check.expect(found is Outcome.ABORTED, f"rollback of a prepared branch resulted in {found}")
     check.expect_seen("refused", 0, "rolled back")
     check.expect(probe.listed(branch) is None, "it is still listed as prepared after the rollback")
     found = check.participant().outcome(branch)
@@ -258,36 +275,38 @@ def rollback_of_a_prepared_branch(check: Check) -> None:
 
 @rule()
 def commit_again_commits_once(check: Check) -> None:
-    """Commits are repeated until an answer arrives, by the coordinator and by every recovery."""
+    """The coordinator and every recovery sweep repeat a commit until they get a response."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "again")
     probe.commit(branch)
     for who in (probe, check.participant()):
         found = who.commit(kept(branch))
-        check.expect(found is Outcome.COMMITTED, f"a second commit came to {found}")
+        check.expect(found is Outcome.COMMITTED, f"a second commit resulted in {found}")
     check.expect_seen("again", 1, "committed three times")
 
 
 @rule()
 def rollback_again_rolls_back_once(check: Check) -> None:
-    """As with commits."""
+    """Rollbacks are repeated in the same way as commits."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "again")
     probe.rollback(branch)
     error = check.participant().error_of("rollback", kept(branch))
-    check.expect(error is None or unknown(error), f"a second rollback raised {error!r}, expected UnknownBranch or none")
+    check.expect(
+        error is None or unknown(error), f"a second rollback raised {error!r}, expected UnknownBranchError or none"
+    )
     check.expect_seen("again", 0, "rolled back twice")
     check.expect(probe.listed(branch) is None, "it is listed as prepared after two rollbacks")
 
 
 @rule()
 def rollback_of_a_committed_branch_is_refused(check: Check) -> None:
-    """A rollback that "succeeds" would hide that an operator committed what was decided to abort."""
+    """A rollback that appears to succeed would hide that an operator committed a branch of an aborted transaction."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "stays")
     probe.commit(branch)
     error = check.participant().error_of("rollback", kept(branch))
-    check.expect(unknown(error), f"rollback of a committed branch raised {error!r}, expected UnknownBranch")
+    check.expect(unknown(error), f"rollback of a committed branch raised {error!r}, expected UnknownBranchError")
     check.expect_seen("stays", 1, "committed, and then told to roll back")
     found = check.participant().outcome(kept(branch))
     check.expect(found is Outcome.COMMITTED, f"its outcome is {found}, and it was committed")
@@ -295,29 +314,29 @@ def rollback_of_a_committed_branch_is_refused(check: Check) -> None:
 
 @rule()
 def commit_of_a_rolled_back_branch_is_refused(check: Check) -> None:
-    """There is no such branch any more is not the same as done: the outcome tells which."""
+    """A missing branch is not necessarily a committed one. Only its outcome shows how it ended."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "undone")
     probe.rollback(branch)
     error = check.participant().error_of("commit", kept(branch))
-    check.expect(unknown(error), f"commit of a rolled back branch raised {error!r}, expected UnknownBranch")
+    check.expect(unknown(error), f"commit of a rolled back branch raised {error!r}, expected UnknownBranchError")
     check.expect_seen("undone", 0, "rolled back, and then told to commit")
 
 
 @rule()
 def commit_of_a_branch_that_never_was_is_refused(check: Check) -> None:
-    """What the participant has lost must not count as committed."""
+    """A branch that the participant has lost must not count as committed."""
     probe = check.participant()
     branch = check.branch()
     error = probe.error_of("commit", branch)
-    check.expect(unknown(error), f"commit of a branch that never was raised {error!r}, expected UnknownBranch")
+    check.expect(unknown(error), f"commit of a branch that never existed raised {error!r}, expected UnknownBranchError")
     found = probe.outcome(branch)
-    check.expect(found in (Outcome.ABORTED, Outcome.UNKNOWN), f"the outcome of a branch that never was is {found}")
+    check.expect(found in (Outcome.ABORTED, Outcome.UNKNOWN), f"the outcome of a branch that never existed is {found}")
 
 
 @rule()
 def a_prepared_branch_ends_only_by_commit_or_rollback(check: Check) -> None:
-    """It may wait for its decision for an hour, while recovery looks at it and tidies up, and its coordinator is gone."""
+    """A branch may wait an hour for its decision, while its coordinator is gone and recovery fences and tidies."""
     probe = check.participant()
     branch = probe.prepared(check.branch(timeout=0.001), "patient")
     probe.let_go(branch)
@@ -332,25 +351,25 @@ def a_prepared_branch_ends_only_by_commit_or_rollback(check: Check) -> None:
     check.expect(found is Outcome.PREPARED, f"its outcome is {found}, expected {Outcome.PREPARED}")
     check.expect_seen("patient", 0, "prepared")
     found = other.commit(branch)
-    check.expect(found is Outcome.COMMITTED, f"commit came to {found}")
+    check.expect(found is Outcome.COMMITTED, f"commit resulted in {found}")
     check.expect_seen("patient", 1, "committed")
 
 
-# ---- other processes
+# ---- Other processes
 
 
 @rule()
 def another_process_ends_it_while_its_owner_lives(check: Check) -> None:
-    """Recovery cannot know whether a coordinator is dead or slow."""
+    """Recovery cannot know whether a coordinator is dead or only slow."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "handed-over")
     other = check.participant()
     check.expect(other.listed(branch) is not None, "another process does not list it as prepared")
     found = other.recovered(branch)
-    check.expect(found is Outcome.COMMITTED, f"commit by another process came to {found}")
+    check.expect(found is Outcome.COMMITTED, f"commit by another process resulted in {found}")
     check.expect_seen("handed-over", 1, "committed by another process")
     check.eventually(
-        lambda: _committed(probe, branch), "the owner's own commit, which came second, does not come to committed"
+        lambda: _committed(probe, branch), "the owner's own commit, which came second, does not result in committed"
     )
     check.expect_seen("handed-over", 1, "committed by two")
     probe.let_go(branch)
@@ -358,24 +377,24 @@ def another_process_ends_it_while_its_owner_lives(check: Check) -> None:
 
 @rule("leave")
 def another_process_ends_it_when_its_owner_has_died(check: Check) -> None:
-    """Nobody's death blocks the others. And recovery may come while the system is still noticing it."""
+    """A dead process must not block the others. Recovery may run before the system has noticed the death."""
     probe = check.participant()
     branches = [probe.prepared(check.branch(), f"left-{number}") for number in range(2)]
     for branch in branches:
         check.do("leave", probe.it, branch)
     other = check.participant()
     found = other.recovered(branches[0])
-    check.expect(found is Outcome.COMMITTED, f"commit came to {found}")
+    check.expect(found is Outcome.COMMITTED, f"commit resulted in {found}")
     other.call("fence", branches[1])
     found = other.rollback(branches[1])
-    check.expect(found is Outcome.ABORTED, f"rollback came to {found}")
+    check.expect(found is Outcome.ABORTED, f"rollback resulted in {found}")
     check.expect_seen("left-0", 1, "committed by another process")
     check.expect_seen("left-1", 0, "rolled back by another process")
 
 
 @rule("leave")
 def work_of_a_process_that_died_goes_away(check: Check) -> None:
-    """It is on no list, so that nobody would end it."""
+    """An unprepared branch is not listed, so recovery would never end it."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "dead")
@@ -391,7 +410,7 @@ def work_of_a_process_that_died_goes_away(check: Check) -> None:
 
 @rule()
 def a_fenced_branch_cannot_prepare(check: Check) -> None:
-    """Recovery decides to abort, and a slow coordinator's prepare, which comes later, would stay for ever."""
+    """If recovery has aborted a transaction, a late prepare from a slow coordinator would stay prepared forever."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "fenced")
@@ -403,7 +422,9 @@ def a_fenced_branch_cannot_prepare(check: Check) -> None:
         vote = probe.call("prepare", branch)
     except Exception as raised:
         error = raised
-    check.expect(error is not None or vote is Vote.NO, f"prepare gave {vote!r} after another process fenced the branch")
+    check.expect(
+        error is not None or vote is Vote.NO, f"prepare returned {vote!r} after another process fenced the branch"
+    )
     probe.error_of("rollback", branch)
     probe.let_go(branch)
     check.expect(other.listed(branch) is None, "it was fenced before it prepared, and is listed as prepared")
@@ -414,7 +435,7 @@ def a_fenced_branch_cannot_prepare(check: Check) -> None:
 
 @rule()
 def a_fenced_branch_cannot_commit_in_one_phase(check: Check) -> None:
-    """As with prepare."""
+    """A late one-phase commit must not contradict recovery's abort."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
@@ -428,14 +449,14 @@ def a_fenced_branch_cannot_commit_in_one_phase(check: Check) -> None:
 
 @rule()
 def a_fence_is_for_one_branch(check: Check) -> None:
-    """Others are at work at the same time."""
+    """Other transactions run at the same time."""
     probe = check.participant()
     one, other = check.branch(), check.branch()
     probe.work(one, "fenced-alone")
     probe.work(other, "untouched")
     check.participant().call("fence", one)
     vote = probe.call("prepare", other)
-    check.expect(vote is Vote.YES, f"prepare gave {vote!r} after another branch was fenced")
+    check.expect(vote is Vote.YES, f"prepare returned {vote!r} after another branch was fenced")
     probe.commit(other)
     check.expect_seen("untouched", 1, "committed")
     probe.error_of("rollback", one)
@@ -444,19 +465,19 @@ def a_fence_is_for_one_branch(check: Check) -> None:
 
 @rule()
 def a_fence_can_be_set_again_and_for_what_never_was(check: Check) -> None:
-    """Recovery fences whatever it ends, in every process that recovers."""
+    """Every process that runs recovery fences each branch that it ends."""
     branch = check.branch()
     for _ in range(2):
         error = check.participant().error_of("fence", branch)
         check.expect(error is None, f"fence raised {error!r}")
 
 
-# ---- recovery's list
+# ---- The list of prepared branches
 
 
 @rule()
 def recover_lists_what_is_prepared_and_nothing_else(check: Check) -> None:
-    """What it does not list is never ended; what it lists is ended."""
+    """Recovery ends the branches that are listed, and never those that are not."""
     probe = check.participant()
     prepared = [probe.prepared(check.branch(), f"listed-{number}") for number in range(3)]
     working, committed, aborted = check.branch(), check.branch(), check.branch()
@@ -465,7 +486,7 @@ def recover_lists_what_is_prepared_and_nothing_else(check: Check) -> None:
     probe.rollback(probe.prepared(aborted, "aborted"))
     other = check.participant()
     found = list(other.call("recover"))
-    check.expect(all(isinstance(one, Prepared) for one in found), f"recover gave {found!r}, expected Prepared")
+    check.expect(all(isinstance(one, Prepared) for one in found), f"recover returned {found!r}, expected Prepared")
     names = sorted(one.branch.gtid.text for one in found if one.branch is not None)
     expected = sorted(branch.gtid.text for branch in prepared)
     check.expect(names == expected, f"another process lists {names}, expected {expected}")
@@ -503,7 +524,7 @@ def recover_leaves_other_participants_branches_alone(check: Check) -> None:
 
 @rule("foreign")
 def recover_lists_what_is_none_of_ours_as_foreign(check: Check) -> None:
-    """It is reported, and left to whoever it belongs to."""
+    """A foreign branch is reported, and left to its owner."""
     name = check.do("foreign")
     found = [one for one in check.participant().call("recover") if one.name == name]
     check.expect(len(found) == 1, f"{name!r} is prepared by others, and listed {len(found)} times")
@@ -512,7 +533,9 @@ def recover_lists_what_is_none_of_ours_as_foreign(check: Check) -> None:
 
 @rule("down")
 def a_system_that_is_down_says_so(check: Check) -> None:
-    """An empty list, an unknown branch or an outcome that is made up would count as an answer: decisions would be forgotten that somebody still needs."""
+    """An empty list, an unknown branch or an invented outcome would be trusted, and decisions that are still needed
+    would be deleted.
+    """
     branch = check.participant().prepared(check.branch(), "asleep")
     other = check.participant()
     with check.harness.down():
@@ -534,7 +557,7 @@ def a_system_that_is_down_says_so(check: Check) -> None:
 
 
 def _committed(probe: ParticipantProbe, branch: Branch) -> bool:
-    """Any error says that it has to be tried again."""
+    """Return True if the commit succeeds. Any error means that it must be retried."""
     try:
         return probe.commit(branch) is Outcome.COMMITTED
     except Exception:
@@ -545,12 +568,14 @@ def _can_be_reached(check: Check) -> bool:
     return check.participant().error_of("recover") is None
 
 
-# ---- outcomes
+# ---- Outcomes
 
 
 @rule()
 def the_outcome_is_not_known_while_it_is_at_work(check: Check) -> None:
-    """Who lost the answer to a commit in one phase asks for the outcome; "rolled back" would be a lie while the commit is still on its way."""
+    """A coordinator that loses the response to a one-phase commit queries the outcome. "Rolled back" would be wrong
+    while the commit is still in flight.
+    """
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "underway")
@@ -561,7 +586,7 @@ def the_outcome_is_not_known_while_it_is_at_work(check: Check) -> None:
 
 @rule()
 def every_process_can_read_the_outcome(check: Check) -> None:
-    """Recovery asks in another process than the one that committed."""
+    """Recovery runs in another process than the one that committed."""
     probe = check.participant()
     prepared = probe.prepared(check.branch(), "told-prepared")
     committed = probe.prepared(check.branch(), "told-committed")
@@ -582,7 +607,7 @@ def every_process_can_read_the_outcome(check: Check) -> None:
 
 @rule()
 def tidy_keeps_outcomes_that_are_still_needed(check: Check) -> None:
-    """Outcomes are asked for until the decision is forgotten; and other spaces have decisions of their own."""
+    """Outcomes are queried until the decision is deleted, and other spaces have their own decisions."""
     probe = check.participant()
     probe.needs("tidy")
     committed = probe.prepared(check.branch(), "tidy")
@@ -599,30 +624,30 @@ def tidy_keeps_outcomes_that_are_still_needed(check: Check) -> None:
     check.expect_seen("tidy-elsewhere", 1, "tidied")
 
 
-# ---- side by side
+# ---- Concurrency
 
 
 @rule()
 def concurrent_branches_are_independent(check: Check) -> None:
-    """Coordinators have many transactions under way, and ask without waiting for one another."""
+    """A coordinator runs many transactions concurrently."""
     probe = check.participant()
     branches = [check.branch() for _ in range(SIDE_BY_SIDE)]
     for number, branch in enumerate(branches):
         probe.work(branch, f"side-{number}")
     votes = check.gather([probe.flow("prepare", branch) for branch in branches])
-    check.expect(votes == [Vote.YES] * SIDE_BY_SIDE, f"side by side they voted {votes}")
+    check.expect(votes == [Vote.YES] * SIDE_BY_SIDE, f"concurrent branches voted {votes}")
     ends = ["commit", "rollback"] * (SIDE_BY_SIDE // 2)
     check.gather([probe.flow(end, branch) for end, branch in zip(ends, branches, strict=True)])
     for number, end in enumerate(ends):
         check.expect_seen(f"side-{number}", 1 if end == "commit" else 0, f"branch {number} was told to {end}")
 
 
-# ---- one phase
+# ---- One-phase commit
 
 
 @rule()
 def one_phase_commits(check: Check) -> None:
-    """A participant that is alone decides by itself, and its outcome is all there is to know of it."""
+    """The only participant of a transaction decides by itself, so its outcome is the only record."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
@@ -638,7 +663,7 @@ def one_phase_commits(check: Check) -> None:
 
 @rule("spoil")
 def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
-    """The user is told that it is committed when it returns."""
+    """The application is told that the transaction has committed when the call returns."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
@@ -651,18 +676,18 @@ def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
     check.expect_seen("spoilt-alone", 0, "it was refused")
 
 
-# ---- lost answers
+# ---- Lost responses
 
 
 @rule("lose_response")
 def prepare_with_a_lost_response_can_be_rolled_back(check: Check) -> None:
-    """No answer is no yes; what was prepared all the same is found by recovery."""
+    """A missing response is not a yes vote. If the branch was prepared anyway, recovery must find it."""
     probe = check.participant()
     branch = check.branch()
     probe.work(branch, "lost-prepare")
     with check.harness.lose_response(probe.it, "prepare"):
         error = probe.error_of("prepare", branch)
-    check.expect(error is not None, "prepare gave an answer, and the answer was lost")
+    check.expect(error is not None, "prepare returned normally although its response was lost")
     probe.error_of("rollback", branch)
     probe.let_go(branch)
     other = check.participant()
@@ -680,15 +705,17 @@ def prepare_with_a_lost_response_can_be_rolled_back(check: Check) -> None:
 
 @rule("lose_response")
 def commit_with_a_lost_response_can_be_repeated(check: Check) -> None:
-    """Did it or did it not: to repeat it, and to ask for the outcome, must come to the truth."""
+    """Repeating the commit and querying the outcome must reveal whether it was applied."""
     probe = check.participant()
     branch = probe.prepared(check.branch(), "lost-commit")
     with check.harness.lose_response(probe.it, "commit"):
         error = probe.error_of("commit", branch)
-    check.expect(not unknown(error), "commit whose answer was lost raised UnknownBranch, and the branch was there")
+    check.expect(
+        not unknown(error), "a commit with a lost response raised UnknownBranchError although the branch existed"
+    )
     check.eventually(
         lambda: _committed(probe, branch),
-        "commit was done and its answer lost, and repeating it does not come to committed",
+        "repeating a commit with a lost response does not result in committed",
     )
     check.expect_seen("lost-commit", 1, "committed")
     found = check.participant().outcome(kept(branch))
@@ -697,7 +724,9 @@ def commit_with_a_lost_response_can_be_repeated(check: Check) -> None:
 
 @rule("lose_response")
 def one_phase_with_a_lost_response_is_not_reported_as_rolled_back(check: Check) -> None:
-    """Whatever commit_one_phase raises means rolled back, except ConnectionBroken, upon which the outcome is asked for."""
+    """Every error of commit_one_phase means a rollback, except ConnectionBrokenError, after which the outcome is
+    queried.
+    """
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
@@ -705,7 +734,7 @@ def one_phase_with_a_lost_response_is_not_reported_as_rolled_back(check: Check) 
     with check.harness.lose_response(probe.it, "commit_one_phase"):
         error = probe.error_of("commit_one_phase", branch)
     if error is not None and not isinstance(error, ConnectionBrokenError):
-        raise CheckFailedError(f"it raised {error!r}, expected ConnectionBroken")
+        raise CheckFailedError(f"it raised {error!r}, expected ConnectionBrokenError")
     probe.let_go(branch)
     other = check.participant()
     check.eventually(

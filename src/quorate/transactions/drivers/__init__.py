@@ -1,5 +1,7 @@
-"""Connections as their drivers make them, each as a ``sql.session.Session``. A driver is imported only where a connection of its kind comes in, so that nobody needs
-one that he does not use."""
+"""Adapters that present each database driver's connection as a ``session.Session``.
+
+A driver is imported only when one of its connections is used, so unused drivers need not be installed.
+"""
 
 import socket
 import weakref
@@ -12,21 +14,27 @@ from quorate.transactions.drivers.session import Session
 
 SQLALCHEMY, DJANGO = "sqlalchemy", "django"
 _frameworks: "weakref.WeakKeyDictionary[type[Any], str]" = weakref.WeakKeyDictionary()
-"""Of the kinds that were looked at."""
+"""A cache of ``framework_of``, by class."""
 
 
 _CONNECTIONS = {
     "psycopg": ("Connection", "AsyncConnection"), "asyncpg": ("Connection",), "pymysql": ("Connection",), "MySQLdb": ("Connection",),
     "aiomysql": ("Connection",), "asyncmy": ("Connection",),
 }  # fmt: skip
-"""Names of the drivers' classes, by module."""
+"""The names of the drivers' connection classes, by module."""
 _LEADS_TO_IT = ("driver_connection", "raw_connection", "_con", "__wrapped__")
-"""Attributes in which others keep the driver's connection: SQLAlchemy's pool; databases; asyncpg's pool and DBUtils; tracers that are made with wrapt."""
+"""The attributes in which wrappers keep the driver's connection.
+
+In order: SQLAlchemy's pool; the package ``databases``; asyncpg's pool and DBUtils; tracers based on wrapt.
+"""
 _WRAPPINGS_MAX = 8
 
 
 def session_for(given: Any) -> Session:
-    """A connection's session. The connection may be wrapped, as those of some pools are. Raises UsageError if no driver's connection is found."""
+    """Return the session of a connection, which may be wrapped, as those of some pools are.
+
+    Raises UsageError if no connection of a known driver is found.
+    """
     connection = given
     for _ in range(_WRAPPINGS_MAX):
         for kind in type(connection).__mro__:
@@ -40,7 +48,7 @@ def session_for(given: Any) -> Session:
         if connection is None:
             raise UsageError(f"{_name_of(given)} has no connection any more: it was closed, or given back to its pool")
     raise UsageError(
-        f"{_name_of(given)} is no connection that can be enlisted; known are those of psycopg 3, asyncpg, PyMySQL, "
+        f"{_name_of(given)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, PyMySQL, "
         "mysqlclient, aiomysql and asyncmy"
     )
 
@@ -72,8 +80,10 @@ def _session_of(module: str, connection: Any) -> Session:
 
 
 def framework_of(what: Any) -> str:
-    """SQLALCHEMY or DJANGO if that is an engine, a connection or a session of theirs, else "". Their packages need not be there. What SQLAlchemy's pool hands out is a driver's
-    connection, wrapped."""
+    """Return SQLALCHEMY or DJANGO for an engine, connection or session of that framework, and otherwise "".
+
+    The frameworks need not be installed. A connection from SQLAlchemy's pool counts as a wrapped driver connection.
+    """
     kind = type(what)
     found = _frameworks.get(kind)
     if found is None:
@@ -86,13 +96,13 @@ def framework_of(what: Any) -> str:
 
 
 def descriptor_of(transport: Any) -> int:
-    """Of an asyncio transport, or of a stream's writer; -1 if there is none."""
+    """Return the socket descriptor of an asyncio transport or stream writer, or -1."""
     sock = None if transport is None else transport.get_extra_info("socket")
     return -1 if sock is None else int(sock.fileno())
 
 
 def shut_down(descriptor: int) -> None:
-    """End both directions of a socket that somebody else owns: whoever waits on it sees its end."""
+    """Shut down a socket that a driver owns, which wakes up any thread or task that waits on it."""
     try:
         with socket.socket(fileno=socket.dup(descriptor)) as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)

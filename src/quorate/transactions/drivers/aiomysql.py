@@ -1,4 +1,4 @@
-"""aiomysql and asyncmy, which have PyMySQL's ways."""
+"""The adapter for aiomysql and asyncmy, whose internals follow PyMySQL's."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ _IN_TRANSACTION = 1
 
 
 _SETTINGS = ("_charset", "_encoding", "cursorclass")
-"""Attributes of a connection of aiomysql's that programs may change."""
+"""The attributes of an aiomysql connection that applications may change."""
 
 
 class AiomysqlSession:
@@ -25,10 +25,10 @@ class AiomysqlSession:
         self._attached = False
         self._disconnected = False
         self._in_flight = False
-        """Its answer is still to come, or nobody took it."""
+        """True while a response is pending or was never read."""
         self.is_own = False
         self._is_used = False
-        """It is to be reset before the next statement."""
+        """True if the session must be reset before the next statement."""
         self._as_opened = {name: getattr(connection, name, None) for name in _SETTINGS}
 
     def state(self) -> str:
@@ -48,7 +48,7 @@ class AiomysqlSession:
             await self._reset()
         rows: list[Any] = []
         try:
-            # as a cursor does it, without what a cursor makes of it
+            # This is what a cursor does, without its conversion of the rows.
             await self.connection.query(statement)
             while True:
                 result = self.connection._result
@@ -80,7 +80,7 @@ class AiomysqlSession:
         self._is_used = True
 
     async def _reset(self) -> None:
-        """All commands go in one write."""
+        """Reset the server session. All commands are sent in one write."""
         connection = self.connection
         try:
             commands = resetting(connection)
@@ -98,7 +98,7 @@ class AiomysqlSession:
         shut_down(self.fileno())
 
     def fileno(self) -> int:
-        # aiomysql has a stream, asyncmy a transport
+        # aiomysql has a stream writer, and asyncmy a transport.
         return descriptor_of(getattr(self.connection, "_writer", None) or getattr(self.connection, "_transport", None))
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""asyncpg."""
+"""The adapter for asyncpg."""
 
 import weakref
 from functools import lru_cache, wraps
@@ -15,13 +15,13 @@ from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
 _SENDING = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
-"""Methods that take a statement."""
+"""The methods that take a statement."""
 _reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
-"""Of connections that take part: why they cannot end the transaction."""
+"""The guard's message for each enlisted connection."""
 
 
 def _guarded_method(name: str) -> Any:
-    """A method of asyncpg's that looks at its statement before it sends it. Raises UsageError for one that would end the transaction."""
+    """Wrap an asyncpg method so that it raises UsageError for a statement that would end the transaction."""
     own = getattr(asyncpg.Connection, name)
 
     @wraps(own)
@@ -36,7 +36,7 @@ def _guarded_method(name: str) -> Any:
 
 @lru_cache
 def _guarded_class(kind: Any) -> type[Any]:
-    """The same class of connections, which looks. asyncpg's have no room for attributes of ours."""
+    """Return a subclass with guarded methods. asyncpg's connections have slots, so attributes cannot be added."""
     body = {name: _guarded_method(name) for name in _SENDING}
     body |= {"__slots__": (), "__module__": kind.__module__, "quorate_unguarded_class": kind}
     return new_class(kind.__name__, (kind,), exec_body=lambda namespace: namespace.update(body))
@@ -50,9 +50,9 @@ class AsyncpgSession:
         self.connection = connection
         self._disconnected = False
         self._in_flight = False
-        """Its answer is still to come, or nobody took it."""
+        """True while a response is pending or was never read."""
         self.begin_options = ""
-        """What a transaction is begun with, such as " isolation level serializable"."""
+        """The options of BEGIN, such as " isolation level serializable"."""
 
     def state(self) -> str:
         if self._disconnected or self._in_flight or self.connection.is_closed():
@@ -65,7 +65,7 @@ class AsyncpgSession:
         self._in_flight = True
         reads = statement.startswith("select") and ";" not in statement
         try:
-            # of the class itself, for the connection's own refuse some of ours
+            # Use the base class's method, because the guarded one rejects some of our statements.
             method = asyncpg.Connection.fetch if reads else asyncpg.Connection.execute
             found = await method(self.connection, statement)
         except asyncpg.PostgresError as error:
@@ -79,8 +79,8 @@ class AsyncpgSession:
                 raise UsageError("the connection is busy with another statement") from error
             raise ConnectionBrokenError(str(error)) from error
         if found is None:
-            # what asyncpg gives for a statement that was under way when somebody closed the connection
-            raise ConnectionBrokenError("the connection was closed before the answer came")
+            # asyncpg returns None if the connection was closed while the statement was running.
+            raise ConnectionBrokenError("the connection was closed before the response arrived")
         self._in_flight = False
         return (
             StatementResult(f"SELECT {len(found)}", [tuple(row) for row in found]) if reads else StatementResult(found)
@@ -91,7 +91,7 @@ class AsyncpgSession:
         if not hasattr(kind, "quorate_unguarded_class"):
             self.connection.__class__ = _guarded_class(kind)
         _reasons[self.connection] = why
-        # blocks of ``transaction()`` are savepoints then, as they are in a transaction that asyncpg has begun
+        # This makes ``transaction()`` blocks savepoints, as in a transaction that asyncpg began.
         self.connection._top_xact = self.connection.transaction()
 
     def detach(self) -> None:

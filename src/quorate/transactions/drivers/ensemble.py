@@ -1,9 +1,10 @@
-"""Requests to an ensemble of ZooKeeper's, Apache's or ours, by whichever client: answered together, in time, and never sent twice.
+"""Requests to a ZooKeeper ensemble (Apache's or Quorate's), independent of the client library.
 
-If the answer to a write is lost, the write may have been done. The caller has to look.
+Requests have a time limit and are never resent. If the response to a write is lost, the write may have been applied,
+and the caller must check.
 
-A session sees what it has seen once, and what came after, on whichever member it is. A new session does not know what the one before it saw. So requests
-that have to see one history are sent together, and are answered in one session or not at all.
+A session's reads are monotonic on any server, but a new session may see an older state than the previous one did. So
+requests that must see one history are sent together, and are served in one session or not at all.
 """
 
 import re
@@ -16,7 +17,7 @@ from quorate.zookeeper.protocol.constants import Code
 
 _PATH = re.compile(r"(/[^/\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]+)+\Z")
 _FRAME_BYTES = 64
-"""More than a request, an operation of one, and an entry of an ACL need besides their texts."""
+"""An upper bound on the overhead of a request, an operation or an ACL entry, excluding its strings."""
 _REASONS: dict[int, str] = {
     Code.NO_AUTH: "its ACL does not allow that",
     Code.NO_CHILDREN_FOR_EPHEMERALS: "its parent is ephemeral",
@@ -27,11 +28,16 @@ _REJECTIONS = {Code.NO_NODE, Code.BAD_VERSION, *_REASONS}
 
 
 class EnsembleError(QuorateError):
-    """The ensemble does not answer, or not as it should. What was asked may have been done, or be done yet."""
+    """The ensemble did not respond, or responded unexpectedly. The request may have been applied, or may still be."""
 
 
 class Rejection:
-    """What was asked cannot be done as things are. ``code``: ZooKeeper's; ``index``: of the operation to blame, in a multi."""
+    """A request that failed in the tree's current state.
+
+    Attributes:
+        code: ZooKeeper's error code.
+        index: The index of the failed operation in a multi.
+    """
 
     __slots__ = ("code", "index")
 
@@ -41,7 +47,7 @@ class Rejection:
 
 
 class Operation:
-    """A request, or one of those that are done together or not at all. ``version``: only if the znode has it, -1 for any."""
+    """A request, or one operation of a multi. ``version`` is the expected version, or -1 for any."""
 
     __slots__ = ("acl", "kind", "path", "value", "version")
 
@@ -53,7 +59,7 @@ class Operation:
         self.acl = list(acl)
 
     def size(self) -> int:
-        """In bytes, at most."""
+        """Return an upper bound on the encoded size, in bytes."""
         return len(self.path.encode()) + len(self.value) + _FRAME_BYTES * (1 + len(self.acl))
 
     def __repr__(self) -> str:
@@ -61,7 +67,7 @@ class Operation:
 
 
 Request = Operation | Sequence[Operation]
-"""Several are a multi."""
+"""One operation, or a sequence of them, which is a multi."""
 
 
 def create(path: str, value: bytes = b"", acl: Sequence[Any] = ()) -> Operation:
@@ -77,46 +83,46 @@ def delete(path: str, version: int = -1) -> Operation:
 
 
 def check(path: str, version: int = -1) -> Operation:
-    """That the znode is there, and has that version."""
+    """Return an operation that checks that the znode exists and has this version."""
     return Operation("check", path, version=version)
 
 
 def get(path: str) -> Operation:
-    """Its value and its stat."""
+    """Return a request for the znode's value and stat."""
     return Operation("get", path)
 
 
 def exists(path: str) -> Operation:
-    """Its stat, None if there is no such znode."""
+    """Return a request for the znode's stat, whose result is None if the znode does not exist."""
     return Operation("exists", path)
 
 
 def children(path: str) -> Operation:
-    """Their names, and the stat."""
+    """Return a request for the names of the znode's children, and its stat."""
     return Operation("children", path)
 
 
 def check_path(path: Any) -> str:
-    """Raises UsageError for what is no znode's path, or that of the root."""
+    """Return the path. Raises UsageError if it is not a valid znode path, or is the root."""
     if not isinstance(path, str) or not _PATH.match(path) or {".", ".."} & set(path.split("/")):
-        raise UsageError(f"{path!r} is no path of a znode, expected one like /app/leader")
+        raise UsageError(f"{path!r} is not a valid znode path, expected one like /app/leader")
     return path
 
 
 class Connection(Protocol):
-    """A client of an ensemble. ``name`` tells its addresses, ``chroot`` is the path below which it works, or empty."""
+    """A client of an ensemble. ``name`` lists its addresses, and ``chroot`` is its base path or empty."""
 
     name: str
     chroot: str
 
     def request(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
-        """The reply to each, in one session. Raises EnsembleError."""
+        """Return the reply to each request, all from one session. Raises EnsembleError."""
 
     def close(self) -> None: ...
 
 
 class Ensemble:
-    """``seconds``: how long an answer is waited for."""
+    """An ensemble behind a connection. ``seconds`` is the time limit of a request."""
 
     def __init__(self, connection: Connection, seconds: float) -> None:
         self.connection = connection
@@ -126,8 +132,10 @@ class Ensemble:
         self.connection.close()
 
     def request(self, *requests: Request, synced: bool = False) -> list[Any]:
-        """The answer to each, in one session; Refused where that is the answer. ``synced``: after the member that answers has caught up with the leader.
-        Raises EnsembleError."""
+        """Return the result or the ``Rejection`` of each request, all from one session.
+
+        With ``synced``, the server first catches up with the leader. Raises EnsembleError.
+        """
         if not synced:
             return [self._result(reply) for reply in self.connection.request(requests, self.seconds)]
         caught_up, *results = self.request(Operation("sync", "/"), *requests)
@@ -148,11 +156,11 @@ class Ensemble:
         return EnsembleError(f"ZooKeeper at {self.connection.name}: {_code_name(code)}")
 
     def multi(self, operations: Sequence[Operation]) -> Rejection | None:
-        """All or none. Why not; None if all are done. Raises EnsembleError."""
+        """Apply the operations atomically. Return the rejection, or None on success. Raises EnsembleError."""
         return self._several([operations])[0]
 
     def one_by_one(self, operations: Sequence[Operation]) -> list[Rejection | None]:
-        """Each by itself: why it cannot be done, None if it is done. Raises EnsembleError."""
+        """Apply each operation separately, and return its rejection or None. Raises EnsembleError."""
         return self._several([[operation] for operation in operations])
 
     def _several(self, multis: Sequence[Sequence[Operation]]) -> list[Rejection | None]:
@@ -166,7 +174,7 @@ class Ensemble:
 
 
 def describe_rejection(operation: Operation, refused: Rejection) -> str:
-    """A sentence for the user."""
+    """Return an error message for a rejected operation."""
     code = refused.code
     if code == Code.BAD_VERSION:
         message = "it has been changed" if operation.kind == "check" else f"its version is not {operation.version}"
@@ -178,5 +186,5 @@ def describe_rejection(operation: Operation, refused: Rejection) -> str:
 
 
 def _code_name(code: int) -> str:
-    """Servers may have errors that are newer than this."""
+    """Return the name of an error code. A newer server may send codes that are unknown here."""
     return Code(code).name.lower().replace("_", " ") if code in Code.__members__.values() else f"error {code}"

@@ -1,8 +1,9 @@
-"""What a connection refuses while it takes part in a transaction: to end it by itself.
+"""Prevents an enlisted connection from ending the transaction by itself.
 
-One participant would keep its half, and the others would roll theirs back. MariaDB's server refuses that within XA, in words of its own; PostgreSQL's does not.
-So the driver's methods that end a transaction are replaced on that one connection, and statements for PostgreSQL are looked at before they are sent. What
-gets past this all the same is noticed at the vote (``PostgresParticipant``).
+Otherwise one participant would keep its half, while the others roll theirs back. MariaDB's server rejects such
+statements within XA, but PostgreSQL's does not. So the driver's methods that end a transaction are replaced on that one
+connection, and statements for PostgreSQL are inspected before they are sent. Anything that still gets through is
+detected at prepare time (``PostgresParticipant``).
 """
 
 import re
@@ -13,14 +14,14 @@ from typing import Any
 from quorate.errors import UsageError
 
 MYSQL_ENDINGS = ("commit", "rollback", "begin")
-"""Methods of PyMySQL's connections and their kin. Statements that do the same are refused by the server."""
+"""The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements."""
 _WORDS = ("commit", "rollback", "abort", "end", "begin", "start", "prepare")
 _QUOTED = re.compile(
     r"""\b[eE]'(?:[^'\\]|\\.|'')*' | '[^']*' | "[^"]*" | (\$\w*\$).*?\1 | --[^\n]* | /\*.*?\*/""",
     re.DOTALL | re.VERBOSE,
 )
 _BODY = re.compile(r"\bbegin\s+atomic\b", re.IGNORECASE)
-"""Of a function: its statements end none."""
+"""Matches the start of a function body, whose statements do not end a transaction."""
 _ENDS = re.compile(
     r"(?: \s | --[^\n]*\n | /\*.*?\*/ )*+ (?P<words> commit | end | abort | begin | start\s+transaction | prepare\s+transaction "
     r"| rollback (?! \s+ (?:(?:work|transaction)\s+)? to\b) ) \b",
@@ -29,7 +30,7 @@ _ENDS = re.compile(
 
 
 _READ_MAX = 4000
-"""Longer texts are not looked through for what they call."""
+"""Longer statements are not scanned for function calls."""
 _ROWS = re.compile(r"\s*(?:select|insert|update|delete|merge|with|values)\b", re.IGNORECASE)
 _CALLS = re.compile(r"\binto\s+[\w.\"]+\s*\(|(\w+)\"?\s*\(", re.IGNORECASE)
 _HARMLESS = frozenset((
@@ -38,15 +39,18 @@ _HARMLESS = frozenset((
     "nullif", "numeric", "on", "or", "over", "returning", "round", "row", "select", "substr", "substring", "sum", "then", "trim", "union", "upper",
     "using", "values", "varchar", "when", "where",
 ))  # fmt: skip
-"""Words that may come before a parenthesis."""
+"""The keywords and functions that may precede a parenthesis in a plain statement."""
 
 
 def ending(text: str) -> str:
-    """The first of PostgreSQL's statements in the text that begins or ends a transaction; "" if none does. Savepoints are no transactions."""
+    """Return the keywords of the first PostgreSQL statement that begins or ends a transaction, or "".
+
+    Savepoint statements do not count.
+    """
     text = text.rstrip("; \t\r\n")
     if ";" in text:
         lower = text.lower()
-        # most texts are read no further
+        # This is the fast path for most statements.
         if not any(word in lower for word in _WORDS):
             return ""
         text = _QUOTED.sub(" ", text)
@@ -60,8 +64,10 @@ def ending(text: str) -> str:
 
 
 def is_plain(text: str) -> bool:
-    """Whether the statement can hardly leave anything in the session that others notice, such as an advisory lock: it reads or writes rows, and calls nothing but what is
-    known. A trigger may do more."""
+    """Return True if the statement is unlikely to leave session state that affects others, such as an advisory lock.
+
+    Such a statement reads or writes rows and calls only known functions. A trigger may still do more.
+    """
     return len(text) <= _READ_MAX and _is_plain(text)
 
 
@@ -73,7 +79,7 @@ def _is_plain(text: str) -> bool:
 
 
 class GuardedMethod:
-    """Stands where a method of the connection's was."""
+    """Replaces a method of a connection, and raises UsageError when it is called."""
 
     __slots__ = ("_what", "plain", "why")
 
@@ -81,7 +87,7 @@ class GuardedMethod:
         self._what = what
         self.why = why
         self.plain = True
-        """All statements since then were; see ``is_plain``."""
+        """True if all statements since the method was replaced were plain (see ``is_plain``)."""
 
     def __call__(self, *_: Any, **__: Any) -> Any:
         raise guard_error(self._what, self.why)
@@ -92,13 +98,13 @@ def guard_error(what: str, why: str) -> UsageError:
 
 
 def refuse(connection: Any, methods: Iterable[str], why: str) -> None:
-    """From now on these methods of the connection raise UsageError. ``why``: a sentence."""
+    """Make these methods of the connection raise UsageError, with the reason ``why``."""
     for method in methods:
         vars(connection)[method] = GuardedMethod(f"{method}()", why)
 
 
 def allow(connection: Any, methods: Iterable[str]) -> None:
-    """They work again."""
+    """Restore the methods that ``refuse`` replaced."""
     for method in methods:
         if isinstance(vars(connection).get(method), GuardedMethod):
             del vars(connection)[method]

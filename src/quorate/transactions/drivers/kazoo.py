@@ -1,7 +1,7 @@
-"""An ensemble through a KazooClient that the user has made, starts and stops.
+"""A connection to an ensemble through a KazooClient, which the application creates, starts and stops.
 
-kazoo retries only what it is asked to (``client.retry``), and that is nothing here. A write whose answer was lost may be done later: kazoo sends what waits for a
-connection when there is one again, in order.
+kazoo retries only through ``client.retry``, which is not used here. A write whose response was lost may still be
+applied later, because kazoo sends its queued requests, in order, when it reconnects.
 """
 
 import threading
@@ -17,14 +17,14 @@ from quorate.zookeeper.protocol.constants import Code
 
 
 class KazooConnection:
-    """``client`` has kazoo's default handler; its ``default_acl`` is that of what is created without one."""
+    """Adapts a KazooClient that has the default handler. Its ``default_acl`` applies to znodes without an ACL."""
 
     def __init__(self, client: Any) -> None:
         self.name = ",".join(f"{host}:{port}" for host, port in client.hosts)
         self.chroot: str = client.chroot
         self._client = client
         self._inherited = False
-        """It is the parent's, and of no use in this child of a fork: it has no threads any more."""
+        """True in a forked child, where the parent's client is unusable because its threads are gone."""
         self._connected = threading.Event()
         client.add_listener(self._state_changed)
         if client.connected:
@@ -35,7 +35,7 @@ class KazooConnection:
         self._inherited = True
 
     def _state_changed(self, state: Any) -> None:
-        """Called on kazoo's thread."""
+        """Track the connection state. It is called on kazoo's thread."""
         if state == "CONNECTED":
             self._connected.set()
         else:
@@ -64,14 +64,14 @@ class KazooConnection:
             try:
                 replies.append(_reply(one.get(timeout=max(0.0, until - time.monotonic()))))
             except client.handler.timeout_exception as error:
-                raise EnsembleError(f"ZooKeeper at {self.name} does not answer in {seconds:g} s") from error
+                raise EnsembleError(f"ZooKeeper at {self.name} did not respond in {seconds:g} s") from error
             except Exception as error:
                 code = getattr(error, "code", None)
                 if code is None:
                     raise EnsembleError(f"ZooKeeper at {self.name}: {error!r}") from error
                 replies.append(Reply(code))
         if len(waiting) > 1 and (session is None or client.client_id != session):
-            raise EnsembleError(f"ZooKeeper at {self.name}: the session changed while it was asked")
+            raise EnsembleError(f"ZooKeeper at {self.name}: the session changed during the request")
         return replies
 
     def _send(self, request: Request) -> Any:
@@ -103,7 +103,7 @@ def _add(multi: Any, operation: Operation) -> None:
 
 def _reply(result: Any) -> Reply:
     if isinstance(result, list) and any(isinstance(item, Exception) for item in result):
-        # of a multi: those before the one that cannot be done have no error of their own, and those after it another one
+        # In a failed multi, operations before the failed one have no error code, and later ones have another.
         codes = [getattr(item, "code", 0) or 0 for item in result]
         return Reply(next(filter(None, codes), Code.RUNTIME_INCONSISTENCY), value=codes)
     if isinstance(result, tuple) and hasattr(result, "czxid"):

@@ -1,4 +1,4 @@
-"""mysqlclient, whose connections block: each has a thread for its statements."""
+"""The adapter for mysqlclient. Its calls block, so concurrent statements run in threads."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ class MysqlclientSession:
         self._attached = False
         self._disconnected = False
         self._in_flight = False
-        """Its answer is still to come, or nobody took it."""
+        """True while a response is pending or was never read."""
 
     def state(self) -> str:
         if self._disconnected or self._in_flight or not self.connection.open:

@@ -1,5 +1,8 @@
-"""psycopg 3, its blocking connections and its asynchronous ones alike: our statements go through libpq's own asynchronous calls, so that one thread has several
-under way. psycopg's idea of the connection is libpq's, so that it sees the transaction that we begin."""
+"""The adapter for psycopg 3, for both its blocking and its async connections.
+
+The coordinator's statements use libpq's asynchronous calls, so one thread can have several in flight. psycopg reads the
+transaction status from libpq, so it sees the transaction that the coordinator begins.
+"""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -22,7 +25,7 @@ Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 
 _BEGINS = ("autocommit", "isolation_level", "read_only", "deferrable")
 _MAKES = ("row_factory", "cursor_factory", "server_cursor_factory", "prepare_threshold")
-"""Attributes of a connection: what transactions begin with, and what cursors are made with."""
+"""The attributes of a connection that determine how transactions begin, and how cursors are created."""
 _begins_of, _makes_of = attrgetter(*_BEGINS), attrgetter(*_MAKES)
 _OK, _ACTIVE = int(pq.ConnStatus.OK), int(pq.TransactionStatus.ACTIVE)
 _COMMAND_OK, _FATAL_ERROR = int(pq.ExecStatus.COMMAND_OK), int(pq.ExecStatus.FATAL_ERROR)
@@ -32,18 +35,21 @@ _STATES: dict[int, str] = {
     pq.TransactionStatus.INERROR: sessions.FAILED,
 }
 _ENDINGS = ("commit", "rollback")
-"""The connection's methods that end a transaction. psycopg itself refuses the others, such as setting ``autocommit``, within one."""
+"""The methods that end a transaction. psycopg itself rejects other ways, such as setting ``autocommit``."""
 _CUT_OFF = ("57P01", "57P02", "57P03", "57P05")
-"""Errors after which the server closes the connection."""
+"""The errors after which the server closes the connection."""
 
 
 _RESET = (
     "close all; set session authorization default; reset role; reset all; unlisten *; select pg_advisory_unlock_all(); discard temp; discard sequences; "
     "select name from pg_prepared_statements where from_sql and name not like 'quorate%'"
 )
-"""DISCARD ALL but for statements that the driver has prepared: it goes on using those. The program's own are listed."""
+"""DISCARD ALL, except for the statements that the driver has prepared and still uses.
+
+The query lists the application's prepared statements, so that they can be deallocated.
+"""
 _RESET_SETTINGS = "reset role; reset all; "
-"""What even a trigger may have left. In one message with the next statement."""
+"""Resets the settings, which even a trigger may have changed. It is sent together with the next statement."""
 _FIRST_RESULTS = _RESET_SETTINGS.count(";")
 
 
@@ -52,7 +58,7 @@ class PsycopgSession:
     blocks = False
     is_own = False
     several = True
-    """``execute`` takes several statements in one message, and gives the rows of all."""
+    """True because ``execute`` accepts several statements in one message, and returns the rows of all."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -60,18 +66,18 @@ class PsycopgSession:
         self._disconnected = False
         self._request: PsycopgRequest | None = None
         self._resetting: PsycopgRequest | None = None
-        """Its answer is still to be read."""
+        """The reset request whose response has not been read yet."""
         self._is_used = False
-        """It is to be reset with the next statement."""
+        """True if the settings must be reset with the next statement."""
         self._plain = True
-        """No statement can have left what others notice."""
+        """True if no statement can have left session state that affects others."""
         self.remembers: bool | None = None
-        """Whether the adapter has prepared its questions on it; None if it has not tried yet."""
+        """True if the participant has prepared its queries on this connection, or None if it has not tried yet."""
         self._begins, self._makes = _begins_of(connection), _makes_of(connection)
 
     @property
     def begin_options(self) -> str:
-        """What psycopg would begin a transaction with."""
+        """The options with which psycopg would begin a transaction."""
         options = []
         if self.connection.isolation_level is not None:
             options.append(f"isolation level {self.connection.isolation_level.name.replace('_', ' ').lower()}")
@@ -83,7 +89,7 @@ class PsycopgSession:
 
     @property
     def backend(self) -> int:
-        """The server's process, as the connection was told."""
+        """The backend's process id, as reported when the connection was opened."""
         return int(self._pgconn.backend_pid)
 
     def state(self) -> str:
@@ -136,7 +142,7 @@ class PsycopgSession:
     def disconnect(self) -> None:
         self._disconnected = True
         if self._request is not None and self._request.on_cut is not None:
-            # libpq's socket may be closed at once, and then nobody hears of it any more
+            # libpq may close its socket immediately, and then the event loop would never report it.
             self._request.on_cut()
         shut_down(self.fileno())
 
@@ -153,14 +159,21 @@ class PsycopgSession:
 
 class PsycopgRequest:
     def __init__(self, pgconn: Any, statement: str, resetting: "PsycopgRequest | None" = None, first: int = 0) -> None:
-        """``resetting``: has to be answered before: libpq sends one at a time. ``first``: so many results are those of a reset in the statement."""
+        """Send a statement.
+
+        Args:
+            pgconn: The libpq connection.
+            statement: The statement.
+            resetting: A request that must complete first, because libpq runs one at a time.
+            first: The number of leading results that belong to a reset inside ``statement``.
+        """
         self._pgconn = pgconn
         self._statement = statement
         self._results: list[Any] = []
         self._resetting = resetting
         self._first = first
         self.on_cut: Callable[[], None] | None = None
-        """Called when the connection is hung up while the answer is waited for."""
+        """Called if the session is disconnected while the response is pending."""
         self._descriptor = -1
         try:
             self._descriptor = pgconn.socket
@@ -230,11 +243,11 @@ class PsycopgRequest:
 
 
 class _GuardedCursor:
-    """A cursor that looks at statements before it sends them. Comes before the class that the connection has for its cursors, blocking or not."""
+    """A cursor mixin that checks each statement before it is sent. It works for blocking and async cursors."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _check_statement(self, query)
-        return super().execute(query, *arguments, **options)  # type: ignore[misc]  # the class after this one has it
+        return super().execute(query, *arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
 
     def executemany(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _check_statement(self, query)
@@ -246,7 +259,7 @@ class _GuardedCursor:
 
 
 def _check_statement(cursor: Any, query: Any) -> None:
-    """Raises UsageError for a statement that would end the transaction. The cursor may live longer than that."""
+    """Raise UsageError if the statement would end an enlisted transaction. The cursor may outlive that transaction."""
     guard = vars(cursor.connection).get("commit")
     if not isinstance(guard, GuardedMethod):
         return
@@ -263,7 +276,7 @@ def _check_statement(cursor: Any, query: Any) -> None:
 
 @lru_cache
 def _guarded_class(factory: Any) -> Any:
-    """The same class of cursors, which looks."""
+    """Return a subclass of a cursor class that checks its statements."""
     if not isinstance(factory, type) or issubclass(factory, _GuardedCursor):
         return factory
     return type(
@@ -282,7 +295,7 @@ def _text(error: Exception) -> str:
 
 
 def connect(conninfo: str, seconds: float, **options: Any) -> PsycopgSession:
-    """Raises ConnectionBroken."""
+    """Open a session in autocommit mode. Raises ConnectionBrokenError."""
     chosen: dict[str, Any] = {"connect_timeout": max(2, round(seconds)), **options}
     try:
         return PsycopgSession(psycopg.connect(conninfo, autocommit=True, **chosen))
@@ -291,19 +304,22 @@ def connect(conninfo: str, seconds: float, **options: Any) -> PsycopgSession:
 
 
 def settings_of(conninfo: str) -> dict[str, str]:
-    """With what libpq takes from the environment. What a service file says is known to libpq alone. Raises psycopg.Error."""
+    """Return the connection settings, including libpq's defaults from the environment.
+
+    Only libpq knows the contents of a service file. Raises psycopg.Error.
+    """
     defaults = {option.keyword.decode(): option.val.decode() for option in pq.Conninfo.get_defaults() if option.val}
     return defaults | {key: str(value) for key, value in conninfo_to_dict(conninfo).items()}
 
 
 def conninfo_of(parameters: Mapping[str, Any]) -> str:
-    """Of what psycopg's ``connect`` takes, that which is libpq's."""
+    """Return a connection string with those arguments of ``psycopg.connect`` that libpq knows."""
     known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
     return make_conninfo(**{key: value for key, value in parameters.items() if key in known})
 
 
 def to_writable(conninfo: str) -> str:
-    """The same, but that of several hosts the one is chosen that takes writes. Raises psycopg.Error."""
+    """Return a connection string that selects the writable host if it names several. Raises psycopg.Error."""
     settings = settings_of(conninfo)
     several = any("," in settings.get(key, "") for key in ("host", "hostaddr"))
     if several and settings.get("target_session_attrs", "any") == "any":

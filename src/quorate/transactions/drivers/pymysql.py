@@ -1,4 +1,4 @@
-"""PyMySQL. A statement is sent, and its answer is read when it comes, so that one thread has several under way."""
+"""The adapter for PyMySQL. Sending and reading are separate, so one thread can have several statements in flight."""
 
 from collections.abc import Mapping, Sequence
 from struct import Struct
@@ -14,17 +14,17 @@ from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
 CUT_OFF = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
-"""Errors after which there is no connection: of the client's, or because the server goes down or was told to end it."""
+"""The errors that end the connection: client errors, a server shutdown, or a KILL."""
 
 
 _RESET_CONNECTION = 31
-"""COM_RESET_CONNECTION, which PyMySQL does not know."""
+"""COM_RESET_CONNECTION, which PyMySQL does not define."""
 _COMMAND = Struct("<IB")
 _DONE = Struct("<5s2xH2x")
-"""An OK packet without a message: its head, rows and insert id of one byte each, the status, warnings."""
+"""An OK packet without a message: the header, one byte each for rows and insert id, the status, and warnings."""
 _DONE_HEAD = b"\x07\0\0\x01\0"
 _SETTINGS = ("charset", "collation", "encoding", "cursorclass")
-"""Attributes of a connection that programs may change."""
+"""The attributes of a connection that applications may change."""
 
 
 class PyMySQLSession:
@@ -37,13 +37,20 @@ class PyMySQLSession:
         self._disconnected = False
         self.is_own = False
         self._is_used = False
-        """It is to be reset with the next statement."""
+        """True if the session must be reset with the next statement."""
         self._is_plain = not connection.init_command and connection.sql_mode is None
-        """Its settings can be said in a compound statement: before no command of the program's, and no mode that ends with that statement."""
+        """True if the settings can be restored inside a compound statement.
+
+        That requires that no ``init_command`` must follow them, and that there is no ``sql_mode``, which would end with
+        that statement.
+        """
         self._resetting: list[bytes] = []
-        """Packets that do so, once they were needed."""
+        """The packets that reset the session, built on first use."""
         self._in_flight: PyMySQLRequest | None = None
-        """Its answer is still to come: the connection is of no use to anybody else, for they would be given that answer."""
+        """The last request.
+
+        Until it is complete the connection is unusable, because the next caller would get its response.
+        """
         self._as_opened = {name: getattr(connection, name) for name in _SETTINGS}
 
     def state(self) -> str:
@@ -59,7 +66,7 @@ class PyMySQLSession:
 
     @property
     def settings(self) -> str:
-        """For SET in the next statement, where that costs less than a command of its own: what a reset leaves to it."""
+        """The settings that the next statement must restore with SET, which is cheaper than a separate command."""
         return _settings(self.connection, self.connection.collation) if self._is_used and self._is_plain else ""
 
     def execute(self, statement: str) -> "PyMySQLRequest":
@@ -103,10 +110,14 @@ class PyMySQLSession:
 
 
 class PyMySQLRequest:
-    """PyMySQL has no public way to send without reading: these two calls are what its ``query`` consists of, since 2014."""
+    """A statement in flight.
+
+    PyMySQL has no public way to send without reading. Its ``query`` has consisted of the two private calls used here
+    since 2014.
+    """
 
     def __init__(self, connection: Any, statement: str, first: Sequence[bytes] = ()) -> None:
-        """``first``: packets of commands that go before it."""
+        """Send a statement, preceded by the command packets in ``first``."""
         self._connection = connection
         self._first = len(first)
         self._rows: list[Sequence[Any]] = []
@@ -126,7 +137,7 @@ class PyMySQLRequest:
         return self._descriptor
 
     def advance(self) -> bool:
-        """What follows the first byte follows at once: it is read to its end."""
+        """Read the whole response. Once its first byte has arrived, the rest follows immediately."""
         if self._read_done():
             self.complete = True
             return True
@@ -142,15 +153,15 @@ class PyMySQLRequest:
                     self.complete = True
                     return True
         except (pymysql.Error, OSError) as error:
-            # an error of the server's is the whole answer; after any other the connection is closed
+            # A server error is the whole response. After any other error, the connection is closed.
             self.complete = True
             raise translated(error) from error
 
     def _read_done(self) -> bool:
-        """Take the answers that say nothing but "done", without PyMySQL's parser. Whether all were such."""
+        """Consume plain OK packets without PyMySQL's parser. Return True if the whole response consisted of them."""
         connection = self._connection
         file = connection._rfile
-        # the socket still has the timeout of the write
+        # The socket still has the write timeout.
         if file is None or connection._read_timeout != connection._write_timeout:
             return False
         try:
@@ -175,7 +186,7 @@ class PyMySQLRequest:
             for left in range(self._first, 0, -1):
                 connection._next_seq_id = 1
                 if left > own:
-                    # a bare "done", or the error that is raised
+                    # This reads a plain OK packet, or raises the error.
                     connection._read_packet()
                     continue
                 connection._read_query_result()
@@ -191,8 +202,10 @@ class PyMySQLRequest:
 
 
 def resetting(connection: Any, collation: str | None = None) -> list[tuple[int, bytes]]:
-    """Commands, with their arguments, that make a session of PyMySQL's or aiomysql's as it was when it was opened. COM_RESET_CONNECTION leaves the server's defaults, so
-    that the rest has to be said again."""
+    """Return the commands and arguments that restore a PyMySQL or aiomysql session to its initial state.
+
+    COM_RESET_CONNECTION restores the server's defaults, so the client's settings must be sent again.
+    """
     settings = f"SET {_settings(connection, collation)}"
     if connection.sql_mode is not None:
         settings += f", sql_mode = '{pymysql.converters.escape_string(connection.sql_mode)}'"
@@ -210,7 +223,7 @@ def _settings(connection: Any, collation: str | None) -> str:
 
 
 def packet(command: int, argument: bytes) -> bytes:
-    """Its length, its number, which is 0, the command and its argument."""
+    """Encode a command packet: its length, the sequence number 0, the command and its argument."""
     return _COMMAND.pack(1 + len(argument), command) + argument
 
 
@@ -227,12 +240,13 @@ def translated(error: Exception) -> SqlError | ConnectionBrokenError:
 
 
 def connect(parameters: Mapping[str, Any], seconds: float) -> PyMySQLSession:
-    """Raises ConnectionBroken."""
-    # PyMySQL limits how long it takes to reach the server, and not how long the server takes to greet
+    """Open a session in autocommit mode. Raises ConnectionBrokenError."""
+    # PyMySQL's connect timeout does not cover the server's handshake, so a read timeout is set too.
     chosen = {"read_timeout": seconds, **parameters, "autocommit": True, "connect_timeout": seconds}
     try:
         connection = pymysql.connect(**chosen)
-        connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]  # it has no public way
+        # there is no public setter
+        connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]
         return PyMySQLSession(connection)
     except (pymysql.Error, OSError) as error:
         raise ConnectionBrokenError(str(translated(error))) from error

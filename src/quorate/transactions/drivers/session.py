@@ -1,4 +1,4 @@
-"""What the adapters of databases need of a connection, whichever driver it is of (``drivers``)."""
+"""The interface that the database participants need from a connection, for any driver."""
 
 from collections.abc import Sequence
 from typing import Any, Protocol
@@ -7,18 +7,25 @@ from quorate.errors import UsageError
 from quorate.transactions.errors import ParticipantError
 
 IDLE, OPEN, FAILED, BROKEN = "idle", "open", "failed", "broken"
-"""States of a session: outside of a transaction; in one; in one that can only be rolled back; without a connection."""
+"""The states of a session: outside a transaction, in one, in one that can only be rolled back, and disconnected."""
 
 
 POSTGRES, MARIADB = "PostgreSQL", "MariaDB"
-"""Kinds of servers."""
+"""The kinds of servers."""
 
 ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
 
 
 class BranchOptions:
-    """How a branch is begun. ``isolation``: one of ISOLATION, "" for the connection's own. ``read_only``: the program says that it only reads: the server refuses
-    writes, and the branch is not prepared. Raises UsageError."""
+    """The options with which a branch begins.
+
+    Args:
+        isolation: One of ``ISOLATION``, or "" for the connection's level.
+        read_only: If true, the server rejects writes, and the branch is not prepared.
+
+    Raises:
+        UsageError: The isolation level is unknown.
+    """
 
     __slots__ = ("isolation", "read_only")
 
@@ -29,7 +36,7 @@ class BranchOptions:
             raise UsageError(f"isolation is {isolation!r}, expected one of {', '.join(ISOLATION)}")
 
     def check_none(self) -> None:
-        """Raises UsageError if something was chosen: what a framework's connections are begun with is set there."""
+        """Raise UsageError if an option is set. A framework's connections use the framework's own settings."""
         if str(self):
             raise UsageError(
                 "isolation and read_only are for drivers' connections; Django and SQLAlchemy have settings of their own, such as "
@@ -37,7 +44,7 @@ class BranchOptions:
             )
 
     def __str__(self) -> str:
-        """As both databases spell them."""
+        """Return the options in the SQL syntax of both databases."""
         modes = [f"isolation level {self.isolation}"] if self.isolation else []
         return ", ".join([*modes, "read only"] if self.read_only else modes)
 
@@ -46,7 +53,7 @@ DEFAULT_OPTIONS = BranchOptions()
 
 
 def guard_message(participant: str, gtid: str) -> str:
-    """The sentence that a program reads when it tries to end the branch on the connection itself."""
+    """Return the message for an application that tries to end the branch on the connection itself."""
     return (
         f"the connection takes part in transaction {gtid} as {participant!r}, and is committed or rolled back with the others when that transaction ends; "
         "a savepoint undoes a part of the work"
@@ -54,8 +61,12 @@ def guard_message(participant: str, gtid: str) -> str:
 
 
 class StatementResult:
-    """``tag``: the server's word for the last statement, such as ``COMMIT PREPARED``; "" where it says none. ``rows``: of every statement
-    that gave some."""
+    """The result of a statement.
+
+    Attributes:
+        tag: The command tag of the last statement, such as ``COMMIT PREPARED``, or "" if the server sends none.
+        rows: The rows of all statements that returned any.
+    """
 
     __slots__ = ("rows", "tag")
 
@@ -65,52 +76,58 @@ class StatementResult:
 
 
 class SqlError(ParticipantError):
-    """The server refused a statement; ``code``: SQLSTATE of PostgreSQL, number of MariaDB."""
+    """The server rejected a statement. ``code`` is PostgreSQL's SQLSTATE or MariaDB's error number."""
 
 
 class Request(Protocol):
-    """A statement that was sent: several can be under way on several connections without a thread for each."""
+    """A statement in flight. Several can be pending on different connections without a thread for each."""
 
     def fileno(self) -> int: ...
 
     def advance(self) -> bool:
-        """Take what has come (called when the descriptor can be read). Whether the answer is whole."""
+        """Read the available data when the descriptor is readable. Return True if the response is complete."""
 
     def result(self) -> StatementResult:
-        """Raises SqlError, ConnectionBroken."""
+        """Return the result. Raises SqlError or ConnectionBrokenError."""
 
 
 class Session(Protocol):
-    """``execute`` answers with a Request, or with an awaitable or an Answer; errors as ``Request.result`` raises them."""
+    """A database connection.
+
+    ``execute`` returns a ``Request``, an awaitable or a ``StatementResult``. Its errors are those of
+    ``Request.result``.
+    """
 
     kind: str
-    """Of server."""
+    """The kind of server: POSTGRES or MARIADB."""
     connection: Any
-    """The driver's."""
+    """The driver's connection."""
     blocks: bool
-    """``execute`` keeps its thread waiting."""
+    """True if ``execute`` blocks its thread."""
 
     def execute(self, statement: str) -> Any: ...
 
     def state(self) -> str: ...
 
     def attach(self, why: str) -> None:
-        """From now on transactions are begun and ended by statements of ours. The driver's own ways to end one raise UsageError, which says ``why``."""
+        """Take control of transactions. The driver's own ways to end one then raise UsageError with the reason
+        ``why``.
+        """
 
     def detach(self) -> None:
-        """Give the connection back as it was."""
+        """Undo ``attach``."""
 
     def disconnect(self) -> None:
-        """Break the connection, whoever may be waiting on it; from any thread."""
+        """Break the connection, even if a statement is in flight. It may be called from any thread."""
 
     def fileno(self) -> int:
-        """Of the connection's socket, -1 if it is closed."""
+        """Return the socket's descriptor, or -1 if it is closed."""
 
     def close(self) -> Any: ...
 
 
 class ActiveBranch:
-    """A branch whose session is here. ``read_only``: it was declared so."""
+    """A branch whose session is in this process. ``read_only`` is true if it was declared read-only."""
 
     __slots__ = ("read_only", "session")
 
@@ -120,11 +137,14 @@ class ActiveBranch:
 
 
 class OwnSession(Session, Protocol):
-    """One that a coordinator opens and keeps."""
+    """A session that a coordinator opens and pools."""
 
     is_own: bool
-    """Set by its pool: ``reset`` is called after each transaction."""
+    """Set by the pool, which calls ``reset`` after each transaction."""
 
     def reset(self) -> None:
-        """Have the server's session as it was when it was opened before the next statement, which fails with ConnectionBroken if that cannot be. Locks that others may wait
-        for are let go of at once. Raises ConnectionBroken."""
+        """Restore the server session to its initial state before the next statement.
+
+        Locks that others may wait for are released immediately. If the reset fails, this call or the next statement
+        raises ConnectionBrokenError.
+        """

@@ -1,4 +1,4 @@
-"""An ensemble by its address: our own client, on a thread with an event loop, for functions that block."""
+"""A blocking connection to an ensemble through Quorate's own client, which runs on a background thread."""
 
 import asyncio
 import threading
@@ -28,7 +28,7 @@ class _Batch:
         self.requests = packed
         self.replies: list[Reply] = []
         self.begun = False
-        """Some of it was sent, and may be carried out."""
+        """True if some requests were sent, and may be applied."""
         self.unsent: UnsentError | None = None
         self.ended = threading.Event()
 
@@ -48,9 +48,9 @@ class _Batch:
 
 
 class OwnConnection:
-    """``zookeeper://host:port,host:port/chroot``, which is connected to in the background from now on. Raises UsageError.
+    """A connection to ``zookeeper://host:port,host:port/chroot``, which is opened in the background.
 
-    ``zookeeper://name:password@host:port,…`` logs in by SASL.
+    ``zookeeper://name:password@host:port,...`` authenticates with SASL. Raises UsageError for an invalid address.
     """
 
     def __init__(self, address: str) -> None:
@@ -62,13 +62,13 @@ class OwnConnection:
             self.chroot = check_path("/" + chroot) if chroot else ""
         except (ValueError, UsageError) as error:
             raise UsageError(
-                f"{SCHEME + address!r} is no address ({error}), expected zookeeper://host:port,host:port/chroot"
+                f"{SCHEME + address!r} is not a valid address ({error}), expected zookeeper://host:port,host:port/chroot"
             ) from None
         self.name = ",".join(f"{host}:{port}" for host, port in self._servers)
         self._closed = False
         self._guard = threading.Lock()
         self._inherited = False
-        """It is the parent's, and was not used in this child of a fork yet."""
+        """True in a forked child that has not used the connection yet."""
         self._begin()
         fork.register(self)
 
@@ -83,13 +83,13 @@ class OwnConnection:
         self._loop.call_soon_threadsafe(self._client.start)
 
     def forked(self) -> None:
-        """In the child of a fork: the thread is gone."""
+        """Drop the parent's client after a fork, because its thread is gone."""
         fork.leave_to_parent((self._loop, self._client))
         self._guard = threading.Lock()
         self._inherited = True
 
     def _hears(self, event: WatchedEvent) -> None:
-        """Called on the client's thread."""
+        """Track the connection state. It is called on the client's thread."""
         if event.state == KeeperState.SYNC_CONNECTED:
             self._connected.set()
         elif event.type == Event.NONE:
@@ -124,7 +124,7 @@ class OwnConnection:
             batch = _Batch(packed)
             self._loop.call_soon_threadsafe(batch.send, self._client)
             if not batch.ended.wait(max(0.0, until - time.monotonic())):
-                raise EnsembleError(f"ZooKeeper at {self.name} does not answer in {seconds:g} s")
+                raise EnsembleError(f"ZooKeeper at {self.name} did not respond in {seconds:g} s")
             if batch.unsent is None:
                 return batch.replies
             if batch.begun or self._connected.is_set():

@@ -1,1 +1,4 @@
-"""What carries flows out: ``aio`` on an event loop, ``blocking`` in the calling thread. The simulator has its own."""
+"""The executors that run flows: ``aio`` on an event loop, and ``blocking`` in the calling thread.
+
+The simulator has its own executor.
+"""

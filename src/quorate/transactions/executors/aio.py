@@ -1,4 +1,4 @@
-"""Flows on an event loop."""
+"""Runs flows on an asyncio event loop."""
 
 import asyncio
 import time
@@ -11,7 +11,7 @@ from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step, Value
 
 StepHook = Callable[[str, str], None]
-"""Called with "before" or "after" and the name of each point."""
+"""Called with "before" or "after" and the name of each call step."""
 
 
 def no_hook(when: str, point: str) -> None:
@@ -19,13 +19,13 @@ def no_hook(when: str, point: str) -> None:
 
 
 class AsyncExecutor:
-    """``watch`` sees every call before it is made, and after it was answered; what it raises is raised by the call."""
+    """Runs flows on the event loop. ``watch`` is called around every call; an exception in it fails that call."""
 
     def __init__(self, watch: StepHook = no_hook) -> None:
         self.watch = watch
 
     async def run(self, flow: Flow[Value], until: float | None = None) -> Value:
-        """``until``: in the loop's time; what waits longer fails with TimeUp where it waits."""
+        """Run a flow and return its result. A wait beyond ``until`` (loop time) raises StepTimeoutError in the flow."""
         value: Any = None
         error: Exception | None = None
         try:
@@ -78,7 +78,7 @@ class AsyncExecutor:
         try:
             return list(await asyncio.gather(*tasks))
         except BaseException:
-            # what ends the one who waits ends them all, and they let go of what they hold before he goes on
+            # If the caller is cancelled, cancel all flows, and let them release their resources before it continues.
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -101,7 +101,7 @@ async def _wait_for(awaitable: Any, until: float | None) -> Any:
         task.cancel()
         raise
     if not done:
-        # it is not waited for: a driver may insist on ending its statement first
+        # The task is not awaited, because a driver may insist on finishing its statement first.
         task.cancel()
         task.add_done_callback(discard_result)
         raise StepTimeoutError("no answer in time")
@@ -109,7 +109,7 @@ async def _wait_for(awaitable: Any, until: float | None) -> Any:
 
 
 def discard_result(task: "asyncio.Future[Any]") -> None:
-    """Whatever came of it is of no interest any more."""
+    """Retrieve a task's exception, so that asyncio does not log it."""
     if not task.cancelled():
         task.exception()
 
@@ -121,7 +121,7 @@ async def _wait_for_request(request: Any, until: float | None) -> Any:
     listens = True
 
     def end(error: Exception | None = None) -> None:
-        """Stops listening at once: a driver may have closed the descriptor, and the next connection that somebody opens has the same number."""
+        """Stop reading immediately. The driver may have closed the descriptor, and a new connection may reuse it."""
         nonlocal listens
         if listens:
             listens = False

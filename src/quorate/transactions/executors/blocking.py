@@ -1,4 +1,4 @@
-"""Flows in the calling thread: it waits on all sockets at once, so that what runs side by side needs no threads, but for drivers that block."""
+"""Runs flows in the calling thread. It polls all sockets at once, so only blocking drivers need extra threads."""
 
 import os
 import select
@@ -16,13 +16,17 @@ from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sl
 
 _FOREVER = float("inf")
 _PENDING = object()
-"""In place of a value: the strand has to wait."""
+"""Returned instead of a value when the task must wait."""
 _READABLE = select.POLLIN | select.POLLHUP
 
 
 class BlockingExecutor:
-    """``watch`` sees every call before it is made, and after it was answered; what it raises is raised by the call. ``threads``: carry what blocks while
-    something else is under way, or the time for it is limited."""
+    """Runs flows in the calling thread.
+
+    Args:
+        watch: Called before and after every call. An exception in it fails that call.
+        threads: Runs a blocking call if another flow is in progress or the call has a time limit.
+    """
 
     def __init__(self, watch: StepHook = no_hook, threads: ThreadPoolExecutor | None = None) -> None:
         self.watch = watch
@@ -37,17 +41,20 @@ class BlockingExecutor:
 
 
 class _Task:
-    """A flow on its way. ``stack``: the flows that wait for one another, innermost last. Each has the point that called it, or the time limit to go
-    back to if it runs side by side with no other. ``parent`` waits for this strand."""
+    """A running flow.
+
+    ``stack`` has the nested flows, innermost last. Each entry also has the name of the call that started it, or the
+    deadline to restore if it is the only flow of an ``All``. ``parent`` waits for this task.
+    """
 
     __slots__ = ("awaited", "children", "left", "parent", "point", "result", "stack", "until")
 
     awaited: Any
-    """A request, the future of a thread, or None in a sleep."""
+    """A request, the future of a thread, or None during a sleep."""
     point: str
     children: "list[_Task]"
     left: int
-    """Children that have not ended."""
+    """The number of children that have not ended."""
     result: Done[Any] | Failed
 
     def __init__(self, flow: Flow[Any], until: float, parent: "_Task | None") -> None:
@@ -57,7 +64,7 @@ class _Task:
         self.children = []
 
     def results(self) -> list[Done[Any] | Failed]:
-        """Of the children, which are forgotten."""
+        """Return the children's results, and drop the children."""
         children, self.children = self.children, []
         return [child.result for child in children]
 
@@ -69,7 +76,7 @@ class _Task:
 
 
 class _Wakeup:
-    """Wakes the thread that waits. Other threads may ring it after that one is gone, when its descriptor may be another file's."""
+    """Wakes the polling thread. Other threads may call it after it is closed, when its descriptor may be reused."""
 
     def __init__(self) -> None:
         self.descriptor = os.eventfd(0)
@@ -97,9 +104,9 @@ class _Run:
         self._poll = select.poll()
         self._requests: dict[int, _Task] = {}
         self._due: dict[_Task, float] = {}
-        """Strands that wait, and until when. They are too few for a heap to pay."""
+        """The deadline of each waiting task. There are too few for a heap to pay off."""
         self._live = 1
-        """Strands that have not ended and do not wait for children."""
+        """The number of tasks that have not ended and are not waiting for children."""
         self._wakeup: _Wakeup | None = None
 
     def whole(self, flow: Flow[Any]) -> Done[Any] | Failed:
@@ -109,7 +116,7 @@ class _Run:
             while root.stack:
                 self._poll_once()
         except BaseException:
-            # what came (Ctrl-C, say) comes to the flows as their end, so that they let go of what they hold
+            # After an interruption such as Ctrl-C, close the flows so that they release their resources.
             root.close()
             raise
         finally:
@@ -117,10 +124,10 @@ class _Run:
                 self._wakeup.close()
         return root.result
 
-    # ---- strands
+    # ---- Tasks
 
     def _resume(self, task: _Task, value: Any, error: Exception | None) -> None:
-        """Until it waits, or is at its end."""
+        """Run a task until it waits or ends."""
         stack = task.stack
         while True:
             try:
@@ -170,7 +177,7 @@ class _Run:
         return self._result(task, step.function())
 
     def _result(self, task: _Task, found: Any) -> Any:
-        """The value that the strand goes on with, after a call gave ``found``."""
+        """Return the value with which the task continues after a call has returned ``found``."""
         if type(found) is GeneratorType:
             task.stack.append((found, task.point))
             return None
@@ -201,9 +208,9 @@ class _Run:
             return None
         for flow in flows:
             task.children.append(_Task(flow, until, task))
-        # all are counted before the first one goes, so that it knows whether it is alone
+        # Count all children before the first one starts, so that it knows whether it runs alone.
         self._live += len(flows) - 1
-        # one more, so that no child lets the strand go on from within this loop
+        # The extra count keeps a child from resuming the parent inside this loop.
         task.left = len(flows) + 1
         for child in task.children:
             self._resume(child, None, None)
@@ -223,7 +230,7 @@ class _Run:
             else:
                 self._resume(parent, parent.results(), None)
 
-    # ---- waiting
+    # ---- Waiting
 
     def _in_a_thread(self, task: _Task, step: Call, threads: ThreadPoolExecutor) -> None:
         if self._wakeup is None:
@@ -277,7 +284,7 @@ class _Run:
 
     def _thread_over(self, task: _Task, future: "Future[Any]") -> None:
         if task.awaited is not future:
-            # its time was up
+            # The call has already timed out.
             return
         task.awaited = None
         del self._due[task]

@@ -1,10 +1,12 @@
-"""A semaphore for flows. Flows of any thread, and of any event loop, wait in the order in which they came.
+"""A fair semaphore for flows. Flows of any thread and any event loop acquire it in the order of their arrival.
 
-yield from semaphore.acquire("orders: wait for a connection")
-try:
-    …
-finally:
-    semaphore.release()
+Example::
+
+    yield from semaphore.acquire("orders: wait for a connection")
+    try:
+        ...
+    finally:
+        semaphore.release()
 """
 
 import os
@@ -16,7 +18,7 @@ from quorate.transactions.protocol.flow import Done, Flow, call
 
 
 class Semaphore:
-    """``most``: how many may be held at once."""
+    """A semaphore with ``most`` permits."""
 
     def __init__(self, most: int) -> None:
         self.most = most
@@ -25,13 +27,13 @@ class Semaphore:
         self._waiting: deque[_Waiter] = deque()
 
     def forked(self) -> None:
-        """See ``runtime.process.fork``: what is held, is held in the parent."""
+        """Release all permits in a forked child, because their holders are in the parent."""
         self._held = 0
         self._guard = threading.Lock()
         self._waiting = deque()
 
     def acquire_at_once(self, count: int = 1) -> bool:
-        """Whether that could be done without a wait."""
+        """Acquire ``count`` permits if that needs no wait. Return True on success."""
         with self._guard:
             free = not self._waiting and self._has(count)
             if free:
@@ -39,7 +41,7 @@ class Semaphore:
             return free
 
     def acquire(self, point: str, count: int = 1) -> Flow[None]:
-        """All ``count`` at once. ``point``: what the wait is called, if there is one."""
+        """Acquire ``count`` permits atomically. ``point`` names the step, if the flow has to wait."""
         if self.acquire_at_once(count):
             return
         waiter = _Waiter(count)
@@ -56,7 +58,7 @@ class Semaphore:
             if granted:
                 self.release(count)
             else:
-                # the next one may want less
+                # The next waiter may need fewer permits.
                 self._next()
             raise
         finally:
@@ -70,7 +72,7 @@ class Semaphore:
         self._next()
 
     def _has(self, count: int) -> bool:
-        """More than there are can be held alone."""
+        """Return True if the permits are available. A request for more than exist is granted when none is held."""
         return self._held + count <= self.most or not self._held
 
     def _next(self) -> None:
@@ -82,12 +84,12 @@ class Semaphore:
                 waiter.granted = True
                 granted.append(waiter)
         for waiter in granted:
-            # a listener may go on at once, and release what it got
+            # Notify outside the lock, because a listener may continue immediately and release its permits.
             waiter.notify()
 
 
 class _Waiter:
-    """One flow's wait, as shells know it: a request (``transactions.drivers.session.Request``), or what calls a listener in virtual time."""
+    """One flow's wait. Real executors see a ``drivers.session.Request``, and the simulator registers a listener."""
 
     def __init__(self, count: int) -> None:
         self.count = count

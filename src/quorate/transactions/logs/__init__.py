@@ -1,1 +1,1 @@
-"""Where decisions lie: ``local`` in a file, ``kv`` in our own store, replicated by Multi-Paxos, ``zookeeper`` in an ensemble, Apache's or ours."""
+"""The decision logs: ``local`` in a file, ``kv`` in Quorate's replicated store, and ``zookeeper`` in an ensemble."""

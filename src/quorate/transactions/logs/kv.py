@@ -1,7 +1,8 @@
-"""The decision log in our own store, replicated by Multi-Paxos: a key for each decision. How they lie there is told in ``kv.protocol.decisions``.
+"""The decision log in Quorate's key-value store, with one key for each decision (see ``kv.protocol.decisions``).
 
-A decision is one commit under conditions: that there is no record, and that the horizon is the one that was compared with. What a transaction writes to the
-decision's shard itself may ride in the same commit: then its vote, its writes and the decision are one entry of one log.
+A decision is one conditional commit: no record may exist, and the horizon must be the one that the deadline was
+compared with. The transaction's own writes to the decision's shard may be attached to that commit. Then the store's
+vote, its writes and the decision are one entry of one log.
 """
 
 import json
@@ -27,7 +28,7 @@ _LEAST_SECONDS = 0.05
 
 
 class KvWrites:
-    """What is written to the store with the decision."""
+    """The conditions and writes that commit together with a decision."""
 
     __slots__ = ("conditions", "writes")
 
@@ -37,23 +38,29 @@ class KvWrites:
 
 
 class KvLog:
-    """``client``: of either kind, as fits the coordinator."""
+    """A ``DecisionLog`` in the key-value store.
+
+    Args:
+        client: An asyncio client for the asyncio coordinator, or a blocking one for the blocking coordinator. The
+            caller closes it.
+        space: The coordinator's space.
+    """
 
     def __init__(self, client: Client | AsyncClient, space: str = "default") -> None:
         self.client = client
         self.prefix = decisions.prefix_of(check_space(space))
         self._blocks = isinstance(client, Client)
         self._horizon: tuple[int, float] | None = None
-        """Its revision and its value, as last seen."""
+        """The horizon's revision and value, as last read."""
         self.unreadable: list[str] = []
-        """Keys in which no records are, as last listed, and why."""
+        """The keys that held no valid record in the last listing, each with the error."""
 
     def key(self, gtid: Gtid) -> str:
-        """Of its decision."""
+        """Return the key of a transaction's decision."""
         return decisions.key_of(self.prefix, gtid.text)
 
     def _call(self, point: str, function: str, *arguments: Any, **named: Any) -> Flow[Any]:
-        """``function``: of the client."""
+        """Call the client's method ``function`` as a coordinator."""
         work = partial(self.client.decisions, function, *arguments, **named)
         return (yield from call(f"log: {point}", work, blocks=self._blocks))
 
@@ -99,7 +106,7 @@ class KvLog:
             _, horizon = yield from self._see_horizon()
             if gtid.deadline >= horizon:
                 return None
-            # it may have been decided since, and the horizon raised past it
+            # It may have been decided in the meantime, and the horizon raised past it.
             item = yield from self._call("read", "get", self.key(gtid))
         return presumed_abort(gtid, horizon, "recovery") if item is None else unpack(item.value)
 
@@ -110,14 +117,17 @@ class KvLog:
             try:
                 found.append(unpack(item.value))
             except RemoteProtocolError as error:
-                # nobody's recovery waits for somebody to mend another's record
+                # One invalid record must not block the recovery of other transactions.
                 unreadable.append(f"{item.key!s}: {error}")
         self.unreadable = unreadable
         return found
 
     def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
-        """Records that were written once, as most, are written over if they still are as they were; what somebody else has changed since is read before, so that
-        nothing is lost of it, and what is forgotten stays so."""
+        """Amend the records.
+
+        Most records are still at version 1, and are overwritten in batches. A record that another process has changed
+        is read and merged first, and a deleted one stays deleted.
+        """
         for at in range(0, len(records), _CHUNK):
             chunk = {self.key(record.gtid): record for record in records[at : at + _CHUNK]}
             while chunk:
@@ -184,5 +194,5 @@ class KvLog:
         return True
 
     def close(self) -> Any:
-        """The client is the caller's."""
+        """Do nothing, because the caller owns the client."""
         return

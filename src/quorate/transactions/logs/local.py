@@ -1,12 +1,15 @@
-"""A decision log in one file: for one machine, and for tests. Processes that use the same file take turns by a lock on it.
+"""A decision log in one file, for a single machine and for tests. Processes that share the file use a file lock.
 
-The file is a sequence of entries, ``u32 length, u32 CRC-32 of what follows, u8 kind, u64 flushed, body``: a record, the removal of one, or a cell (the file's
-identity, the horizon, the last sweep). Zeros follow, written ahead, for a flush that does not change the file's size takes half the time. What several
-threads decide meanwhile is one write and one flush. A file that is mostly of removed records is written anew, and takes the old one's place.
+The file is a sequence of entries, each ``u32 length, u32 CRC-32 of the rest, u8 kind, u64 flushed, body``. An entry is
+a record, the removal of one, or a cell (the file's identity, the horizon, or the last sweep). Zeros are preallocated
+after the entries, because a flush that does not change the file's size takes half the time. Concurrent decisions of
+several threads share one write and one flush (group commit). A file that consists mostly of removed records is
+rewritten, and replaces the old one.
 
-``flushed`` says how much of the file its writer knew to be on disk. A machine that goes down may have written any pages of what was not flushed, and not those before them:
-whatever lies behind the first entry that is not whole is overwritten with zeros (or it would be taken for entries when others have filled the gap), unless one of
-them says that what is damaged had been flushed. Then it is an error.
+``flushed`` is the length of the file that the entry's writer knew to be on disk. After a power failure, any subset of
+the unflushed pages may have been written. So everything after the first incomplete entry is overwritten with zeros;
+otherwise it could be read as entries once the gap is filled. If a later entry says that the damaged part had been
+flushed, the file is corrupt.
 """
 
 import errno
@@ -37,18 +40,25 @@ _AHEAD = 1 << 20
 _READ = 1 << 12
 _MAGIC = b"quorate transactions 1\n"
 _NAMED = f'{{"v":{VERSION},"gtid":"'.encode()
-"""How a packed record begins."""
+"""The prefix of an encoded record."""
 
 
 class LocalLog:
+    """A ``DecisionLog`` in a local file. It is safe for several threads and processes."""
+
     blocks = True
-    """Its calls wait for the disk."""
+    """The methods block on the disk."""
 
     def __init__(self, path: Path | str) -> None:
-        """Raises StorageError, CorruptionError."""
+        """Open the file, and create it and its folder if necessary.
+
+        Raises:
+            StorageError: The file cannot be opened or read.
+            CorruptionError: The file is damaged, or is not a decision log.
+        """
         self.path = Path(path)
         self._records: dict[str, DecisionRecord | bytes] = {}
-        """By transaction. Those of other processes are unpacked when somebody asks for them, which is seldom."""
+        """The records, by transaction id. Those of other processes are decoded on demand, which is rare."""
         self._horizon = 0.0
         self._swept = (0.0, "")
         self._lock = threading.Lock()
@@ -61,11 +71,11 @@ class LocalLog:
         self._at = 0
         self._ahead = 0
         self._durable = 0
-        """Up to where others have flushed the file, as their entries say."""
+        """The offset up to which the file is flushed, according to its entries."""
         self._own_flush = (0, 0)
-        """Of which file (``_file``), and up to where, we have."""
+        """The file (``_file``) and the offset of this process's last flush."""
         self._file = 0
-        """Counts the files that were opened, for they take each other's place."""
+        """Counts the files that have been opened, because a rewrite replaces the file."""
         self._identity = ""
         self._sizes: dict[str, int] = {}
         self._live_bytes = 0
@@ -86,8 +96,10 @@ class LocalLog:
         return descriptor
 
     def forked(self) -> None:
-        """In the child of a fork: the lock on a file belongs to what both processes have open, so that it would keep them apart from others, and not from each
-        other."""
+        """Reopen the file in a forked child.
+
+        The file lock belongs to the shared open file, so it would not exclude the parent and the child from each other.
+        """
         self._lock = threading.Lock()
         self._pending.clear()
         self._flushing = threading.Condition(threading.Lock())
@@ -98,7 +110,7 @@ class LocalLog:
             try:
                 self._descriptor = self._open()
             except OSError:
-                # said by whoever uses it next
+                # The next use reports the error.
                 self._descriptor = -1
 
     def close(self) -> None:
@@ -107,7 +119,7 @@ class LocalLog:
                 os.close(self._descriptor)
                 self._descriptor = -1
 
-    # ---- the interface
+    # ---- DecisionLog
 
     def decide(self, record: DecisionRecord, attached_writes: object = None) -> DecisionRecord:
         if attached_writes is not None:
@@ -115,17 +127,17 @@ class LocalLog:
         pending = _PendingDecision(record)
         self._pending.append(pending)
         with self._lock:
-            # whoever had the lock before may have answered us along with himself
+            # The previous holder of the lock may have written this decision together with its own.
             if not pending.done:
                 self._decide_pending()
         if pending.error is not None:
             raise pending.error
-        # one that is found may have been written by somebody who has not flushed it yet
+        # An existing record may have been written by a process that has not flushed it yet.
         self._flush(pending.mark)
         return pending.record
 
     def _decide_pending(self) -> None:
-        """What all threads have asked to be decided, in one turn and one write. Under our lock."""
+        """Decide the pending records of all threads with one file lock and one write. The caller holds ``_lock``."""
         batch = []
         while self._pending:
             batch.append(self._pending.popleft())
@@ -207,7 +219,7 @@ class LocalLog:
             self._append([(_SWEEP, json.dumps([now, by]).encode(), None)])
             return True
 
-    # ---- the file
+    # ---- The file
 
     def _locked(self) -> "_FileLock":
         return _FileLock(self)
@@ -234,10 +246,10 @@ class LocalLog:
                 if self._descriptor < 0:
                     raise StorageError(f"{self.path}: the log is closed")
                 fcntl.flock(self._descriptor, fcntl.LOCK_EX)
-                # somebody may have written the file anew and put it in this one's place meanwhile
+                # Another process may have replaced the file with a rewritten one in the meantime.
                 if self._inode == _inode(self.path):
                     return
-                # not made if it is not there: whoever took it away took the decisions along
+                # A missing file is not created again, because its decisions are lost with it.
                 new = self._open()
                 os.close(self._descriptor)
                 self._descriptor = new
@@ -258,11 +270,11 @@ class LocalLog:
         self._at = self._ahead = self._durable = self._live_bytes = 0
 
     def _catch_up(self) -> None:
-        """Take what others have written."""
+        """Read the entries that other processes have appended."""
         if not self._at:
             data = os.pread(self._descriptor, len(_MAGIC), 0)
             if data and not data.startswith(_MAGIC) and not _MAGIC.startswith(data.rstrip(b"\0")):
-                raise CorruptionError(str(self.path), 0, "this is no decision log")
+                raise CorruptionError(str(self.path), 0, "this is not a decision log")
             if not data.startswith(_MAGIC):
                 self._begin_file()
                 return
@@ -293,20 +305,23 @@ class LocalLog:
         self._append([(_IDENTITY, os.urandom(8).hex().encode(), None)])
 
     def _written_since(self) -> bytes:
-        """From where we are to the zeros that were written ahead. After a crash there may be zeros where something is missing, with more behind them, so
-        what is read for the first time is read to the end of the file; what others append meanwhile goes on without a gap."""
+        """Return the bytes from the current offset up to the preallocated zeros.
+
+        After a crash, there may be a gap of zeros with more data after it, so the first read goes to the end of the
+        file. Later appends have no gaps.
+        """
         size = os.fstat(self._descriptor).st_size
         read = size if self._at == len(_MAGIC) else _READ
         while True:
             data = os.pread(self._descriptor, read, self._at)
             found = data.rstrip(b"\0")
-            # no entry has as many zeros in a row as both its heads are long
+            # No entry has a run of zeros as long as its two headers.
             if len(data) - len(found) >= _HEAD.size + _KIND.size or self._at + len(data) >= size:
                 return found
             read *= 4
 
     def _torn(self, data: bytes, at: int) -> None:
-        """Make zeros of what a crash left unfinished. Raises CorruptionError if it was not a crash."""
+        """Overwrite a torn write with zeros. Raises CorruptionError if a crash cannot explain the damage."""
         end = len(data.rstrip(b"\0"))
         for later in range(at, end):
             entry = _entry(data, later)
@@ -325,7 +340,7 @@ class LocalLog:
         return found
 
     def _apply(self, kind: int, body: bytes, record: DecisionRecord | None = None) -> None:
-        """``record``: what ``body`` is of, if it is at hand."""
+        """Apply an entry to the in-memory state. ``record`` is the decoded ``body``, if it is available."""
         if kind == _RECORD:
             name = _name_of(body) if record is None else record.gtid.text
             self._live_bytes += len(body) - self._sizes.get(name, 0)
@@ -346,7 +361,7 @@ class LocalLog:
             self._swept = (float(time), str(by))
 
     def _append(self, entries: "Sequence[_Entry]") -> None:
-        """Seen by everybody at once, durable after the next flush."""
+        """Append entries. They are visible to all processes immediately, and durable after the next flush."""
         if self._failed is not None:
             raise StorageError(
                 f"{self.path}: an earlier flush failed ({self._failed.strerror}), so nothing more is written"
@@ -373,7 +388,7 @@ class LocalLog:
             self._apply(kind, body, record)
 
     def _flush(self, mark: int) -> None:
-        """Until everything up to ``mark`` is on disk. One thread flushes, the others wait for it."""
+        """Wait until all writes up to ``mark`` are on disk. One thread flushes, and the others wait for it."""
         with self._flushing:
             while True:
                 if self._failed is not None:
@@ -386,7 +401,8 @@ class LocalLog:
             self._in_flush = True
         descriptor = -1
         try:
-            # of its own, for the file may be written anew meanwhile: that flushes all there was
+            # Use a duplicate descriptor, because the file may be rewritten in the meantime. A rewrite flushes
+            # everything.
             with self._lock:
                 covered, file, up_to = self._written, self._file, self._at
                 descriptor = os.dup(self._descriptor)
@@ -398,7 +414,7 @@ class LocalLog:
                     self._in_flush = False
                     self._flushing.notify_all()
                 raise
-            # what the kernel could not write it may have dropped: nothing that depends on it can be promised any more
+            # The kernel may have dropped the pages that it could not write, so nothing can be promised any more.
             with self._flushing:
                 self._failed = error
                 self._in_flush = False
@@ -413,7 +429,7 @@ class LocalLog:
             self._flushing.notify_all()
 
     def _rewrite(self) -> None:
-        """With what is live alone. Under the lock of the old file, whose place it takes."""
+        """Replace the file with one that has only the live entries. The caller holds the old file's lock."""
         new = self.path.with_name(self.path.name + ".new")
         data = bytearray(_MAGIC)
         for kind, body in [
@@ -422,7 +438,7 @@ class LocalLog:
             (_SWEEP, json.dumps(self._swept).encode()),
             *[(_RECORD, found if isinstance(found, bytes) else found.pack()) for found in self._records.values()],
         ]:
-            # all of it is flushed before anybody sees it
+            # The whole file is flushed before another process can see it.
             data += _packed(kind, len(data), body)
         with open(new, "wb") as file:
             file.write(data)
@@ -430,7 +446,7 @@ class LocalLog:
             os.fsync(file.fileno())
         os.replace(new, self.path)
         self._sync_folder()
-        # the old descriptor has the lock; the next turn sees that another file is in its place
+        # The old descriptor still holds the lock. The next ``_lock_file`` notices the new file.
 
     def _sync_folder(self) -> None:
         folder = os.open(self.path.parent, os.O_RDONLY)
@@ -441,11 +457,14 @@ class LocalLog:
 
 
 _Entry = tuple[int, bytes, DecisionRecord | None]
-"""Kind, body, and of a record what the body was made from."""
+"""An entry's kind, its body, and the decoded record if it is one."""
 
 
 class _PendingDecision:
-    """A decision that a thread waits for. ``record``: the one that stands, once ``done``; ``mark``: what has to be flushed first."""
+    """A decision that a thread waits for.
+
+    Once it is ``done``, ``record`` is the stored decision, and ``mark`` is the write that must be flushed first.
+    """
 
     __slots__ = ("body", "done", "error", "mark", "proposed", "record")
 
@@ -485,7 +504,7 @@ def _packed(kind: int, durable: int, body: bytes) -> bytes:
 
 
 def _entry(data: bytes, at: int) -> tuple[int, int, bytes, int] | None:
-    """Kind, what was flushed, body and where it ends; None if there is no whole one."""
+    """Return the kind, flushed offset, body and end of the entry at ``at``, or None if it is incomplete."""
     if len(data) - at < _HEAD.size:
         return None
     size, crc = _HEAD.unpack_from(data, at)
@@ -499,7 +518,7 @@ def _entry(data: bytes, at: int) -> tuple[int, int, bytes, int] | None:
 
 
 def _name_of(body: bytes) -> str:
-    """Of a packed record's transaction."""
+    """Return the transaction id of an encoded record."""
     if not body.startswith(_NAMED):
         return unpack(body).gtid.text
     return body[len(_NAMED) : body.index(b'"', len(_NAMED))].decode()

@@ -1,16 +1,20 @@
-"""The decision log in a ZooKeeper ensemble, Apache's or ours: a znode for each decision.
+"""The decision log in a ZooKeeper ensemble (Apache's or Quorate's), with one znode for each decision.
 
-    /quorate/txn/<space>/d/<bucket>/<gtid>    the record; 256 buckets, by the name's CRC-32
-    /quorate/txn/<space>/horizon              before which nothing is decided any more
-    /quorate/txn/<space>/sweep                who swept last, and when
+The layout is::
 
-A decision is one multi: create the record, if the horizon still has the version that was compared with. What a transaction writes to other znodes of the
-ensemble rides in it: then its conditions, its writes and the decision are one entry of the ensemble's log.
+    /quorate/txn/<space>/d/<bucket>/<gtid>    the record; one of 256 buckets, by the CRC-32 of the id
+    /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
+    /quorate/txn/<space>/sweep                the time and the coordinator of the last sweep
 
-Creating the record comes first in the multi, for an ensemble tells of the first operation that cannot be done, and of no other: whoever asks again for
-what was done already, its answer lost, has to hear of the record, not of a znode that its own first attempt has changed.
+A decision is one multi: create the record, if the horizon still has the version that the deadline was compared with.
+The transaction's own writes to other znodes are attached to it. Then its conditions, its writes and the decision are
+one entry of the ensemble's log.
 
-Buckets, because the answer that lists a znode's children is one message, and clients take no more than jute.maxbuffer (1 MiB): some 15,000 names.
+The record is created first in the multi, because ZooKeeper reports only the first operation that fails. A retry after a
+lost response must learn that the record exists, rather than fail on a znode that its own first attempt changed.
+
+The buckets are needed because a list of children is one message, and clients accept at most jute.maxbuffer (1 MiB),
+which is about 15,000 names.
 """
 
 import json
@@ -46,16 +50,16 @@ from quorate.zookeeper.protocol.constants import Code
 
 ROOT = "/quorate/txn"
 REQUEST_MAX = 1_000_000
-"""Bytes: a server hangs up on a request of more than jute.maxbuffer, which is 1,048,575 if nobody set it."""
+"""The default size limit in bytes. A server disconnects a client that exceeds jute.maxbuffer (default: 1,048,575)."""
 _BUCKETS = 256
 _CHUNK = 500
 _CHUNK_BYTES = 200_000
 _WINDOW = 250
-"""Reads under way at once; a server takes a thousand requests of all clients before it lets them wait."""
+"""The maximum number of reads in flight. A server throttles at 1,000 outstanding requests of all clients."""
 
 
 class ZnodeWrites:
-    """What is done to other znodes with the decision, in this order."""
+    """The operations on other znodes that commit together with a decision, in order."""
 
     __slots__ = ("operations",)
 
@@ -64,10 +68,18 @@ class ZnodeWrites:
 
 
 class ZooKeeperLog:
-    """``client``: a KazooClient (started, with its default handler; its ``default_acl`` is that of the records), or an address
-    ``zookeeper://host:port,host:port/chroot``. ``timeout``: seconds, of one request. ``request_max``: bytes of a decision with all that rides in it.
+    """A ``DecisionLog`` in a ZooKeeper ensemble.
 
-    Raises UsageError.
+    Args:
+        client: An address, ``zookeeper://host:port,host:port/chroot``, or a started KazooClient with the default
+            handler. The client's ``default_acl`` applies to the records.
+        space: The coordinator's space.
+        root: The znode below which all spaces are stored.
+        timeout: The time limit of one request, in seconds.
+        request_max: The maximum size in bytes of a decision together with its attached writes.
+
+    Raises:
+        UsageError: The address, the space or the root is invalid.
     """
 
     def __init__(
@@ -83,9 +95,9 @@ class ZooKeeperLog:
         self.ensemble = Ensemble(OwnConnection(client) if isinstance(client, str) else KazooConnection(client), timeout)
         self.request_max = request_max
         self.unreadable: list[str] = []
-        """Of the last list: znodes among the records that hold none, and why."""
+        """The znodes that held no valid record in the last listing, each with the error."""
         self._horizon: tuple[int, float] | None = None
-        """Its version and its value, as last seen."""
+        """The horizon's version and value, as last read."""
 
     def _path(self, gtid: Gtid) -> str:
         return f"{self.root}/d/{zlib.crc32(gtid.text.encode()) % _BUCKETS:02x}/{gtid.text}"
@@ -93,23 +105,23 @@ class ZooKeeperLog:
     def _call(self, point: str, function: Callable[..., Any], *arguments: Any) -> Flow[Any]:
         return (yield from call(f"log: {point}", function, *arguments, blocks=True))
 
-    # ---- the interface
+    # ---- DecisionLog
 
     def decide(self, record: DecisionRecord, attached_writes: ZnodeWrites | None = None) -> Flow[DecisionRecord]:
         path = self._path(record.gtid)
         operations = [] if attached_writes is None else attached_writes.operations
         while True:
-            # If this is old, so is its version: the multi's check finds out.
+            # If the cached horizon is stale, so is its version, and the multi's check fails.
             version, horizon = self._horizon or (yield from self._see_horizon())
             if record.gtid.deadline < horizon:
                 found = yield from self.read(record.gtid)
                 if found is None:
-                    raise EnsembleError("ZooKeeper answers with what is older than what it said before")
+                    raise EnsembleError("ZooKeeper returned an older state than before")
                 return found
             writes = [create(path, record.pack()), check(self.root + "/horizon", version), *operations]
             self._check_size(writes)
-            # If the answer is lost, this may have been done, or be done yet when there is a connection again. Asked once more, the ensemble says that
-            # there is a record, and what it says stands; once the horizon has been raised, its check keeps what is late from being done.
+            # If the response is lost, the multi may have been applied, or may be after a reconnect. A retry then finds
+            # the record, which is final. Once the horizon has been raised, its check rejects a late multi.
             refused = yield from self._call("commit", self.ensemble.multi, writes)
             if refused is None:
                 return record
@@ -118,7 +130,7 @@ class ZooKeeperLog:
                 stored = yield from self.read(record.gtid)
                 if stored is not None:
                     return stored
-                # forgotten meanwhile, or an old answer: the next round tells
+                # The record was deleted in the meantime, or the read was stale. The next iteration finds out.
             elif index == 1 and refused.code == Code.BAD_VERSION:
                 yield from self._see_horizon()
             elif index < 2:
@@ -134,11 +146,14 @@ class ZooKeeperLog:
             )
 
     def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        """None may be old news in spite of the sync, for a leader that was deposed without knowing it answers one. That is harmless: nobody concludes
-        anything from it but that it is worth trying to decide, which goes by compare-and-set.
+        """Return the transaction's record, or None.
 
-        That a record is forgotten is concluded, so it has to be true. The horizon is read first, and the record in the same session, which goes back in no
-        member's history: if the horizon was beyond the deadline already, nothing can have been decided between the two.
+        None may be stale despite the sync, because a deposed leader may still respond to one. That is harmless: callers
+        only conclude that it is worth trying to decide, which is a compare-and-set.
+
+        A presumed abort, however, must be correct. The horizon is read first, and the record in the same session, whose
+        reads are monotonic. If the horizon was already past the deadline, nothing can have been decided between the two
+        reads.
         """
         path = self._path(gtid)
         horizon, found = yield from self._synced("read", get(self.root + "/horizon"), get(path))
@@ -147,15 +162,18 @@ class ZooKeeperLog:
         if found.code != Code.NO_NODE:
             raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), found)}")
         if isinstance(horizon, Rejection):
-            # there is no log yet
+            # The log has not been created yet.
             yield from self._see_horizon()
             return None
         at = float(horizon[0])
         return presumed_abort(gtid, at, "recovery") if gtid.deadline < at else None
 
     def records(self) -> Flow[Sequence[DecisionRecord]]:
-        """Synced, for recovery lets participants forget what is older than the oldest decision that it sees unfinished. What is decided while it is
-        listed may be missing."""
+        """Return all records. Those that are written during the listing may be missing.
+
+        The reads are synced, because recovery lets participants delete outcomes that are older than the oldest
+        unfinished decision that it sees.
+        """
         buckets = [f"{self.root}/d/{number:02x}" for number in range(_BUCKETS)]
         listed = yield from self._synced("list", *[children(bucket) for bucket in buckets])
         paths: list[str] = []
@@ -174,7 +192,7 @@ class ZooKeeperLog:
                     try:
                         records.append(unpack(item[0]))
                     except RemoteProtocolError as error:
-                        # nobody's recovery waits for somebody to mend another's record
+                        # One invalid record must not block the recovery of other transactions.
                         unreadable.append(f"{path}: {error}")
                 elif item.code != Code.NO_NODE:
                     raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), item)}")
@@ -182,8 +200,11 @@ class ZooKeeperLog:
         return records
 
     def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
-        """Records that were written once, as most, are written over if they still are as they were; what somebody else has changed since is read before, so that
-        nothing is lost of it."""
+        """Amend the records.
+
+        Most records are still at version 0, and are overwritten in batches. A record that another process has changed
+        is read and merged first.
+        """
         by_path = {self._path(record.gtid): record for record in records}
         changed = yield from self._all_there(
             "amend", [replace(path, record.pack(), 0) for path, record in by_path.items()]
@@ -219,7 +240,7 @@ class ZooKeeperLog:
         yield from self._all_there("forget", [delete(self._path(gtid)) for gtid in gtids])
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
-        """If the claim's answer is lost, nobody sweeps this time."""
+        """Return True if this coordinator may sweep now. If the response is lost, this sweep is skipped."""
         path = self.root + "/sweep"
         (found,) = yield from self._synced("last sweep", get(path))
         if isinstance(found, Rejection):
@@ -236,10 +257,10 @@ class ZooKeeperLog:
         return refused is None
 
     def close(self) -> None:
-        """Ends the connection, if it was made from an address."""
+        """Close the connection, if it was opened from an address."""
         self.ensemble.close()
 
-    # ---- parts
+    # ---- Helpers
 
     def _synced(self, point: str, *requests: Request) -> Flow[list[Any]]:
         results: list[Any] = yield from self._call(point, partial(self.ensemble.request, *requests, synced=True))
@@ -260,7 +281,9 @@ class ZooKeeperLog:
         return self._horizon
 
     def _make(self) -> Flow[None]:
-        """Once for all; in one piece, so that a log that has lost its horizon is not taken for a new one."""
+        """Create the log's znodes in one multi, so that a log that has lost its horizon is not mistaken for a new
+        one.
+        """
         parts = self.root.split("/")
         for end in range(2, len(parts)):
             above = create("/".join(parts[:end]))
@@ -282,7 +305,10 @@ class ZooKeeperLog:
             raise EnsembleError(f"no decision log can be made: {describe_rejection(whole[refused.index], refused)}")
 
     def _all_there(self, point: str, operations: Sequence[Operation]) -> Flow[list[str]]:
-        """Each of those whose znode is there, many in a multi; one by one where one is missing. The paths of those that have another version."""
+        """Apply the operations in batches, skipping missing znodes. Return the paths whose version did not match.
+
+        A batch that fails is repeated one operation at a time.
+        """
         left = list(operations)
         changed: list[str] = []
         while left:

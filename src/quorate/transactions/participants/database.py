@@ -1,4 +1,7 @@
-"""What PostgreSQL and MariaDB have in common as participants: sessions that branches keep until they are ended, and questions that are asked on others."""
+"""The common base of the PostgreSQL and MariaDB participants.
+
+Each branch keeps its session until it ends. Queries that belong to no branch use pooled sessions.
+"""
 
 from abc import abstractmethod
 from functools import partial
@@ -17,28 +20,33 @@ AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
 
 
 class Setup(Protocol):
-    """Looks whether a server can take part."""
+    """Checks whether a server can take part."""
 
     def check_server(self) -> Flow[Any]:
-        """Raises ConfigurationError."""
+        """Check the server. Raises ConfigurationError."""
 
     def forked(self) -> None: ...
 
 
 class DatabaseParticipant(Participant, Generic[AnyBranch]):
-    """``pool``: of sessions for recovery. ``database``: as it is called on its server; "" if that is not known. A branch that is begun here keeps its session until it
-    is ended."""
+    """A SQL database as a participant.
+
+    Args:
+        name: The participant's name.
+        pool: The sessions for recovery and checks.
+        database: The database's name on its server, or "" if it is unknown.
+    """
 
     kind: str
-    """Of server, as its sessions have it."""
+    """The kind of server, as in ``Session.kind``."""
     identifies: str
-    """The question that ``identity`` asks."""
+    """The query of ``identity``."""
     bound_to_session = False
-    """A prepared branch is ended by its own connection, or by breaking it off."""
+    """True if a prepared branch can be ended only on its own connection, or after that is closed."""
     unknown_for_now = False
-    """Whether an outcome that is UNKNOWN will be known: when a connection has ended, or the server was restarted."""
+    """True if an UNKNOWN outcome is temporary: it resolves when a connection ends or the server restarts."""
     max_open = 0
-    """Connections that the transactions of one coordinator open at once; 0: programs bring their own."""
+    """The maximum number of connections that a coordinator opens for transactions. 0: applications bring their own."""
     _setup: Setup
 
     def __init__(self, name: str, pool: Pool, database: str) -> None:
@@ -46,18 +54,19 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         self.pool = pool
         self.database = database
         self.warnings: list[str] = []
-        """What the coordinator should say about the server; it takes them out."""
+        """Warnings about the server, which the coordinator removes and logs."""
         self._begun: dict[str, AnyBranch] = {}
 
     def connect(self) -> Session:
-        """For a transaction of a program that blocks. Raises ConnectionBroken."""
+        """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
         raise NotImplementedError
 
     async def connect_async(self) -> Session:
+        """Open a session for an asyncio transaction. Raises ConnectionBrokenError."""
         raise NotImplementedError
 
     def identity(self, session: Session | None = None) -> Flow[str]:
-        """What only sessions of the same database of the same server have in common; without ``session``: of this participant's."""
+        """Return a string that identifies the server and database of ``session``, or of this participant."""
         if session is None:
             result = yield from self._execute_pooled(self.identifies, "identity")
         else:
@@ -65,15 +74,17 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         return " ".join([str(value) for value in result.rows[0]])
 
     def check_server(self) -> Flow[None]:
-        """Whether the server can take part. Raises ConfigurationError."""
+        """Check that the server can take part. Raises ConfigurationError."""
         yield from self._setup.check_server()
 
     @abstractmethod
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[None]:
-        """Start the branch on ``session``, which is idle. Statements wait no longer than ``seconds`` for locks, for no server sees a deadlock
-        over two databases."""
+        """Start the branch on an idle session.
+
+        Statements wait at most ``seconds`` for locks, because no server can detect a deadlock across two databases.
+        """
 
     def _check_idle(self, session: Session) -> None:
         if session.state() != sessions.IDLE:
@@ -89,10 +100,10 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         return branch.gtid.text in self._begun
 
     def reads(self, branch: Branch) -> bool:
-        """Whether it was declared read only."""
+        """Return True if the branch was declared read-only."""
         return self._begun[branch.gtid.text].read_only
 
-    # ---- sessions
+    # ---- Sessions
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
         result: StatementResult = yield Call(
@@ -101,7 +112,7 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         return result
 
     def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
-        """On a session that has nothing to do with a branch."""
+        """Execute a statement on a pooled session, outside any branch."""
         return (yield from self.pool.use(lambda session: self._execute(session, statement, what)))
 
     def _release(self, branch: Branch) -> None:
@@ -116,7 +127,7 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
             begun.session.detach()
 
     def forked(self) -> None:
-        """See ``runtime.process.fork``. Open branches and their sessions belong to the parent process."""
+        """Leave the open branches and their sessions to the parent. See ``runtime.process.fork``."""
         leave_to_parent(begun.session for begun in self._begun.values())
         self._begun = {}
         self._setup.forked()

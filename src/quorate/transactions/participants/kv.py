@@ -1,11 +1,13 @@
-"""Our own store as a participant: a branch is an intent in each shard that a transaction touches.
+"""Quorate's key-value store as a participant. A branch is an intent in each shard that the transaction touches.
 
-The store that the decisions lie in takes part by itself, for what ``tx.kv`` has in other shards than the decision's: its intents name the key of the decision, so
-that readers and writers of the store finish them by themselves (``kv.protocol.intent_resolver``). Other stores, and stores where the decisions lie elsewhere, are given to
-the coordinator (``Kv("inventory", "host:port")``): who meets their intents waits for the coordinator, or for recovery.
+The store that holds the decision log takes part automatically, for the keys of ``tx.kv`` that are not in the decision's
+shard. Its intents name the key of the decision, so the store's readers and writers can finish them
+(``kv.protocol.intent_resolver``). Any other store must be given to the coordinator, as
+``Kv("inventory", "host:port")``. A client that runs into its intents waits for the coordinator or for recovery.
 
-What was read is part of the branch: it is locked at the prepare like what is written, and a branch that only reads is prepared all the same. It must
-not drop out at its vote, for what it read has to hold until the last other branch is prepared. Transactions are strictly serializable by that.
+The read set is part of the branch: it is locked at prepare time like the write set, and a branch that only reads is
+still prepared. It must not drop out at its vote, because its reads must stay valid until the last other branch is
+prepared. This makes transactions strictly serializable.
 """
 
 from collections.abc import Sequence
@@ -28,11 +30,11 @@ from quorate.transactions.protocol.participant import Branch, Outcome, Participa
 from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
 STORE = "quorate-kv"
-"""The name of the participant for the store that the decisions lie in."""
+"""The participant name of the store that holds the decision log."""
 REQUEST_SECONDS = 5.0
 _LEAST_SECONDS = 0.05
 _TIDY_SECONDS = 60.0
-"""Outcomes are forgotten by the minute."""
+"""The store deletes outcomes in steps of one minute."""
 _OUTCOMES = {
     commands.UNDECIDED: Outcome.UNKNOWN,
     commands.COMMITTED: Outcome.COMMITTED,
@@ -42,8 +44,13 @@ _OUTCOMES = {
 
 
 class _BranchState:
-    """Of one branch, in this process. ``shards``: by group what is read and written there; ``prepare_sent``: something may be prepared or committed;
-    ``at_once``: it was to be committed without a prepare."""
+    """The state of one branch in this process.
+
+    Attributes:
+        shards: The conditions and writes by group, or None until they are computed.
+        prepare_sent: True if something may be prepared or committed.
+        at_once: True if the branch was committed in one phase, or that was attempted.
+    """
 
     __slots__ = ("at_once", "prepare_sent", "shards", "write_set")
 
@@ -55,8 +62,18 @@ class _BranchState:
 
 
 class Kv(Participant):
-    """``store``: addresses of its members as the client takes them, or a client of the kind that fits the coordinator. ``decisions``: the log, if that lies
-    in this very store. ``key``: the file of the store's key for coordinators, where its addresses are given."""
+    """A key-value store as a participant. ``enlist`` returns an ``AsyncKv`` or a ``SyncKv`` for it.
+
+    Args:
+        name: The participant's name.
+        store: The "host:port" of the store's members, or a client of the same kind (asyncio or blocking) as the
+            coordinator.
+        decisions: The decision log, if it is in this store. Only the coordinator itself sets this.
+        key: The path of the store's key for coordinators. It is used if ``store`` has addresses.
+
+    Raises:
+        UsageError: The name is invalid.
+    """
 
     def __init__(
         self,
@@ -74,10 +91,10 @@ class Kv(Participant):
         self._branches: dict[str, _BranchState] = {}
         self._tidied = 0.0
 
-    # ---- for the coordinator
+    # ---- For the coordinator
 
     def open(self, asynchronous: bool) -> None:
-        """Open a client, if none was given. Raises UsageError."""
+        """Open a client, unless one was given. Raises UsageError."""
         if self._addresses is not None and self._opened is None:
             opens = AsyncClient if asynchronous else Client
             self._opened = opens(self._addresses, key=self._key)
@@ -85,7 +102,7 @@ class Kv(Participant):
             raise UsageError(f"{self.name}: its client is of the other kind than the coordinator")
 
     def close(self) -> Any:
-        """Close the client, if it was opened here."""
+        """Close the client, if ``open`` created it."""
         opened = self._opened
         if self._addresses is None or opened is None:
             return None
@@ -105,10 +122,10 @@ class Kv(Participant):
         function = partial(getattr(client, method), *arguments, timeout=seconds, **named)
         return (yield from call(f"{self.name}: {point}", function, blocks=isinstance(client, Client)))
 
-    # ---- a transaction's work
+    # ---- The work of a transaction
 
     def begin(self, branch: Branch) -> "AsyncKv | SyncKv":
-        """What the user reads and writes with. Raises UsageError."""
+        """Return the object through which the application reads and writes. Raises UsageError."""
         if self._decisions is not None:
             raise UsageError(f"{self.name} takes part by itself: read and write with the transaction's kv")
         keys = SyncKv(self.client) if isinstance(self.client, Client) else AsyncKv(self.client)
@@ -116,7 +133,11 @@ class Kv(Participant):
         return keys
 
     def split_writes(self, branch: Branch, write_set: WriteSet) -> Flow[tuple[KvWrites | None, bool]]:
-        """What of it is in the decision's shard, and rides in the decision; and whether there is more, for which this takes part."""
+        """Split a write set by shard.
+
+        Return the part in the decision's shard, which commits with the decision, and True if other shards need a
+        branch.
+        """
         assert self._decisions is not None
         conditions, writes = write_set.conditions(), write_set.writes()
         if not conditions and not writes:
@@ -129,7 +150,7 @@ class Kv(Participant):
         return None if own is None else KvWrites(*own), bool(shards)
 
     def _shards(self, write_set: WriteSet, decision: str = "") -> Flow[dict[int, tuple[list[Condition], list[Write]]]]:
-        """By group; 0 stands for the one that has the decision's key."""
+        """Return the conditions and writes by group. Group 0 stands for the shard of the key ``decision``."""
         parts: list[Condition | Write] = [*write_set.conditions(), *write_set.writes()]
         keys = [part.key for part in parts]
         groups: Sequence[int] = yield from self._call("shards", "groups", [*([decision] if decision else []), *keys])
@@ -147,7 +168,7 @@ class Kv(Participant):
     def _of(self, branch: Branch) -> Flow[_BranchState]:
         state = self._branches.get(branch.gtid.text)
         if state is None:
-            raise UnknownBranchError("nothing of it is known in this process")
+            raise UnknownBranchError("the branch is unknown in this process")
         if state.shards is None:
             write_set = state.write_set
             state.shards = (yield from self._shards(write_set)) if write_set.conditions() or write_set.writes() else {}
@@ -156,10 +177,10 @@ class Kv(Participant):
     def let_go(self, branch: Branch) -> None:
         self._branches.pop(branch.gtid.text, None)
 
-    # ---- the end
+    # ---- Commit and rollback
 
     def can_decide(self, branch: Branch) -> Flow[bool]:
-        """Whether all of it is in one shard."""
+        """Return True if the whole branch is in one shard."""
         state = yield from self._of(branch)
         return state.shards is not None and len(state.shards) == 1
 
@@ -208,7 +229,7 @@ class Kv(Participant):
             raise UnknownBranchError(f"{self._id(branch)} is not prepared in every shard")
 
     def rollback(self, branch: Branch) -> Flow[None]:
-        """Also where nothing is prepared: so that nothing will be."""
+        """Abort the branch, even in shards where it is not prepared yet, so that a late prepare is rejected."""
         state = self._branches.get(branch.gtid.text)
         if state is not None and not state.prepare_sent:
             return
@@ -217,13 +238,13 @@ class Kv(Participant):
             raise UnknownBranchError(f"{self._id(branch)} is not prepared in every shard")
 
     def _finish(self, branch: Branch, committing: bool, groups: Sequence[int]) -> Flow[list[int]]:
-        """What became of it in each."""
+        """Finish the branch in each group, and return the resulting states."""
         arguments = (self._id(branch), committing, branch.gtid.deadline)
         verb = "commit" if committing else "rollback"
         found = yield from gather([self._call(verb, "finish", group, *arguments) for group in groups])
         return [kind for kind, _ in _values(found)]
 
-    # ---- recovery
+    # ---- Recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         groups = yield from self._call("shards", "groups")
@@ -239,27 +260,27 @@ class Kv(Participant):
         gtid = parse(text)
         branch = None if gtid is None or participant != self.name else Branch(gtid, self.name)
         if gtid is not None and self._decisions is not None and self._decisions.key(gtid) != intent.decision:
-            # another space's, whose own recovery looks after it
+            # It belongs to another space, which has its own recovery.
             return
         listed.setdefault(intent.id, Prepared(intent.id, branch))
 
     def fence(self, branch: Branch) -> Flow[None]:
-        """Ending it does that: what came of a branch is remembered, and it cannot be prepared again."""
+        """Do nothing: the store records the outcome of a finished branch, which prevents a later prepare."""
         yield from ()
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         state = self._branches.get(branch.gtid.text)
         groups = yield from self._groups(branch)
         if state is not None and state.at_once:
-            # what may still be on its way is to be refused: then there is an answer
+            # Abort first, so that a commit that is still in flight is rejected and the outcome is final.
             kinds = yield from self._finish(branch, False, groups)
         else:
             found = yield from gather([self._call("outcome", "outcome", group, self._id(branch)) for group in groups])
             kinds = [kind for kind, _ in _values(found)]
         if not branch.token and state is None:
-            # which shards it has is not known: those that know nothing have none of it
+            # The branch's shards are unknown. A shard that does not know the branch has no part of it.
             kinds = [kind for kind in kinds if kind != commands.UNDECIDED]
-        # one that is not committed is told: the transaction is not done everywhere
+        # Any state other than committed takes precedence, because the branch is then not complete everywhere.
         for kind in (commands.PREPARED, commands.ABORTED, commands.UNDECIDED):
             if kind in kinds:
                 return _OUTCOMES[kind]
@@ -273,13 +294,13 @@ class Kv(Participant):
         _values((yield from gather([self._call("tidy", "tidy", group, prefix, before) for group in groups])))
         self._tidied = before
 
-    # ----
+    # Helpers
 
     def _id(self, branch: Branch) -> str:
         return f"{branch.gtid.text}/{self.name}"
 
     def _groups(self, branch: Branch) -> Flow[Sequence[int]]:
-        """Those that have a part of it; all, if that is not known."""
+        """Return the groups that have a part of the branch, or all groups if that is unknown."""
         if branch.token:
             return [int(group) for group in branch.token.split(",")]
         state = self._branches.get(branch.gtid.text)
@@ -290,7 +311,7 @@ class Kv(Participant):
 
 
 def _values(found: Sequence[Done[Any] | Failed]) -> list[Any]:
-    """Raises the first error."""
+    """Return the values of the results, or raise the first error."""
     values = []
     for result in found:
         if isinstance(result, Failed):

@@ -1,15 +1,18 @@
-"""MariaDB as a participant: XA, with what it takes to make its answers true.
+"""MariaDB as a participant: XA, with the workarounds that make its results reliable.
 
-- While the connection that prepared a branch lives, no other can end it (XAER_NOTA); and one that tries in the milliseconds after that connection
-  broke may be told OK while the branch stays prepared, locked, and unlisted until the server restarts. So every branch's connection holds a
-  user lock named after the branch: ``IS_USED_LOCK`` tells whose it is, and it is let go only after the branch is detached. Before a branch is ended from
-  elsewhere, its owner is killed and waited for.
-- XAER_NOTA does not say what became of a branch, and MariaDB remembers no outcomes. So every branch inserts a *witness row*: it is there if
-  the branch committed. A fence inserts the same row first, and a late prepare fails on it.
-- Every branch is prepared, unless the program declared it read only: one that wrote nothing may hold locks that guard what others write.
-- One compound statement does each step, so that a step is one round trip.
+- While the connection that prepared a branch is open, no other can end the branch (XAER_NOTA). One that tries just
+  after that connection broke may get OK, while the branch stays prepared, locked and unlisted until the server
+  restarts. So each branch's connection holds a user lock that is named after the branch. ``IS_USED_LOCK`` shows the
+  owner, and the lock is released only after the branch is detached. Before another connection ends a branch, it kills
+  the owner and waits for it.
+- XAER_NOTA does not say how a branch ended, and MariaDB keeps no outcomes. So each branch inserts a *witness row*,
+  which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
+- Every branch is prepared, unless it was declared read-only. One that wrote nothing may hold locks that guard what the
+  others write.
+- Each step is one compound statement, and so one round trip.
 
-MariaDB 10.11: XA Transactions, BEGIN NOT ATOMIC, GET_LOCK. Names are given as hex, for XA takes no parameters.
+Sources: MariaDB 10.11, "XA Transactions", "BEGIN NOT ATOMIC" and "GET_LOCK". Names are written as hex literals, because
+XA statements take no parameters.
 """
 
 import hashlib
@@ -36,7 +39,7 @@ from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
 FORMAT = 0x51524154
-"""Of our xids, "QRAT"."""
+"""The format id of Quorate's xids: "QRAT"."""
 WITNESS = "quorate_txn"
 _NO_SUCH_XID = "1397"
 _ROLLED_BACK = ("1402", "1213", "1614")
@@ -50,13 +53,16 @@ STATEMENT_MAX = 200
 FENCE_SECONDS = 5.0
 _POLL_SECONDS = 0.01
 _INNODB_SECONDS = 0.15
-"""InnoDB's tables of transactions show what they did before to whoever looks again within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
+"""InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
 BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
-"""Kinds of witnesses: of a branch with a decision; against one; of one that was committed in one phase."""
+"""The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
 CLOCKS_SECONDS = 60
-"""By how much the clocks of a coordinator and of the server may differ."""
+"""The maximum clock skew between a coordinator and the server."""
 ALONE_SECONDS = 3 * CLOCKS_SECONDS
-"""How long after its deadline, by the server's clock, the witness of a commit in one phase is kept: its coordinator asks for it, at most until then."""
+"""The time after its deadline, by the server's clock, for which the witness of a one-phase commit is kept.
+
+Its coordinator stops querying it before then.
+"""
 TIDY_ROWS = 10_000
 
 
@@ -70,21 +76,24 @@ def xid(branch: Branch) -> str:
 
 
 def _until(branch: Branch) -> int:
-    """In milliseconds since 1970: witnesses lie in the order in which they can go."""
+    """Return the deadline in Unix milliseconds. It orders the witness rows by when they can be deleted."""
     return round(branch.gtid.deadline * 1000)
 
 
 def lock_name(branch: Branch) -> str:
-    """Of the user lock: at most 64 characters can be."""
+    """Return the quoted name of the branch's user lock. The limit for such a name is 64 characters."""
     digest = hashlib.blake2b(f"{branch.gtid.text}/{branch.participant}".encode(), digest_size=24).hexdigest()
     return f"'quorate {digest}'"
 
 
 class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
-    """``database`` holds the witness table. ``ignore_tables``: those known to have no transactions."""
+    """The XA protocol for MariaDB.
+
+    ``database`` holds the witness table. ``ignore_tables`` lists the tables that are known to be non-transactional.
+    """
 
     kind = sessions.MARIADB
-    # whether it is the same server for certain, ``begin_on`` finds out
+    # ``begin_on`` verifies that it really is the same server.
     identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
     bound_to_session = True
     unknown_for_now = True
@@ -104,7 +113,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         )
         self.warnings = self._setup.warnings
 
-    # ---- work
+    # ---- Begin and prepare
 
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
@@ -124,7 +133,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
                 "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'its clock and ours differ by more than a minute'; "
                 f"ELSEIF GET_LOCK({lock_name(branch)}, 0) = 1 THEN {chosen}"
                 f"XA START {xid(branch)}; SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}; "
-                "ELSE SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'somebody else holds the lock of this branch'; END IF; END",
+                "ELSE SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'another connection holds the lock of this branch'; END IF; END",
                 "begin",
             )
         except SqlError as error:
@@ -137,7 +146,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
                 raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
             raise
         except BaseException:
-            # nobody knows how far it came
+            # The state of the statement is unknown.
             session.disconnect()
             session.detach()
             raise
@@ -153,7 +162,11 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         )
 
     def _after(self, branch: Branch) -> str:
-        """What makes the session as it was. One of our own is reset before its next use, but for the program's locks, which others may wait for."""
+        """Return the SQL that restores the session after the branch.
+
+        A pooled session is reset before its next use, so only its locks are released here, because others may wait for
+        them.
+        """
         if getattr(self._begun[branch.gtid.text].session, "is_own", False):
             return "DO RELEASE_ALL_LOCKS();"
         return f"SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout); DO RELEASE_LOCK({lock_name(branch)});"
@@ -161,7 +174,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
     def prepare(self, branch: Branch) -> Flow[Vote]:
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         reads = self.reads(branch)
-        # a reader keeps its locks, and is rolled back when the others are at their end; a deadlock may have done so before
+        # A read-only branch keeps its locks, and is rolled back after the others have ended. A deadlock may already
+        # have rolled it back.
         vote = (
             f"XA END {name}"
             if reads
@@ -182,11 +196,11 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         except SqlError as error:
             if error.code in _ROLLED_BACK or _is_fenced(error, branch):
                 raise VotedNoError(_describe(error, branch), error.code) from error
-            # which of the statements failed is not told: it may be one after the commit
+            # The error does not say which statement failed. It may be one after the commit.
             raise
         self._release(branch)
 
-    # ---- the end
+    # ---- Commit and rollback
 
     def commit(self, branch: Branch) -> Flow[None]:
         return self._finish(branch, "COMMIT")
@@ -194,7 +208,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
     def rollback(self, branch: Branch) -> Flow[None]:
         session = self.session_of(branch)
         if session is not None and session.state() == sessions.OPEN:
-            # in whichever state the branch is; an XA END of an ended one is refused, and so is that of one that a deadlock rolled back
+            # This works in any state. XA END fails if the branch has already ended, or a deadlock rolled it back.
             statement = (
                 f"BEGIN NOT ATOMIC BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; XA END {xid(branch)}; END; "
                 f"XA ROLLBACK {xid(branch)}; {self._after(branch)} END"
@@ -202,7 +216,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             try:
                 yield from self._execute(session, statement, "rollback")
             except (ConnectionBrokenError, SqlError):
-                # the connection takes the branch along unless it is prepared; the rest is done from elsewhere
+                # Closing the connection rolls back an unprepared branch. A prepared one is ended from another
+                # connection.
                 self._drop(branch)
             else:
                 self._release(branch)
@@ -238,7 +253,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             raise
         if verb == "COMMIT" and not (yield from self._has_witness(branch)):
             raise ParticipantError(
-                "MariaDB said that it committed, and what it should have committed is not there; the branch will be listed again after the server's restart"
+                "MariaDB reported a commit, but the branch's witness row is missing; the branch will be listed again after the server's restart"
             )
 
     def recover(self) -> Flow[Sequence[Prepared]]:
@@ -257,13 +272,13 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         return found
 
     def _owner(self, branch: Branch) -> Flow[int | None]:
-        """The connection that works for the branch."""
+        """Return the id of the connection that owns the branch, or None."""
         result = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock_name(branch)})", "owner")
         found = result.rows[0][0]
         return None if found is None else int(found)
 
     def _owner_gone(self, branch: Branch) -> Flow[None]:
-        """End the branch's connection, and wait until the server has let go of it."""
+        """Kill the branch's connection, and wait until the server has detached the branch from it."""
         owner = yield from self._owner(branch)
         if owner is None:
             return
@@ -275,11 +290,11 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
                 raise
         while (yield from self._owner(branch)) is not None:
             if (yield from now()) > until:
-                raise ParticipantError(f"the connection {owner} was killed, and the server has not let go of it")
+                raise ParticipantError(f"the connection {owner} was killed, but the server has not released it")
             yield from sleep(_POLL_SECONDS)
 
     def fence(self, branch: Branch) -> Flow[None]:
-        """No connection works for the branch any more, and none that comes later can prepare it."""
+        """Ensure that no connection works for the branch, and that no later one can prepare it."""
         yield from self._owner_gone(branch)
         statement = (
             f"BEGIN NOT ATOMIC SET @w = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 0; "
@@ -298,7 +313,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             if int(format_) == FORMAT and raw == wanted:
                 return Outcome.PREPARED
         if (yield from self._owner(branch)) is not None or (yield from self._locked(branch)):
-            # at work, or lost by the server until it restarts: its row is there and uncommitted
+            # The branch is active, or the server has lost it until its restart. Its row exists but is uncommitted.
             return Outcome.UNKNOWN
         return Outcome.COMMITTED if (yield from self._has_witness(branch)) else Outcome.ABORTED
 
@@ -315,7 +330,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         return int(result.rows[0][0]) > 0
 
     def _locked(self, branch: Branch) -> Flow[bool]:
-        """Whether an open transaction holds the witness row: it is seen uncommitted."""
+        """Return True if an open transaction holds the witness row, which an uncommitted read then sees."""
         try:
             result = yield from self._several(
                 "BEGIN NOT ATOMIC SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; "
@@ -329,14 +344,17 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         return int(result.rows[0][0]) > 0
 
     def tidy(self, before: float, space: str) -> Flow[None]:
-        """Delete witnesses of the space's transactions whose deadline was before that, of which nobody will ask any more; and those of commits in one phase, which
-        no decision speaks of, when they are old by the server's clock. What somebody has locked is left for later."""
-        # A DELETE of a range waits for every row that it looks at, the first one beyond its end among them, and any may be a prepared branch's, for days. So
-        # rows are looked for without locks, and deleted one by one.
+        """Delete the witness rows of the space that are no longer needed.
+
+        These are the rows with a deadline before ``before``, and those of one-phase commits, which have no decision,
+        once they are old by the server's clock. Locked rows are left for later.
+        """
+        # A range DELETE waits for every row that it scans, including the first one after the range. Any of these may be
+        # locked by a prepared branch for days. So the rows are selected without locks, and deleted one by one.
         statement = (
             f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_LOCK_WAIT} BEGIN END; "
             "SET @w = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 0; "
-            # at SERIALIZABLE, if that is the default, what is only looked at would be locked
+            # If the default level is SERIALIZABLE, even the scanned rows would be locked.
             "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; "
             f"FOR old IN (SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {_hex(f'q.{space}.')} "
             f"AND gtrid < {_hex(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
@@ -350,10 +368,14 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             if error.code != _NO_SUCH_TABLE:
                 raise
 
-    # ---- for operators
+    # ---- For operators
 
     def blocking(self, branch: Branch) -> Flow[Blocking]:
-        """InnoDB does not tell which xid a transaction has: it is found by its connection, and those without one are told together."""
+        """Return the branch's locks and their waiters.
+
+        InnoDB does not show a transaction's xid, so it is found by its connection. All transactions without a
+        connection are reported together.
+        """
         owner = (yield from self._owner(branch)) or 0
         found = yield from self._execute_pooled(
             f"SELECT trx_rows_locked, trx_tables_locked FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = {owner}",
@@ -384,12 +406,14 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         )
 
     def measure(self) -> Flow[Mapping[str, float]]:
-        """Branches that the server keeps prepared and locked and does not list: only a restart brings them back. Nothing if the user lacks the right
-        PROCESS."""
+        """Return the number of prepared branches, and of those that the server keeps locked but does not list.
+
+        Only a restart brings the latter back. The result is empty if the user lacks the PROCESS privilege.
+        """
         try:
             before = yield from self._detached()
             listed = yield from self.recover()
-            # of other people's branches it is not known whether a connection still has them
+            # For foreign branches, it is unknown whether a connection still holds them.
             let_go = sum(1 for prepared in listed if not prepared.live)
             after: set[str] = set()
             if len(before) > let_go:
@@ -399,22 +423,25 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             if error.code == _NOT_ALLOWED:
                 return {}
             raise
-        # what was detached before and after
+        # Count only the transactions that were detached both before and after the listing.
         lost = max(0, len(before & after) - let_go)
         return {"lost_branches": float(lost), "prepared_branches": float(len(listed))}
 
     def _detached(self) -> Flow[set[str]]:
-        """InnoDB's transactions that no connection has."""
+        """Return the ids of the InnoDB transactions that have no connection."""
         result = yield from self._execute_pooled(
             "SELECT trx_id FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0", "detached"
         )
         return {str(row[0]) for row in result.rows}
 
-    # ---- sessions
+    # ---- Sessions
 
     def _several(self, statement: str, what: str) -> Flow[StatementResult]:
-        """A compound statement on such a session. If a part of it fails, settings may be left as they were meant for another part, or a transaction open, in which whoever
-        asks next would see the past; and an error does not say so."""
+        """Execute a compound statement on a pooled session, and close the session if it fails.
+
+        A failure may leave settings changed, or a transaction open in which the next user would read stale data. The
+        error does not show this.
+        """
 
         def work(session: Session) -> Flow[StatementResult]:
             try:
@@ -426,7 +453,7 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         return (yield from self.pool.use(work))
 
     def let_go(self, branch: Branch) -> None:
-        """See ``PostgresParticipant.let_go``: a connection that still has the branch is broken off, so that others can end it."""
+        """Close the connection if it still has the branch, so that other connections can end the branch."""
         self._drop(branch)
 
 

@@ -1,11 +1,13 @@
-"""Whether a connection to MariaDB, and the server behind it, can take part: the server is looked at once, each connection once, before any work is done on it.
+"""Checks that a MariaDB server and a connection to it can take part. Each is checked once, before any work.
 
-What recovery needs is looked at here, too, for it is not needed before the first crash: the witness table, the rights on it, the right to end the connections of the
-user whose branches it ends, and that it looks at the same server.
+The needs of recovery are checked here too, because otherwise a problem would appear only after the first crash. They
+are: the witness table and the privileges on it, the privilege to kill the application's connections, and that recovery
+connects to the same server.
 
-Known defects: before 10.5.2 a prepared branch is rolled back when its connection is lost (MDEV-742); Galera Cluster has no XA; with the binary log on, a crash between
-the log and the engine can leave the two at odds about a prepared branch (MDEV-32830 and MDEV-33168), and replicas hold its row locks until it is ended
-(MDEV-32020): that is warned of.
+Known defects: before 10.5.2, a prepared branch is rolled back when its connection is lost (MDEV-742). Galera Cluster
+has no XA. The following two cause a warning if the binary log is on: a crash between the log and the engine can leave
+them inconsistent about a prepared branch (MDEV-32830, MDEV-33168), and replicas hold its row locks until it ends
+(MDEV-32020).
 """
 
 import weakref
@@ -24,8 +26,17 @@ _MAY_KILL = ("CONNECTION ADMIN", "SUPER", "ALL PRIVILEGES")
 
 
 class MariaDBSetup:
-    """``table``: the witness table, as it is quoted; ``schema``: its database in hex. ``execute``: a statement on a session; ``execute_pooled``: on one of recovery's.
-    ``warnings``: what is to be said besides, once."""
+    """The setup checks of one MariaDB participant. They add their warnings to ``warnings``.
+
+    Args:
+        name: The participant's name.
+        database: The database of the witness table.
+        schema: The same name as a hex literal.
+        table: The quoted name of the witness table.
+        ignored: The tables that are known to be non-transactional.
+        execute: Executes a statement on a given session.
+        execute_pooled: Executes a statement on one of recovery's sessions.
+    """
 
     def __init__(
         self,
@@ -45,29 +56,32 @@ class MariaDBSetup:
         self._execute = execute
         self._execute_pooled = execute_pooled
         self._user = ""
-        """Recovery's; "" until the server was looked at."""
+        """Recovery's user, or "" until the server has been checked."""
         self._may_kill = False
         self._checking = Semaphore(1)
-        """Many first transactions at the same time need one look at the server."""
+        """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakSet[Any] = weakref.WeakSet()
         self.warnings: list[str] = []
 
     def forked(self) -> None:
-        """See ``runtime.process.fork``."""
+        """Reset the state in a forked child. See ``runtime.process.fork``."""
         self._checking.forked()
 
     def check(self, session: Session, lock: str) -> Flow[None]:
-        """``lock``: the quoted name of a user lock that nobody else takes. Raises ConfigurationError."""
+        """Check a connection and its server. ``lock`` is the quoted name of an unused user lock.
+
+        Raises ConfigurationError.
+        """
         if session.connection in self._seen:
             return
         yield from self.check_server()
         yield from self._check_connection(session, lock)
         self._seen.add(session.connection)
 
-    # ---- the server, by recovery's connection
+    # ---- The server, through recovery's connection
 
     def check_server(self) -> Flow[None]:
-        """Raises ConfigurationError."""
+        """Check the server, once. Raises ConfigurationError."""
         if self._user:
             return
         yield from self._checking.acquire(f"{self._name}: check, by another transaction")
@@ -144,7 +158,8 @@ class MariaDBSetup:
             raise ConfigurationError(
                 f"{self._name}: the witness table {self._database}.quorate_txn is not there and cannot be made ({error})"
             ) from error
-        # refused or not by the rights alone: they do nothing, and look at no row, for the first one may be locked by a branch that nobody has ended yet
+        # These statements test only the privileges. They touch no row, because even the first may be locked by a
+        # prepared branch.
         for statement in (
             f"SELECT kind FROM {self._table} WHERE 1 = 0",
             f"INSERT INTO {self._table} SELECT 0, '', '', 0 FROM DUAL WHERE 1 = 0",
@@ -164,7 +179,7 @@ class MariaDBSetup:
             )
         return error
 
-    # ---- the connection
+    # ---- The connection
 
     def _check_connection(self, session: Session, lock: str) -> Flow[None]:
         result = yield from self._execute(

@@ -1,4 +1,4 @@
-"""Connections that are kept for the next use, and no more of them at once than a limit says."""
+"""A connection pool with a limit on the number of open connections."""
 
 from collections.abc import Callable
 from inspect import iscoroutinefunction
@@ -12,13 +12,20 @@ from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow, call
 
 RECOVERY_MAX = 4
-"""Connections for recovery, checks and questions. Each is in use for one statement."""
+"""The number of connections for recovery, checks and queries. Each is borrowed for one statement."""
 Value = TypeVar("Value")
 
 
 class Pool:
-    """``connect``: gives a Session, and may block or be a coroutine function; raises ParticipantError. ``most``: connections at once; a flow that needs one more waits
-    its turn. ``limit``: what users call that number. ``resets``: programs work on the connections, and may leave settings, locks and temporary tables."""
+    """A pool of sessions.
+
+    Args:
+        name: The participant's name.
+        connect: Returns a new session, or raises ParticipantError. It may block or be a coroutine function.
+        most: The maximum number of sessions in use. Further flows wait in order.
+        limit: The setting behind ``most``, for error messages.
+        resets: True if applications use the sessions, and may leave settings, locks and temporary tables behind.
+    """
 
     def __init__(
         self, name: str, connect: Callable[[], Any], most: int = RECOVERY_MAX, limit: str = "", resets: bool = False
@@ -33,7 +40,10 @@ class Pool:
         self._closed = False
 
     def take(self) -> Flow[tuple[Session, bool]]:
-        """A session, and whether it was kept: the server may have ended such a one since. ``give_back`` has to follow."""
+        """Borrow a session, which the caller must return with ``give_back``.
+
+        The second result is True if the session was idle in the pool, so that the server may have closed it.
+        """
         try:
             yield from self._open.acquire(f"{self.name}: wait for a connection")
         except StepTimeoutError as error:
@@ -50,7 +60,7 @@ class Pool:
             raise
 
     def use(self, work: Callable[[Session], Flow[Value]]) -> Flow[Value]:
-        """Carry out ``work`` on a session. It is done again on another one if a kept connection turns out to be broken."""
+        """Run ``work`` on a session. If an idle session turns out to be broken, retry on another one."""
         while True:
             session, kept = yield from self.take()
             try:
@@ -63,11 +73,11 @@ class Pool:
                 self.give_back(session)
 
     def _kept(self) -> Session | None:
-        """None if it is of no use any more."""
+        """Pop an idle session. Return None if there is none or it is unusable."""
         try:
             session = self._idle.pop()
         except IndexError:
-            # another thread was faster
+            # Another thread took the last one.
             return None
         if session.state() == sessions.IDLE:
             return session
@@ -82,7 +92,7 @@ class Pool:
         def connect() -> Any:
             made = self._connect()
             if given_up:
-                # it took longer than the flow could wait
+                # The flow has already timed out.
                 made.close()
             return made
 
@@ -110,7 +120,7 @@ class Pool:
         self._open.release()
 
     def forked(self) -> None:
-        """See ``runtime.process.fork``."""
+        """Leave the idle sessions to the parent. See ``runtime.process.fork``."""
         leave_to_parent(self._idle)
         self._idle = []
         self._open.forked()

@@ -1,16 +1,19 @@
-"""PostgreSQL as a participant: PREPARE TRANSACTION, with what its documentation does not tell one to look out for.
+"""PostgreSQL as a participant: PREPARE TRANSACTION, with workarounds for its undocumented pitfalls.
 
-- PREPARE TRANSACTION of a failed transaction succeeds and rolls back: only the command's tag tells a yes from a no, and so it does for COMMIT.
-- Every branch is prepared, unless the program declared it read only. That a transaction has no number says little: NOTIFY, foreign tables and advisory locks give it none.
-  What cannot wait for a decision, such as NOTIFY, PostgreSQL refuses to prepare.
-- ``pg_xact_status`` tells later what became of a transaction, if one knows its number: that is the branch's token. A crash gives numbers again whose transactions were not
-  on disk yet: the token of a branch that was not prepared says before which crash that was.
-- Every branch holds a shared advisory lock of its own, so that its session can be found in ``pg_locks`` and ended (fenced). The lock is the session's until the vote, for a
-  transaction that has taken one has a snapshot, and SET TRANSACTION ISOLATION LEVEL comes too late. At the vote it becomes the transaction's.
-- A setting tells what became of a transaction that was ended on its own connection: within it the value is the branch's name; SET lasts if the transaction
-  commits, and if it is rolled back the value from before is back.
+- PREPARE TRANSACTION of a failed transaction succeeds, but rolls back. Only the command tag distinguishes a yes from a
+  no. The same holds for COMMIT.
+- Every branch is prepared, unless it was declared read-only. A transaction without an xid may still have effects:
+  NOTIFY, foreign tables and advisory locks assign none. PostgreSQL refuses to prepare effects that cannot wait for a
+  decision, such as NOTIFY.
+- ``pg_xact_status`` returns a transaction's outcome by its xid, so the xid is the branch's token. After a crash, xids
+  that had not reached the disk are reused. So the token of an unprepared branch also names the server's incarnation.
+- Every branch holds its own shared advisory lock, so that its session can be found in ``pg_locks`` and terminated
+  (fenced). Until the vote it is a session lock, because taking it inside the transaction would take a snapshot, after
+  which SET TRANSACTION ISOLATION LEVEL fails. At the vote it becomes a transaction lock.
+- A setting reveals the outcome of a transaction that was ended on its own connection. Inside the transaction, its value
+  is the branch's name. A plain SET survives a commit, and a rollback restores the earlier value.
 
-PostgreSQL 15 documentation: PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts, pg_xact_status.
+Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
 
 import hashlib
@@ -49,38 +52,46 @@ _NO_SUCH_OBJECT = "42704"
 _NOT_ALLOWED = "42501"
 _NO_SUCH_STATEMENT = "26000"
 _PREPARED_OFF = _BUSY = "55000"
-"""Of PREPARE TRANSACTION, and of COMMIT and ROLLBACK PREPARED."""
+"""The same SQLSTATE means "disabled" for PREPARE TRANSACTION, and "busy" for COMMIT and ROLLBACK PREPARED."""
 _TOO_MANY = "53200"
 _NUMBER_IS_AHEAD = "22023"
 WHOLE_NUMBER = "x - (((x - transaction::text::bigint + 2147483648) & 4294967295) - 2147483648)"
-"""Of a transaction that is listed without the upper half of its number, by a number ``x`` of about that time: half a turn before it at most, or after it, for
-the list may be younger than the snapshot that tells ``x``."""
+"""Widens a listed 32-bit xid to 64 bits, using a recent 64-bit xid ``x``.
+
+The result is within half the 32-bit range before or after ``x``, because the list may be newer than the snapshot that
+``x`` comes from.
+"""
 _LOCK_PREFIX = b"quorate"
 _MARK = "quorate.branch"
-"""The setting: (the branch's name), "(name) committed" or "(name) rolled back"."""
+"""The setting whose value is "<name>", "<name> committed" or "<name> rolled back"."""
 _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
-"""A setting that does not exist: to ask for it is an error that nothing else gives."""
+"""A setting that does not exist. Reading it raises an error that nothing else raises."""
 _ENDS = {"0": "", "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
-"""By the number of rows that ``_undo`` is answered with: even asyncpg tells that of the last of several statements."""
+"""The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
 _BEGIN_QUERY = f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled back', false)"
-"""Of a branch. A trigger may have left locks on a connection of ours, too: a connection of the program's keeps those."""
+"""The first query of a branch on a pooled connection. It also releases locks that a trigger may have left.
+
+An application's own connection keeps such locks.
+"""
 _VOTE_QUERY = (
     f"select pg_advisory_xact_lock_shared({{key}}), case when current_setting('{_MARK}', true) = {{name}} and "
     f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else current_setting('{_NOT_OURS}') end, "
     "pg_current_xact_id()::text"
 )
-"""Makes the lock the transaction's own, and asks for its number before and after it surely has one. Fails if it is not the transaction that was begun, or if the lock
-was let go of, so that nothing else is committed."""
+"""Makes the lock a transaction lock, and selects the xid both before and after forcing its assignment.
+
+It fails if this is not the transaction that was begun, or if the lock was released, so that no other work is committed.
+"""
 _PREPARE_QUERIES = (
     f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
     f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
 )
-"""Once on each connection of ours: the server takes longer to plan the questions than to answer them."""
+"""Run once on each pooled connection, because planning these queries takes longer than executing them."""
 STATEMENT_MAX = 200
-"""Characters of a waiting session's statement that are shown."""
+"""The number of characters of a waiting session's statement that are shown."""
 _LOCK_TAG = (
     "locktype", "database", "relation", "page", "tuple", "virtualxid", "transactionid", "classid", "objid", "objsubid",
 )  # fmt: skip
@@ -93,7 +104,7 @@ def gid(branch: Branch) -> str:
 
 
 def lock_key(branch: Branch) -> int:
-    """Of the advisory lock: 64 bits, signed."""
+    """Return the key of the branch's advisory lock, a signed 64-bit integer."""
     return _key(gid(branch))
 
 
@@ -105,7 +116,7 @@ def _key(name: str) -> int:
 
 
 def _holds(branch: Branch) -> str:
-    """The condition for the lock's rows in ``pg_locks``."""
+    """Return the SQL condition for the rows of the branch's lock in ``pg_locks``."""
     key = lock_key(branch) & ((1 << 64) - 1)
     return (
         "locktype = 'advisory' and objsubid = 1 and database = (select oid from pg_database where datname = current_database()) "
@@ -127,13 +138,15 @@ class PostgresBranch(ActiveBranch):
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.vote_requested = False
-        """For its vote: the lock may be the session's still, or have been the transaction's."""
+        """True once the vote has been requested. The lock may then be a session lock, or already be released."""
         self.ended = False
-        """By itself: what was begun is over, and nobody told it to."""
+        """True if the transaction was ended on its own connection, bypassing the coordinator."""
         self.prepared = False
 
 
 class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
+    """The two-phase commit protocol for PostgreSQL."""
+
     kind = sessions.POSTGRES
     identifies = "select pg_postmaster_start_time()::text, current_database()::text"
     _setup: PostgresSetup
@@ -141,10 +154,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def __init__(self, name: str, pool: Pool, database: str) -> None:
         super().__init__(name, pool, database)
         self._reserved: dict[str, Slots] = {}
-        """By transaction: where its branch has a slot."""
+        """The slots in which a branch has a reservation, by transaction id."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
 
-    # ---- work
+    # ---- Begin and prepare
 
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
@@ -152,7 +165,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._check_idle(session)
         yield from self._setup.check(session)
         options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
-        # the connection's own setting is as good a declaration
+        # A connection's own read-only setting counts as a declaration too.
         begun = PostgresBranch(session, "read only" in options)
         session.attach(guard_message(self.name, branch.gtid.text))
         try:
@@ -162,16 +175,16 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         except BaseException as error:
             session.detach()
             if session.state() != sessions.IDLE:
-                # half begun: nobody should find it so
+                # Close a connection whose transaction is only half begun.
                 session.disconnect()
             if isinstance(error, SqlError) and error.code == _NO_SUCH_STATEMENT:
-                # the program or its driver has deallocated it: another connection will do
+                # The application or its driver has deallocated our statement. Another connection will work.
                 raise ConnectionBrokenError(str(error), error.code) from error
             raise
         self._begun[branch.gtid.text] = begun
 
     def _begin(self, branch: Branch, session: Session, options: str, seconds: float, read_only: bool) -> str:
-        """Nothing within the transaction may take a snapshot."""
+        """Return the SQL that begins the branch. Nothing inside the transaction may take a snapshot."""
         begin = f"begin{options}; set local lock_timeout = '{max(1, int(seconds * 1000))}'"
         if read_only:
             return begin
@@ -188,7 +201,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         )
 
     def _prepare_queries(self, session: Any) -> Flow[None]:
-        """Prepare our questions on it, unless a pooler gives it another one's server session each time."""
+        """Prepare our queries on the session, unless a pooler gives it a different backend each time."""
         if self._setup.is_direct(session):
             yield from self._execute(session, _PREPARE_QUERIES, "prepare statements")
             session.remembers = True
@@ -197,11 +210,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     @property
     def slots(self) -> Slots | None:
-        """For prepared branches. PostgreSQL rolls back what finds none free, so that a coordinator has to wait for one before."""
+        """The server's slots for prepared transactions. PostgreSQL rolls back a prepare that finds none free."""
         return self._setup.slots
 
     def reserved(self, branch: Branch, slots: Slots) -> None:
-        """The branch has one, until it is ended."""
+        """Record that the branch holds a slot until it ends."""
         self._reserved[branch.gtid.text] = slots
 
     def _free_slot(self, branch: Branch) -> None:
@@ -213,7 +226,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
         if begun.read_only:
-            # it keeps its locks, and is rolled back when the others are at their end
+            # It keeps its locks, and is rolled back after the other branches have ended.
             return Vote.READ_ONLY
         begun.vote_requested = True
         prepare = f"prepare transaction '{gid(branch)}'"
@@ -227,14 +240,17 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         ((_, wrote, number),) = vote.rows
         self._expect("PREPARE TRANSACTION", result)
         begun.prepared = True
-        # what is done on the connection from now on does not concern the branch
+        # From now on, statements on this connection no longer affect the branch.
         begun.session.detach()
         branch.token = str(number)
         return Vote.GUARDS if wrote is None else Vote.YES
 
     def _run_prepare_by_name(self, begun: PostgresBranch, branch: Branch, prepare: str) -> Flow[StatementResult]:
-        """With the prepared question. It may be gone: psycopg deallocates all statements when the program rolls back to a savepoint. Our own
-        savepoint keeps the transaction alive then."""
+        """Vote with the prepared query, and fall back to the plain one if it is gone.
+
+        psycopg deallocates all statements when the application rolls back to a savepoint. Our own savepoint keeps the
+        transaction alive in that case.
+        """
         query = f"savepoint quorate; execute quorate_last({lock_key(branch)}, '{gid(branch)}')"
         try:
             return (yield from self._run_prepare(begun, f"{query}; {prepare}"))
@@ -257,7 +273,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             raise VotedNoError(reason, error.code) from error
 
     def _slots(self) -> Flow[str]:
-        """Who has the slots for prepared transactions."""
+        """Return a description of how the server's slots for prepared transactions are used."""
         try:
             result = yield from self._execute_pooled(
                 "select count(*), count(*) filter (where gid like 'q.%'), current_setting('max_prepared_transactions') from pg_prepared_xacts",
@@ -277,7 +293,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             return
         begun.vote_requested = True
         try:
-            # the number tells the outcome if the answer to the commit is lost
+            # The xid reveals the outcome if the response to the commit is lost.
             ((_, wrote, number),) = (
                 yield from self._execute(session, _format_query(_VOTE_QUERY, branch), "number")
             ).rows
@@ -305,19 +321,19 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             raise VotedNoError(LOST)
 
     def _expect(self, tag: str, result: StatementResult) -> None:
-        """The server says by the command's tag alone that it did something else."""
+        """Raise VotedNoError unless the command tag matches. The tag is the only sign that the server rolled back."""
         if result.tag != tag:
             raise VotedNoError(
-                f"PostgreSQL answered {result.tag!r} where {tag!r} was expected: the transaction is rolled back"
+                f"PostgreSQL returned {result.tag!r} where {tag!r} was expected: the transaction is rolled back"
             )
 
-    # ---- the end
+    # ---- Commit and rollback
 
     def commit(self, branch: Branch) -> Flow[None]:
         return self._finish(branch, f"commit prepared '{gid(branch)}'")
 
     def rollback(self, branch: Branch) -> Flow[None]:
-        """Raises EndedByItself, too."""
+        """Roll back the branch. Raises BranchEndedError if it may have been committed on its own connection."""
         begun = self._begun.get(branch.gtid.text)
         if begun is not None and not begun.prepared and begun.session.state() != sessions.BROKEN:
             if not begun.vote_requested and begun.session.state() == sessions.IDLE:
@@ -328,7 +344,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 if not begun.ended:
                     raise
             except (ConnectionBrokenError, SqlError):
-                # a session that ends takes its open transaction along, unless it was prepared
+                # Closing the session rolls back its transaction, unless that was prepared.
                 self._drop(branch)
                 if begun.read_only:
                     return
@@ -338,19 +354,19 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                     raise BranchEndedError(how)
                 return
         if begun is not None and begun.ended and not begun.read_only:
-            # only its session could tell how
+            # Only the lost session could have shown how it ended.
             self._drop(branch)
             raise BranchEndedError(_ENDS["2"])
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
     def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str]:
-        """Roll back what is not prepared. How it was ended before, "" if it was not, or by a rollback."""
+        """Roll back an unprepared branch. Return how it had already ended, or "" if it had not or was rolled back."""
         undo = "" if begun.session.state() == sessions.IDLE else "rollback; "
         if begun.read_only:
             if undo:
                 yield from self._execute(begun.session, "rollback", "rollback")
             return ""
-        # to let go of a lock that is not there is a line in the server's log
+        # Releasing a lock that is not held writes a warning to the server's log.
         held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()" if begun.vote_requested else ""
         result = yield from self._execute(
             begun.session,
@@ -362,7 +378,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         return _ENDS[result.tag.rpartition(" ")[2]]
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
-        """By the branch's own session while there is one, else by any."""
+        """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""
         own = self.session_of(branch)
         if own is not None:
             if own.state() == sessions.IDLE:
@@ -388,7 +404,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             except SqlError as error:
                 if error.code == _NO_SUCH_OBJECT:
                     raise UnknownBranchError(str(error), error.code) from error
-                # it is listed a moment before the session that prepares it has let go of it
+                # A branch is listed a moment before the preparing session has released it.
                 if error.code != _BUSY:
                     raise
                 time = yield from now()
@@ -401,7 +417,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 return
 
     def recover(self) -> Flow[Sequence[Prepared]]:
-        """Of this database: others of the server cannot be ended from here."""
+        """List the prepared transactions of this database. Those of other databases cannot be ended from here."""
         result = yield from self._execute_pooled(
             f"select gid, ({WHOLE_NUMBER})::text, extract(epoch from now() - prepared)::float8, "
             "owner::text from pg_prepared_xacts, (select pg_snapshot_xmax(pg_current_snapshot())::text::bigint x) s "
@@ -417,18 +433,18 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         return found
 
     def fence(self, branch: Branch) -> Flow[None]:
-        """End the session that works for the branch, if there is one."""
+        """Terminate the session that works for the branch, if there is one."""
         holders = f"from pg_locks where pid is not null and {_holds(branch)}"
         until = (yield from now()) + FENCE_SECONDS
         result = yield from self._execute_pooled(f"select pid, pg_terminate_backend(pid) {holders}", "fence")
         while result.rows:
             if (yield from now()) > until:
-                raise ParticipantError(f"the session {result.rows[0][0]} was told to end, and does not")
+                raise ParticipantError(f"the session {result.rows[0][0]} was terminated, but has not ended")
             yield from sleep(_POLL_SECONDS)
             result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
-        """By the transaction's number. Without it only "prepared" can be told."""
+        """Return the outcome by the branch's xid. Without an xid, only PREPARED can be determined."""
         number, _, alone = branch.token.partition(" ")
         wrote, _, incarnation = alone.partition(" ")
         status = f"pg_xact_status('{int(number)}'::xid8)" if number else "null"
@@ -440,19 +456,22 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         except SqlError as error:
             if error.code != _NUMBER_IS_AHEAD:
                 raise
-            # what an empty one did elsewhere, in foreign tables, a crash does not take along
+            # A branch without local writes may have changed foreign tables, which a crash does not undo.
             return (yield from self._lost(incarnation)) if wrote == _WROTE else Outcome.UNKNOWN
         ((prepared, found, current_incarnation),) = result.rows
         if prepared in (True, "t"):
             return Outcome.PREPARED
         if found == "committed" and alone and self._crashed(incarnation, current_incarnation):
-            # perhaps it was another transaction, that got the number after the crash
+            # Another transaction may have been assigned the same xid after the crash.
             return Outcome.UNKNOWN
         return {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}.get(found, Outcome.UNKNOWN)
 
     def _lost(self, incarnation: str) -> Flow[Outcome]:
-        """Of a branch whose number the server has not given yet. If it was not prepared, a crash has taken all of it; otherwise the server was restored from an older
-        backup, or is a standby that is not so far yet."""
+        """Return the outcome of a branch whose xid the server has not assigned yet.
+
+        If the branch was not prepared, a crash has undone all of it. Otherwise the server was restored from an older
+        backup, or is a lagging standby.
+        """
         if not incarnation:
             return Outcome.UNKNOWN
         ((current_incarnation, standby),) = (
@@ -465,14 +484,18 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         )
 
     def _crashed(self, before: str, now: str) -> bool:
-        """Whether the server may have, in between. ``before`` is "" if its life was not known."""
+        """Return True if the server may have crashed between two incarnations. ``before`` is "" if it was unknown."""
         return before != now
 
-    # ---- for operators
+    # ---- For operators
 
     def blocking(self, branch: Branch) -> Flow[Blocking]:
-        """A prepared transaction has no process, and is process 0 among those that block. Its locks lie under the virtual number of the session that made it
-        (or -1 after a restart): the same as its lock on its own number does."""
+        """Return the branch's locks and their waiters.
+
+        A prepared transaction has no process, and appears as process 0 among the blockers. Its locks are listed under
+        the virtual transaction id of the session that prepared it (or -1 after a restart), as is its lock on its own
+        xid.
+        """
         mine = (
             "h.pid is null and h.virtualtransaction = (select n.virtualtransaction from pg_locks n join pg_prepared_xacts x "
             f"on n.transactionid = x.transaction where n.locktype = 'transactionid' and n.pid is null and n.granted and x.gid = '{gid(branch)}')"
@@ -506,7 +529,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         )
 
     def measure(self) -> Flow[Mapping[str, float]]:
-        """Of the server, other databases' too. The oldest prepared transaction keeps vacuum from removing what died after it."""
+        """Return gauges of the whole server.
+
+        The oldest prepared transaction keeps vacuum from removing newer dead rows.
+        """
         result = yield from self._execute_pooled(
             "select count(*), current_setting('max_prepared_transactions')::int, coalesce(max(age(transaction)), 0) from pg_prepared_xacts",
             "measure",
@@ -518,7 +544,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             "oldest_prepared_age_transactions": float(age),
         }
 
-    # ---- sessions
+    # ---- Sessions
 
     def _release(self, branch: Branch) -> None:
         self._free_slot(branch)
@@ -533,7 +559,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._reserved = {}
 
     def let_go(self, branch: Branch) -> None:
-        """Whatever became of the branch, its session is not ours any more; one that is not idle is broken."""
+        """Release the branch's session, whatever the outcome. A session that is not idle is closed."""
         self._free_slot(branch)
         session = self.session_of(branch)
         if session is None:

@@ -1,10 +1,13 @@
-"""Whether a connection to PostgreSQL, and the server behind it, can take part: looked at once for each connection, before any work is done on it.
+"""Checks that a connection to PostgreSQL and its server can take part.
 
-What recovery needs is looked at here, too, for it is not needed before the first crash: that it may end what the connection's user prepares (PostgreSQL lets only that
-user do so, and superusers: PREPARE TRANSACTION, COMMIT PREPARED), and that it looks at the same database of the same server.
+Each connection is checked once, before any work.
 
-PgBouncer's transaction pooling does no harm: everything up to PREPARE TRANSACTION is one transaction, and so is what comes after it. Its statement pooling does not
-work, and says so itself.
+The needs of recovery are checked here too, because otherwise a problem would appear only after the first crash.
+Recovery must connect to the same database of the same server. It must also be allowed to end what the connection's user
+prepares, which PostgreSQL allows only to that user and to superusers (see PREPARE TRANSACTION and COMMIT PREPARED).
+
+PgBouncer's transaction pooling works: everything up to PREPARE TRANSACTION is one transaction, and so is each statement
+after it. Its statement pooling does not work, and reports that itself.
 """
 
 import weakref
@@ -17,8 +20,11 @@ from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
 
 INCARNATION = "pg_stat_get_bgwriter_stat_reset_time()::text"
-"""Another one after every crash, for statistics are lost with whatever else was not on disk. An orderly restart loses neither, and the death of a backend, after which
-PostgreSQL recovers as from a crash, leaves ``pg_postmaster_start_time`` as it was."""
+"""A SQL expression whose value changes with every crash, because a crash resets the statistics.
+
+A clean restart keeps it. ``pg_postmaster_start_time`` would not do: it stays the same when a backend dies and
+PostgreSQL runs crash recovery.
+"""
 _SERVER_INFO = (
     "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), current_setting('server_version_num')::int, "
     "current_database()::text, current_user::text, (select rolsuper from pg_roles where rolname = current_user), "
@@ -28,7 +34,7 @@ _YES = (True, "t")
 
 
 class Slots(Semaphore):
-    """A server's, for prepared transactions of this process. ``server``: as ``ServerInfo.server``."""
+    """Limits this process's prepared transactions on one server. ``server`` is ``ServerInfo.server``."""
 
     def __init__(self, server: str, most: int) -> None:
         super().__init__(most)
@@ -36,7 +42,7 @@ class Slots(Semaphore):
 
 
 _slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary()
-"""By server: all its databases share them."""
+"""The slots by server, because all databases of a server share them."""
 
 
 def _slots_of(server: str, most: int) -> Slots:
@@ -45,21 +51,26 @@ def _slots_of(server: str, most: int) -> Slots:
 
 
 class ServerInfo:
+    """The properties of a server and of one connection to it."""
+
     __slots__ = ("backend", "database", "incarnation", "server", "superuser", "user")
 
     def __init__(self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int) -> None:
         self.server = server
-        """When it was started, to the microsecond."""
+        """The server's start time, to the microsecond, which identifies it."""
         self.incarnation = incarnation
         self.database = database
         self.user = user
         self.superuser = superuser
         self.backend = backend
-        """The process that answered."""
+        """The process id of the backend that responded."""
 
 
 class PostgresSetup:
-    """``execute``: a statement on a session; ``execute_pooled``: on one of recovery's."""
+    """The setup checks of one PostgreSQL participant.
+
+    ``execute`` runs a statement on a given session, and ``execute_pooled`` on one of recovery's sessions.
+    """
 
     def __init__(
         self,
@@ -72,34 +83,34 @@ class PostgresSetup:
         self._execute_pooled = execute_pooled
         self._recovery: ServerInfo | None = None
         self._checking = Semaphore(1)
-        """Many first transactions at the same time need one look at the server."""
+        """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakKeyDictionary[Any, ServerInfo] = weakref.WeakKeyDictionary()
         self.slots: Slots | None = None
-        """None until the server is known."""
+        """The server's slots, or None until the server has been checked."""
 
     def forked(self) -> None:
-        """See ``runtime.process.fork``."""
+        """Reset the state in a forked child. See ``runtime.process.fork``."""
         self._checking.forked()
         if self.slots is not None:
             self.slots.forked()
 
     def incarnation(self, session: Session) -> str:
-        """Of the server, as it was when the session's connection was checked: no connection outlives a crash."""
+        """Return the server's incarnation when this connection was checked. No connection survives a crash."""
         seen = self._seen.get(session.connection)
         return "" if seen is None else seen.incarnation
 
     def is_direct(self, session: Any) -> bool:
-        """Whether the server's process was the one that the connection was told of when it was opened. A pooler such as PgBouncer tells a number of its own."""
+        """Return True if the connection has no pooler. A pooler such as PgBouncer reports a process id of its own."""
         seen = self._seen.get(session.connection)
         return seen is not None and seen.backend == session.backend
 
     def forget(self) -> None:
-        """The server is not what it was."""
+        """Discard the results of all checks, because the server has changed."""
         self._recovery = None
         self._seen.clear()
 
     def check(self, session: Session) -> Flow[None]:
-        """Raises ConfigurationError."""
+        """Check a connection and its server. Raises ConfigurationError."""
         if session.connection in self._seen:
             return
         found = self._server_info((yield from self._execute(session, _SERVER_INFO, "check")))
@@ -111,7 +122,7 @@ class PostgresSetup:
         if found.database != recovery.database:
             raise ConfigurationError(
                 f"{self._name}: the connection is to the database {found.database}, and recovery's to {recovery.database}, "
-                "from where PostgreSQL lets nobody end what is prepared in another"
+                "but PostgreSQL can end a prepared transaction only from its own database"
             )
         if found.user != recovery.user and not recovery.superuser:
             raise ConfigurationError(
@@ -121,7 +132,10 @@ class PostgresSetup:
         self._seen[session.connection] = found
 
     def check_server(self, server: str = "") -> Flow[ServerInfo]:
-        """By recovery's connection. ``server``: as ``ServerInfo.server``, looked at again if it is another one than before. Raises ConfigurationError."""
+        """Check the server through recovery's connection. Raises ConfigurationError.
+
+        The result is cached, unless ``server`` (a ``ServerInfo.server``) differs from it.
+        """
         known = self._recovery
         if known is not None and server in ("", known.server):
             return known
@@ -137,7 +151,7 @@ class PostgresSetup:
         ((slots, standby, version, database, user, superuser, server, incarnation, backend),) = result.rows
         if int(version) < 130000:
             raise ConfigurationError(
-                f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, which tells no outcomes in the way that is needed"
+                f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, the first version with pg_xact_status"
             )
         if standby in _YES:
             raise ConfigurationError(f"{self._name}: the server is a standby, which cannot prepare transactions")

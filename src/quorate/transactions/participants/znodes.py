@@ -1,8 +1,8 @@
-"""Znodes in a transaction: those of the ensemble that the decisions lie in, Apache's or ours.
+"""Znodes in a transaction, on the ensemble (Apache's or Quorate's) that holds the decision log.
 
-An ensemble knows no prepare, and its protocol is what it is. So the tree takes part by carrying the decision: what was read is checked, what is written is
-written, and the decision is recorded in one multi. See docs/decisions/0012-znode-writes-commit-with-the-decision.md, also for what is not offered and why: lists of
-children, sequential and ephemeral znodes.
+ZooKeeper has no prepare phase. So its operations are attached to the decision: one multi validates the reads, applies
+the writes and records the decision. See docs/decisions/0012-znode-writes-commit-with-the-decision.md, which also
+explains why lists of children and sequential and ephemeral znodes are not supported.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ from quorate.zookeeper.protocol.constants import Code
 
 
 def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:
-    """Value and stat of the znode, None if there is none; in that case what has to be so for it not to be there is noted."""
+    """Return the znode's value and stat. If it does not exist, add its absence to the read set and return None."""
     check_path(path)
     names = path.split("/")
     above = ["/".join(names[:end]) or "/" for end in range(1, len(names))]
@@ -42,11 +42,11 @@ def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:
         )
         missing = next((index for index, stat in enumerate(stats) if stat is None), None)
         if missing is None:
-            # it has been created since
+            # The znode has been created in the meantime.
             continue
         parent = stats[missing - 1] if missing else None
         if parent is not None and parent.ephemeral_owner:
-            # it has no children as long as it is there
+            # An ephemeral znode has no children for as long as it exists.
             write_set.saw(above[missing - 1], parent.version)
         else:
             write_set.saw_none([*above, path][missing])
@@ -54,6 +54,7 @@ def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:
 
 
 def read(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[bytes | None]:
+    """Return the znode's value or None, and add the read to the read set."""
     found = yield from _get(ensemble, write_set, path)
     if found is None:
         return None
@@ -74,54 +75,78 @@ def _exists(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[boo
 
 
 class _Writes:
-    """What both kinds have: nothing is done before the commit, and then in this order."""
+    """The write methods of both variants. Writes are buffered, and applied in order at the commit."""
 
     def __init__(self, ensemble: Ensemble) -> None:
         self.write_set = ZnodeWriteSet()
         self._ensemble = ensemble
 
     def create(self, path: str, value: bytes = b"", *, acl: Sequence[Any] | None = None) -> None:
-        """``acl``: kazoo's ACLs; by default the client's ``default_acl``, or open to all. If it exists then, or its parent does not, the transaction aborts."""
+        """Create a znode at the commit. The transaction aborts if the znode then exists, or its parent does not.
+
+        Args:
+            path: The absolute path.
+            value: The znode's data.
+            acl: A list of kazoo ACLs. The default is the client's ``default_acl``, or open to all.
+
+        Raises:
+            UsageError: The path is invalid, or the value is not bytes.
+        """
         self.write_set.create(path, value, acl)
 
     def set(self, path: str, value: bytes, *, version: int | None = None) -> None:
-        """``version``: only if it has that one."""
+        """Set a znode's data at the commit. With ``version``, the transaction aborts unless the znode has it.
+
+        Raises:
+            UsageError: An argument is invalid, or ``version`` is given for a znode that this transaction has written.
+        """
         self.write_set.set(path, value, version)
 
     def delete(self, path: str, *, version: int | None = None) -> None:
+        """Delete a znode at the commit. ``version`` and the errors are those of ``set``."""
         self.write_set.delete(path, version)
 
     def check(self, path: str, version: int) -> None:
-        """Abort unless the znode has that version then; -1: unless it exists."""
+        """Abort the transaction unless the znode has this version at the commit. With -1, it only has to exist."""
         self.write_set.check(path, version)
 
 
 class Znodes(_Writes):
-    """Reads are synced, and hold until the commit: if what was read has been set, deleted or created since, the transaction is aborted. Writes are done with
-    the commit; reads do not see them before."""
+    """The znodes of a blocking transaction (``tx.znodes``).
+
+    Reads are synced, and validated at the commit: the transaction aborts if a znode that it read has been set, deleted
+    or created since. Writes are applied at the commit, and the transaction's own reads do not see them.
+    """
 
     def __init__(self, ensemble: Ensemble, executor: blocking.BlockingExecutor) -> None:
         super().__init__(ensemble)
         self._executor = executor
 
     def get(self, path: str) -> bytes | None:
-        """None if there is no such znode. Raises UsageError, EnsembleError."""
+        """Return a znode's data, or None if it does not exist.
+
+        Raises:
+            UsageError: The path is invalid.
+            EnsembleError: The ensemble did not respond, or denied the read.
+        """
         return self._executor.run(read(self._ensemble, self.write_set, path))
 
     def exists(self, path: str) -> bool:
-        """Only that has to hold until the commit, whatever is written to it."""
+        """Return True if the znode exists. Only its existence is validated at the commit, not its data."""
         return self._executor.run(_exists(self._ensemble, self.write_set, path))
 
 
 class AsyncZnodes(_Writes):
-    """See ``Znodes``."""
+    """The znodes of an asyncio transaction (``tx.znodes``). See ``Znodes``."""
 
     def __init__(self, ensemble: Ensemble, executor: aio.AsyncExecutor) -> None:
         super().__init__(ensemble)
         self._executor = executor
 
     async def get(self, path: str) -> bytes | None:
+        """Return a znode's data, or None if it does not exist. See ``Znodes.get``."""
         return await self._executor.run(read(self._ensemble, self.write_set, path))
 
     async def exists(self, path: str) -> bool:
+        """Return True if the znode exists. See ``Znodes.exists``."""
         return await self._executor.run(_exists(self._ensemble, self.write_set, path))

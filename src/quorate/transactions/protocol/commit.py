@@ -1,16 +1,21 @@
-"""The end of one transaction: two-phase commit with the decision in a replicated log.
+"""Two-phase commit of one transaction, with the decision in a replicated log.
 
-Gray and Lamport, "Consensus on Transaction Commit" (2006): with the decision agreed on by consensus, any process can learn it and finish the
-transaction, so that nobody's death blocks the others. Databases cannot talk to acceptors themselves, so all votes go into one entry. Presumed abort
-(Mohan, Lindsay and Obermarck, 1986): there is no record before the decision, and none of an abort by the one in charge, for only it ever writes
-a COMMIT. Branches that say that they only read drop out at their vote; a single branch commits in one phase.
+Following Gray and Lamport, "Consensus on Transaction Commit" (2006), the decision is agreed by consensus. Any process
+can read it and finish the transaction, so a coordinator's failure blocks nothing. Databases cannot talk to acceptors
+themselves, so all votes go into one log entry.
 
-Rules that recovery relies on:
+The protocol uses presumed abort (Mohan, Lindsay and Obermarck, 1986): there is no record before the decision, and the
+transaction's own coordinator need not record an abort, because only it ever writes a COMMIT. Read-only branches drop
+out at their vote, and a single branch commits in one phase.
+
+Recovery relies on these rules:
+
 - COMMIT is durable in the log before the first branch is told to commit.
-- Whoever does not know whether its COMMIT was written tells no branch anything.
-- The deadline is looked at before the decision, never after.
+- A coordinator that does not know whether its COMMIT was written sends nothing to any branch.
+- The deadline is checked before the decision, never after it.
 
-Every wait for a participant has a limit: until the decision the transaction's deadline, after it the seconds below.
+Every wait for a participant is limited: by the transaction's deadline before the decision, and by the constants below
+after it.
 """
 
 from collections.abc import Sequence
@@ -35,20 +40,29 @@ from quorate.transactions.protocol.participant import Branch, Outcome, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 
 ROLLBACK_SECONDS = 5.0
-"""For telling participants of an abort; who does not hear it is told by recovery."""
+"""The time limit for rolling back branches. Recovery handles those that are not reached."""
 DECISION_SECONDS = 5.0
-"""Past the deadline, for learning whether a decision was written."""
+"""The time after the deadline for finding out whether a decision was written."""
 APPLY_SECONDS = 5.0
-"""Past the deadline, for telling participants of a commit."""
+"""The time after the deadline for committing the branches."""
 OUTCOME_RETENTION_SECONDS = 60.0
-"""Past the deadline, for as long as participants remember the outcome of a transaction that has no record (``MariaDBParticipant.tidy``)."""
+"""The time after the deadline for which participants keep the outcome of a transaction without a record.
+
+See ``MariaDBParticipant.tidy``.
+"""
 _RETRY_SECONDS = 0.02
 _RETRY_SECONDS_MAX = 0.5
 
 
 class EnlistedBranch:
-    """A branch, and who has it. ``given``: what its ``begin`` gave. ``guards``: it wrote nothing, and its locks may guard what the others wrote.
-    ``reads``: it was declared read only, and is rolled back when the others are at their end. ``ended_before``: it was gone when it was told the decision."""
+    """A branch and its participant.
+
+    Attributes:
+        given: The object that ``enlist`` returns for it.
+        guards: True if it wrote nothing, but its locks may guard what the other branches wrote.
+        reads: True if it was declared read-only. It is rolled back after the other branches have ended.
+        ended_before: True if it had already ended when the decision reached it.
+    """
 
     __slots__ = ("branch", "ended_before", "given", "guards", "participant", "reads")
 
@@ -66,7 +80,13 @@ class EnlistedBranch:
 
 
 class CommitResult:
-    """How a transaction ended. ``decided``: its record in the log, None if it needed none; ``applied``: all have followed."""
+    """The result of a commit.
+
+    Attributes:
+        decided: The decision record, or None if the transaction needed none.
+        parts: The branches that the decision applies to.
+        applied: True if all of them have committed.
+    """
 
     __slots__ = ("applied", "decided", "parts")
 
@@ -84,7 +104,22 @@ def commit(
     attached_writes: Any = None,
     early: bool = False,
 ) -> Flow[CommitResult]:
-    """Commit. ``early``: return at the decision, the caller applies it. Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
+    """Commit a transaction.
+
+    Args:
+        gtid: The transaction's id.
+        parts: Its branches.
+        log: The decision log.
+        by: The coordinator's name, for the record.
+        attached_writes: Writes to the log's own store that commit with the decision, or None.
+        early: If true, return at the decision. The caller must then ``apply`` it.
+
+    Raises:
+        AbortedError: The transaction is rolled back.
+        InDoubtError: The outcome is unknown.
+        NotYetAppliedError: The transaction is committed, but not at every participant yet.
+        HeuristicOutcomeError: A branch was ended against the decision.
+    """
     if not parts and attached_writes is None:
         return CommitResult(None, [], True)
     if attached_writes is None and len(parts) == 1 and (yield from _can_decide(gtid, parts[0])):
@@ -102,7 +137,7 @@ def commit_prepared(
     attached_writes: Any = None,
     early: bool = False,
 ) -> Flow[CommitResult]:
-    """The second half of ``commit``, with what ``prepare`` gave. Raises as ``commit`` does."""
+    """Run the second phase on the branches that ``prepare`` returned. The errors are those of ``commit``."""
     if not voted_yes and attached_writes is None:
         return CommitResult(None, [], True)
     time = yield from now()
@@ -126,7 +161,7 @@ def commit_prepared(
 
 
 def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
-    """Whether the only branch decides by itself."""
+    """Return True if the only branch can commit in one phase."""
     request = call_method(f"{part.name}: can decide", part.participant, "can_decide", part.branch)
     try:
         return bool((yield from with_timeout(gtid.deadline - (yield from now()), request)))
@@ -135,7 +170,7 @@ def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
 
 
 def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> Flow[None]:
-    """The participant decides by itself. Raises HeuristicOutcome if somebody else has decided for it."""
+    """Commit the only branch in one phase. Raises HeuristicOutcomeError if it was ended outside the coordinator."""
     left = gtid.deadline - (yield from now())
     if left <= 0:
         message = "the time was up before it was committed"
@@ -149,7 +184,7 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         yield from abort_transaction(gtid, [part], log, by, f"{part.name}: {error}", [part])
         raise AbortedError(gtid.text, f"{part.name}: {error}") from error
     except Exception as error:
-        # the error may have come after the commit; what can be rolled back was not committed
+        # The error may have come after the commit. If a rollback succeeds, the branch was not committed.
         message = f"{part.name}: {str(error) or type(error).__name__}"
         outcome = Outcome.UNKNOWN
         until = max(gtid.deadline, (yield from now())) + DECISION_SECONDS
@@ -159,17 +194,17 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         if outcome is Outcome.UNKNOWN:
             outcome = yield from _outcome_of(part, until)
             if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION_SECONDS:
-                # who slept so long may be told so because nobody remembers
+                # After such a long pause, the participant may report an abort only because it has deleted the outcome.
                 outcome = Outcome.UNKNOWN
         if outcome is Outcome.COMMITTED:
             return
         if outcome is Outcome.ABORTED:
             raise AbortedError(gtid.text, message) from error
-        raise InDoubtError(gtid.text, f"{message}, and it cannot be asked what came of it") from error
+        raise InDoubtError(gtid.text, f"{message}, and its outcome cannot be determined") from error
 
 
 def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
-    """Asked until it can be told."""
+    """Query the branch's outcome until it is known, or until the time ``until``."""
     pause = _RETRY_SECONDS
     while True:
         try:
@@ -186,7 +221,10 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
 
 
 def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[list[EnlistedBranch]]:
-    """Those that voted yes; raises Aborted, after everything was rolled back, if one did not agree."""
+    """Run the first phase, and return the branches that voted yes.
+
+    If any branch does not agree, roll back all of them and raise AbortedError.
+    """
     left = gtid.deadline - (yield from now())
     if left <= 0:
         message = "the time was up before it was prepared"
@@ -210,11 +248,12 @@ def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: s
         elif vote.value is not Vote.YES:
             against.append((part, VotedNoError("voted no")))
     if against:
-        # who did not answer may have prepared
+        # A branch that did not respond may have prepared.
         message = "; ".join(f"{part.name}: {describe([error])}" for part, error in against)
         no = [part for part, error in against if isinstance(error, VotedNoError)]
         for part, _ in against:
-            # what it learnt may not have reached the disk: PostgreSQL gives such a number again after a crash, and it would tell another transaction's outcome
+            # Its token may not have reached the disk. PostgreSQL reuses such an xid after a crash, and the token would
+            # then give another transaction's outcome.
             part.branch.token = ""
         yield from abort_transaction(gtid, staying, log, by, message, no)
         raise AbortedError(gtid.text, message) from against[0][1]
@@ -222,8 +261,10 @@ def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: s
 
 
 def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
-    """Wait for room for prepared branches, where a server has little: for all branches of a server at once, and for one server after the other in the
-    same order, so that no two transactions wait for one another. Raises Aborted."""
+    """Reserve slots on the servers that limit their prepared branches. Raises AbortedError.
+
+    All slots of a server are acquired at once, and the servers in a fixed order, so that transactions cannot deadlock.
+    """
     servers: dict[Any, list[EnlistedBranch]] = {}
     for part in parts:
         slots = None if part.reads else part.participant.slots
@@ -245,7 +286,12 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
 
 
 def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until: float) -> Flow[DecisionRecord]:
-    """The record that stands, asked for until it is known. Raises InDoubt; VotedNo if ``attached_writes`` cannot be."""
+    """Write a decision, retrying until the time ``until``, and return the record that is stored.
+
+    Raises:
+        InDoubtError: It is unknown whether the decision was written.
+        VotedNoError: The conditions of ``attached_writes`` do not hold.
+    """
     pause = _RETRY_SECONDS
     maybe_sent = False
     while True:
@@ -254,7 +300,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
         except VotedNoError as error:
             if not maybe_sent:
                 raise
-            # what was asked before may still come to pass, unless it is decided otherwise
+            # The earlier attempt may still be applied, unless an abort is written first.
             record, attached_writes = (
                 DecisionRecord(record.gtid, Decision.ABORT, [], record.at, record.by, str(error)),
                 None,
@@ -263,11 +309,11 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
             maybe_sent = True
             if (yield from now()) + pause > until:
                 raise InDoubtError(
-                    record.gtid.text, f"the decision log does not answer ({str(error) or type(error).__name__})"
+                    record.gtid.text, f"the decision log does not respond ({str(error) or type(error).__name__})"
                 ) from error
         else:
             if maybe_sent and stored.reason == TOO_LATE:
-                # what was asked before may have been written, carried out by recovery, and forgotten
+                # The earlier attempt may have been written, applied by recovery, and deleted.
                 raise InDoubtError(record.gtid.text, "it was decided, and the decision is forgotten already")
             return stored
         yield from sleep(pause)
@@ -275,7 +321,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
 
 
 def abort(parts: Sequence[EnlistedBranch]) -> Flow[list[Done[Any] | Failed]]:
-    """Roll back what can be reached; recovery does the rest. What became of each."""
+    """Roll back the reachable branches, and return each result. Recovery handles the rest."""
     return (yield from gather([finish_once(Decision.ABORT, part) for part in parts], ROLLBACK_SECONDS))
 
 
@@ -287,8 +333,12 @@ def abort_transaction(
     reason: str,
     no: Sequence[EnlistedBranch] = (),
 ) -> Flow[None]:
-    """Abort what may be prepared, but for those that voted ``no``. Presumed abort needs no record of it, but two things do: a branch that cannot be reached, which
-    recovery then need not leave alone until its time is up, and one that somebody has committed. Raises HeuristicOutcome."""
+    """Roll back the branches. Those in ``no`` are known not to be prepared.
+
+    Presumed abort needs no record, but one is written in two cases: for an unreachable branch, so that recovery need
+    not wait for the deadline, and for a branch that was committed outside the coordinator. The latter raises
+    HeuristicOutcomeError.
+    """
     found = yield from abort(parts)
     others: dict[str, str] = {}
     left: list[Branch] = []
@@ -310,7 +360,7 @@ def abort_transaction(
 
 
 def _record_abort(record: DecisionRecord, log: DecisionLog) -> Flow[None]:
-    """Write an ABORT, and what is against it, whoever's ABORT stands by now."""
+    """Write an ABORT with its heuristic outcomes. If another ABORT is already stored, add them to that one."""
     stored: DecisionRecord = yield from call_method("log: note the abort", log, "decide", record)
     if stored is not record and stored.decision is Decision.ABORT and record.heuristic:
         yield from call_method(
@@ -319,10 +369,13 @@ def _record_abort(record: DecisionRecord, log: DecisionLog) -> Flow[None]:
 
 
 def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: DecisionLog) -> Flow[None]:
-    """Tell every branch to commit until it has. Raises NotYetApplied; HeuristicOutcome, which is written to ``log``."""
+    """Commit every branch, with retries.
+
+    Raises NotYetAppliedError, or HeuristicOutcomeError, which is also recorded in ``log``.
+    """
     gtid = record.gtid
     until = max(gtid.deadline, (yield from now())) + APPLY_SECONDS
-    # what guards the others' work is let go of when that can be seen
+    # Branches that only guard the others' work commit last, once that work is visible.
     parts = sorted(parts, key=lambda part: part.guards)
     writers = [part for part in parts if not part.guards]
     found: list[Done[Any] | Failed] = []
@@ -353,8 +406,11 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
 
 
 def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:
-    """Those of ``others`` that are against the decision. A participant that is asked when all is over, and tidied away, does not know what it did: whoever
-    slept has to look whether somebody else has finished the transaction meanwhile."""
+    """Return those of ``others`` that really contradict the decision.
+
+    A participant that has tidied a finished transaction no longer knows its outcome. So a process that may have been
+    paused must check whether another one has finished the transaction in the meantime.
+    """
     if record.decision is Decision.ABORT:
         return others
     stored: DecisionRecord | None = yield from call_method("log: read again", log, "read", record.gtid)
@@ -366,10 +422,10 @@ def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) ->
 
 
 def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outcome]:
-    """Carry the decision out at one branch, again and again until ``until``. What became of it; raises the last error."""
+    """Apply the decision to one branch, retrying until ``until``. Return its outcome, or raise the last error."""
     pause = _RETRY_SECONDS
     while True:
-        # a connection that does not answer leaves time to try another
+        # Use half the time, so that an unresponsive connection leaves time to try another.
         left = (until - (yield from now())) / 2
         try:
             return (yield from with_timeout(left, finish_once(decision, part)))
@@ -381,13 +437,14 @@ def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outco
 
 
 def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
-    """What became of the branch; raises if that is not known."""
+    """Apply the decision to one branch, and return its outcome. Raise an error if that is unknown."""
     committing = decision is Decision.COMMIT
     verb = "commit" if committing else "rollback"
     try:
         yield from call_method(f"{part.name}: {verb}", part.participant, verb, part.branch)
     except UnknownBranchError:
-        # it may have been ended before, by us or by somebody else, or not be let go yet: only its outcome tells
+        # The branch may have been ended earlier, by any process, or may still be attached. Only its outcome shows
+        # which.
         outcome: Outcome = yield from call_method(f"{part.name}: outcome", part.participant, "outcome", part.branch)
         if outcome in (Outcome.PREPARED, Outcome.UNKNOWN):
             raise

@@ -1,8 +1,11 @@
-"""The decision log: one record per transaction, written once by compare-and-set. Whoever finds a transaction can finish it from here.
+"""The decision log: one record per transaction, written once by compare-and-set.
 
-Records are forgotten in the end, and a forgotten decision must not be taken a second time by somebody who slept. So the log has a *horizon*: nothing is
-decided any more for transactions whose deadline is before it. It is raised first, then the records before it are deleted. What has no record and lies
-before the horizon is aborted (presumed abort), for a COMMIT is forgotten only after every branch is known to have followed.
+Any process that finds a transaction can finish it from its record.
+
+Records are eventually deleted, and a process that was paused must not decide such a transaction a second time. So the
+log has a *horizon*: a transaction whose deadline is before it can no longer be decided. The horizon is raised first,
+and then the records before it are deleted. A transaction that has no record and is before the horizon is aborted
+(presumed abort), because a COMMIT is deleted only after every branch is known to have committed.
 """
 
 from collections.abc import Sequence
@@ -15,33 +18,52 @@ TOO_LATE = "its time was up long ago, and its record is forgotten"
 
 
 class DecisionLog(Protocol):
-    """Each method may be plain, a coroutine function or a flow, as a participant's. All raise QuorateError if the log is unavailable, also for now. A log that
-    asks other machines limits the time of each request itself: a coordinator waits for the answer."""
+    """The interface of a decision log.
+
+    Each method may be a plain function, a coroutine function or a flow, like those of a participant. All methods raise
+    QuorateError if the log is unavailable, even temporarily. A remote log must limit the time of each request itself,
+    because the coordinator waits for the response.
+    """
 
     def decide(self, record: DecisionRecord, attached_writes: Any = None) -> Any:
-        """The Record that stands for ``record.gtid``: this one if there was none. Durable when it returns; asked again, it answers the same.
+        """Store a decision unless the transaction already has one. The call is idempotent.
 
-        ``attached_writes``: writes to the log's own store that are done with a COMMIT or not at all; raises VotedNo if their conditions do not hold.
+        Args:
+            record: The proposed decision.
+            attached_writes: Writes to the log's own store that are applied atomically with a COMMIT, or None.
+
+        Returns:
+            The ``DecisionRecord`` that is stored for ``record.gtid``. It is durable.
+
+        Raises:
+            VotedNoError: The conditions of ``attached_writes`` do not hold.
         """
 
     def read(self, gtid: Gtid) -> Any:
-        """The Record, or None."""
+        """Return the transaction's ``DecisionRecord``, a presumed abort if it is before the horizon, or None."""
 
     def records(self) -> Any:
-        """A sequence of all Records. What lies among them and is none is passed over, and told in ``unreadable``, if the log has that: a list of what and why."""
+        """Return a sequence of all records.
+
+        Invalid entries are skipped. A log may list them, each with its error, in an attribute ``unreadable``.
+        """
 
     def amend(self, records: Sequence[DecisionRecord]) -> Any:
-        """Add ``done``, ``heuristic`` and ``branches`` to the records that stand (``records.amended``); what somebody else has added stays, and what is forgotten
-        stays so. Need not be durable on return."""
+        """Merge ``done``, ``heuristic`` and ``branches`` into the stored records (see ``records.amended``).
+
+        Other processes' amendments are kept, and deleted records stay deleted. The change need not be durable on
+        return.
+        """
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Any:
-        """Raise the horizon (seconds since 1970), then delete."""
+        """Raise the horizon to ``horizon`` (seconds since the Unix epoch), and then delete these records."""
 
     def claim_sweep(self, by: str, now: float, every: float) -> Any:
-        """Whether ``by`` is to sweep now: nobody has in the last ``every`` seconds."""
+        """Return True if coordinator ``by`` should sweep now, because none has in the last ``every`` seconds."""
 
     def close(self) -> Any: ...
 
 
 def presumed_abort(gtid: Gtid, now: float, by: str) -> DecisionRecord:
+    """Return the abort record of a transaction that has no record and is before the horizon."""
     return DecisionRecord(gtid, Decision.ABORT, [], now, by, TOO_LATE)

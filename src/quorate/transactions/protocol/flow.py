@@ -1,9 +1,10 @@
-"""Work that waits, written once: a generator that yields what it waits for. A shell (``transactions.executors``) carries it out: on an event loop, in a thread
-that blocks, or in the simulator.
+"""Flows: generators that yield the steps they wait for, so that the protocol is written once and without I/O.
+
+An executor (``transactions.executors``) runs a flow on an event loop, in a blocking thread, or in the simulator::
 
     def prepared(session: Session) -> Flow[bool]:
-        answer = yield from call("orders: PREPARE TRANSACTION", session.execute, "PREPARE …")
-        return answer.tag == "PREPARE TRANSACTION"
+        result = yield from call("orders: PREPARE TRANSACTION", session.execute, "PREPARE ...")
+        return result.tag == "PREPARE TRANSACTION"
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -15,8 +16,14 @@ Flow = Generator["Step", Any, Value]
 
 
 class Call:
-    """One thing to do. ``point`` names it, for whoever watches (faults, traces). ``function`` answers at once, or gives what has to be waited for: an
-    awaitable, a flow, or a request under way (``transactions.drivers.session.Request``). ``blocks``: it may keep its thread waiting."""
+    """A step that calls a function.
+
+    Attributes:
+        point: The name of the step, for fault injection and traces.
+        function: Returns its result, or something to wait for: an awaitable, a flow, or a
+            ``transactions.drivers.session.Request``.
+        blocks: True if the function may block its thread.
+    """
 
     __slots__ = ("blocks", "function", "point")
 
@@ -27,7 +34,10 @@ class Call:
 
 
 class All:
-    """Several flows side by side, ``seconds`` long at most (None: as long as it takes). Answers with a Done or Failed for each."""
+    """A step that runs flows concurrently, for at most ``seconds`` unless that is None.
+
+    Its result is a ``Done`` or a ``Failed`` for each flow.
+    """
 
     __slots__ = ("flows", "seconds")
 
@@ -37,6 +47,8 @@ class All:
 
 
 class Sleep:
+    """A step that waits for ``seconds``."""
+
     __slots__ = ("seconds",)
 
     def __init__(self, seconds: float) -> None:
@@ -44,7 +56,7 @@ class Sleep:
 
 
 class Now:
-    """Answers with the time, in seconds since 1970."""
+    """A step whose result is the time, in seconds since the Unix epoch."""
 
     __slots__ = ()
 
@@ -53,6 +65,8 @@ Step = Call | All | Sleep | Now
 
 
 class Done(Generic[Value]):
+    """The result of a flow that returned ``value``."""
+
     __slots__ = ("value",)
 
     def __init__(self, value: Value) -> None:
@@ -60,6 +74,8 @@ class Done(Generic[Value]):
 
 
 class Failed:
+    """The result of a flow that raised ``error``."""
+
     __slots__ = ("error",)
 
     def __init__(self, error: Exception) -> None:
@@ -70,16 +86,17 @@ NOW = Now()
 
 
 def call(point: str, function: Callable[..., Any], *arguments: Any, blocks: bool = False) -> Flow[Any]:
-    """What comes of it in the end; raises what it raises."""
+    """Call a function, wait for it if necessary, and return its result or raise its error."""
     return (yield Call(point, partial(function, *arguments) if arguments else function, blocks))
 
 
 def call_method(point: str, owner: Any, method: str, *arguments: Any) -> Flow[Any]:
-    """A method of a participant or a log. ``owner.blocks``: its methods may keep their thread waiting."""
+    """Call a method of a participant or a log. If ``owner.blocks`` is true, the method may block its thread."""
     return (yield Call(point, partial(getattr(owner, method), *arguments), getattr(owner, "blocks", False)))
 
 
 def now() -> Flow[float]:
+    """Return the time, in seconds since the Unix epoch."""
     found: float = yield NOW
     return found
 
@@ -89,13 +106,16 @@ def sleep(seconds: float) -> Flow[None]:
 
 
 def gather(flows: Sequence[Flow[Any]], seconds: float | None = None) -> Flow[list[Done[Any] | Failed]]:
-    """In the order of ``flows``. One that took too long fails with TimeUp."""
+    """Run flows concurrently, and return their results in order.
+
+    One that exceeds ``seconds`` fails with StepTimeoutError.
+    """
     found: list[Done[Any] | Failed] = yield All(flows, seconds)
     return found
 
 
 def with_timeout(seconds: float, flow: Flow[Value]) -> Flow[Value]:
-    """What comes of the flow. A wait of it that lasts longer fails with TimeUp, also if ``seconds`` is 0 or less."""
+    """Run a flow and return its result. A wait beyond ``seconds``, which may be 0 or less, raises StepTimeoutError."""
     (found,) = yield All((flow,), seconds if seconds > 0 else 0.0)
     if isinstance(found, Failed):
         raise found.error

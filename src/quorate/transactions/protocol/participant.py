@@ -1,19 +1,22 @@
-"""What takes part in a transaction: the interface that databases are adapted to, and that a user implements for a system of their own.
+"""The participant interface (an XA resource manager). Implement it to enlist a system of your own.
 
-Each method may be plain, a coroutine function (for coordinators on an event loop), or a generator function that yields steps (``flow``). Plain methods that wait for something
-belong to a class with ``blocks = True``: then they are called in threads where they would hold others up, several at a time. ``conformance`` is the kit that tests one, and
-``examples/folder.py`` a whole one.
+Each method may be a plain function, a coroutine function (for the asyncio coordinator), or a generator function that
+yields steps (``flow``). If plain methods block, set ``blocks = True`` in the class. They are then called in threads,
+several at a time, whenever they would delay other work. ``conformance`` is the kit that tests a participant, and
+``examples/folder.py`` is a complete one.
+
+The states of a branch are::
 
     prepare ──yes──▶ prepared ──commit──▶ committed
        │                 └──rollback──▶ rolled back
-       ├──read only──▶ (no more is heard of it)
+       ├──read only──▶ (no second phase)
        └──no──▶ rolled back
 
-Whatever ends a branch is judged by ``outcome``, never by "there is no such branch": that is also what a participant says that committed it
-before, that lost it, or that has not let go of a broken connection yet.
+Only ``outcome`` determines how a branch ended. "No such branch" does not, because a participant also says that if it
+committed the branch earlier, lost it, or has not yet detached it from a broken connection.
 """
 
-# ruff: noqa: B027  # what a participant need not do is left empty
+# ruff: noqa: B027  # optional methods are empty
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -24,8 +27,15 @@ from quorate.transactions.gtid import Gtid
 
 
 class Vote(Enum):
-    """To prepare. NO may also be said by raising an exception, which then is the cause that the user sees. GUARDS is a YES of a branch that wrote nothing: its locks may
-    guard what the others wrote, so it is told to commit after them."""
+    """The result of ``Participant.prepare``.
+
+    Attributes:
+        YES: The branch is prepared.
+        GUARDS: The branch is prepared and wrote nothing. Its locks may guard what the other branches wrote, so it
+            commits after them.
+        READ_ONLY: The branch needs no second phase (XA_RDONLY).
+        NO: The branch cannot commit. Raising an exception also means NO, and gives the application a cause.
+    """
 
     YES = "yes"
     GUARDS = "yes, with locks alone"
@@ -34,7 +44,7 @@ class Vote(Enum):
 
 
 class Outcome(Enum):
-    """What became of a branch. UNKNOWN: the participant cannot tell, or not now."""
+    """The state of a branch. UNKNOWN means that the participant cannot determine it, at least for now."""
 
     COMMITTED = "committed"
     ABORTED = "rolled back"
@@ -43,7 +53,13 @@ class Outcome(Enum):
 
 
 class Branch:
-    """One participant's part of a transaction. ``token``: what ``prepare`` learnt that ``outcome`` needs later, kept in the decision record."""
+    """One participant's part of a transaction.
+
+    Attributes:
+        gtid: The global transaction id.
+        participant: The participant's name, which is the branch qualifier.
+        token: A string that ``prepare`` may set and ``outcome`` needs later. The decision record stores it.
+    """
 
     __slots__ = ("gtid", "participant", "token")
 
@@ -57,8 +73,15 @@ class Branch:
 
 
 class Prepared:
-    """A branch that a participant lists as prepared. ``name``: as the participant spells it; ``branch``: None if it is none of ours;
-    ``age``: seconds, None if the participant does not tell; ``live``: somebody's connection still holds it."""
+    """A prepared branch, as ``Participant.recover`` lists it.
+
+    Attributes:
+        name: The branch's name in the participant.
+        branch: The branch, or None if it is foreign or belongs to another participant.
+        age: The seconds since it was prepared, or None if that is unknown.
+        owner: The database user that prepared it, or "".
+        live: True if a connection still holds it.
+    """
 
     __slots__ = ("age", "branch", "live", "name", "owner")
 
@@ -73,8 +96,14 @@ class Prepared:
 
 
 class Waiter:
-    """Somebody's session that waits for a lock of a branch. ``seconds``: how long already, None if that is not told; ``statement``: what it
-    is at, "" if the user may not see it."""
+    """A database session that waits for a lock of a branch.
+
+    Attributes:
+        session: A description of the session.
+        seconds: The time that it has waited, or None if that is unknown.
+        lock: A description of the lock.
+        statement: The waiting statement, or "" if the user may not see it.
+    """
 
     __slots__ = ("lock", "seconds", "session", "statement")
 
@@ -86,7 +115,13 @@ class Waiter:
 
 
 class Blocking:
-    """What a prepared branch keeps from others: ``locks``, as people read them; ``waiters``; ``note``: what has to be known about the answer."""
+    """The locks of a prepared branch, for operators.
+
+    Attributes:
+        locks: A readable description of each lock.
+        waiters: The sessions that wait for them.
+        note: A caveat about this result, or "".
+    """
 
     __slots__ = ("locks", "note", "waiters")
 
@@ -97,80 +132,137 @@ class Blocking:
 
 
 class Participant(ABC):
-    """``name``: 1 to 40 of a-z, 0-9, _ and -, the same in every process, for recovery finds branches by it. A branch is told apart by its transaction *and*
-    its participant, and has to be found by these two alone: other processes end it, at the same time as its own or after that has died.
+    """The base class of participants.
 
-    Any error but those named here says: not now, ask again.
+    A branch is identified by its transaction *and* its participant, and must be found by these two alone. Other
+    processes may end it, concurrently with its own process or after that has died.
+
+    Any exception that a method does not document means a temporary failure, and the call is retried.
+
+    Attributes:
+        name: 1 to 40 characters of a-z, 0-9, _ and -. It must be the same in every process, because recovery finds
+            branches by it.
     """
 
     name: str
     blocks = False
-    """Its plain methods may keep their thread waiting."""
+    """True if the plain methods may block their thread."""
 
     @abstractmethod
     def prepare(self, branch: Branch) -> Any:
-        """A Vote; every exception is a NO. After YES the branch survives anything that happens to the participant, and ends only by ``commit`` or ``rollback``."""
+        """Prepare the branch (xa_prepare).
+
+        After YES, the branch must survive any failure of the participant, and may end only by ``commit`` or
+        ``rollback``.
+
+        Returns:
+            A ``Vote``. Any exception counts as NO.
+        """
 
     @abstractmethod
     def commit(self, branch: Branch) -> Any:
-        """Commit a prepared branch, durably. It is asked for again and again until it returns. Raises UnknownBranch if there is none; then ``outcome`` has to tell why."""
+        """Commit a prepared branch durably (xa_commit). The call is repeated until it returns.
+
+        Raises:
+            UnknownBranchError: There is no such prepared branch. ``outcome`` must then show how it ended.
+        """
 
     @abstractmethod
     def rollback(self, branch: Branch) -> Any:
-        """Roll the branch back, prepared or not, also while its ``prepare`` is still under way. Raises UnknownBranch if there is none, or if it is committed."""
+        """Roll back the branch (xa_rollback), whether it is prepared, unprepared, or being prepared.
+
+        Raises:
+            UnknownBranchError: There is no such branch, or it is committed.
+        """
 
     @abstractmethod
     def recover(self) -> Any:
-        """A sequence of Prepared: all that is prepared here, other people's too. Raises if it cannot be known now: an empty list is a promise."""
+        """List all prepared branches, including foreign ones (xa_recover).
+
+        If the list cannot be determined now, raise an exception. An empty list promises that nothing is prepared.
+
+        Returns:
+            A sequence of ``Prepared``.
+        """
 
     @abstractmethod
     def fence(self, branch: Branch) -> Any:
-        """Make sure that whoever still works for this branch can neither prepare it nor commit it in one phase any more. One that is prepared stays so. May be asked for
-        more than once, and for a branch that never was."""
+        """Ensure that no process can prepare this branch, or commit it in one phase, from now on.
+
+        A prepared branch stays prepared. The call may be repeated, and may name a branch that never existed.
+        """
 
     @abstractmethod
     def outcome(self, branch: Branch) -> Any:
-        """An Outcome. COMMITTED for as long as ``tidy`` was not told that nobody will ask; UNKNOWN while somebody is at work for the branch, for he may yet commit it."""
+        """Return the branch's ``Outcome``.
 
-    # ---- what it may do besides
+        A committed branch must be reported as COMMITTED until ``tidy`` releases it. An active branch must be reported
+        as UNKNOWN, because it may still commit.
+        """
+
+    # ---- Optional methods
 
     @property
     def slots(self) -> Any:
-        """What counts prepared branches (``transactions.participants.postgres_setup.Slots``) where a server has room for few of them."""
+        """The ``participants.postgres_setup.Slots`` of a server that limits its prepared branches, or None."""
         return None
 
     def open(self, asynchronous: bool) -> None:
-        """A coordinator uses it from now on, on an event loop or not. Raises UsageError."""
+        """Get ready for use by a coordinator. ``asynchronous`` is true for the asyncio coordinator.
+
+        Raises:
+            UsageError: The participant does not work with this kind of coordinator.
+        """
 
     def close(self) -> Any:
-        """That coordinator is closed."""
+        """Release the participant's resources, because its coordinator is closing."""
 
     def begin(self, branch: Branch) -> Any:
-        """Start the branch. What it gives back is what ``enlist`` gives the program."""
+        """Start the branch (xa_start), and return the object that ``enlist`` gives the application."""
 
     def can_decide(self, branch: Branch) -> Any:
-        """Whether it can do without ``prepare`` where it is the only one: then ``commit_one_phase`` is called. By default it can if it has one."""
+        """Return True if the branch can commit in one phase when it is the only one.
+
+        The default is True if the class implements ``commit_one_phase``.
+        """
         return type(self).commit_one_phase is not Participant.commit_one_phase
 
     def commit_one_phase(self, branch: Branch) -> Any:
-        """Commit a branch that was not prepared. Every exception says that it is rolled back, but for ConnectionBroken: then ``outcome`` has to tell."""
+        """Commit a branch that was not prepared (xa_commit with TMONEPHASE).
+
+        Raises:
+            ConnectionBrokenError: The result is unknown, and ``outcome`` must show it.
+            Exception: Any other exception means that the branch is rolled back.
+        """
         raise NotImplementedError
 
     def holds(self, branch: Branch) -> bool:
-        """Whether a transaction of this process is working on the branch. Recovery leaves such a branch alone until its time is up."""
+        """Return True if this process is working on the branch. Recovery leaves it alone until its deadline."""
         return False
 
     def let_go(self, branch: Branch) -> None:
-        """The transaction is over in this process, however it ended. What is still open is broken off, so that others can end it; what is prepared stays so."""
+        """Release the branch, because its transaction has ended in this process.
+
+        Abandon any open work, so that other processes can end the branch. A prepared branch stays prepared.
+        """
 
     def tidy(self, before: float, space: str) -> Any:
-        """Nobody will ask for outcomes of the space's transactions whose deadline was before that (seconds since 1970). What is prepared stays."""
+        """Delete outcomes that will not be queried again. Prepared branches must stay.
+
+        Args:
+            before: Outcomes of transactions with an earlier deadline may be deleted. In seconds since the Unix epoch.
+            space: Only transactions of this space are affected.
+        """
 
     def blocking(self, branch: Branch) -> Any:
-        """For operators: a Blocking, what the prepared branch keeps from others; None if it cannot tell. Raises ParticipantError if the user may not ask."""
+        """Return a ``Blocking`` with the locks of a prepared branch, or None if that is not supported.
+
+        Raises:
+            ParticipantError: The user lacks the privilege to see the locks.
+        """
 
     def measure(self) -> Any:
-        """For the metrics: a mapping of gauges, such as ``prepared_slots_used``."""
+        """Return a mapping of gauge names to values for the metrics, such as ``prepared_slots_used``."""
         return {}
 
 

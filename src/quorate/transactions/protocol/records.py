@@ -1,6 +1,7 @@
-"""The decision of a transaction, as it stands in the decision log: one record, written once by compare-and-set.
+"""The decision record of a transaction, which is written once by compare-and-set.
 
-JSON with a version, so that it can be read where it lies (``zkCli.sh get``, ``quorate kv get``). See docs/formats.md.
+It is versioned JSON, so that the log's own tools can read it (``zkCli.sh get``, ``quorate kv get``). See
+docs/formats.md.
 """
 
 import json
@@ -18,12 +19,14 @@ _JSON = json.JSONEncoder(separators=(",", ":"))
 
 
 class Decision(Enum):
+    """The decision of a transaction."""
+
     COMMIT = "commit"
     ABORT = "abort"
 
 
 class Resolution:
-    """That an operator has mended by hand what ``heuristic`` tells of. ``at``: seconds since 1970."""
+    """An operator's acknowledgement that a heuristic outcome has been repaired. ``at`` is the Unix time in seconds."""
 
     __slots__ = ("at", "by", "reason")
 
@@ -34,8 +37,19 @@ class Resolution:
 
 
 class DecisionRecord:
-    """``branches``: of a COMMIT all that voted yes, with their tokens; of an ABORT what was found. ``at``: seconds since 1970. ``by``: who decided.
-    ``done``: every branch is known to have followed. ``heuristic``: branches that somebody ended otherwise, and how; ``resolved``: an operator has seen to them."""
+    """A transaction's entry in the decision log.
+
+    Attributes:
+        gtid: The transaction's id.
+        decision: Commit or abort.
+        branches: For a commit, all branches that voted yes, with their tokens. For an abort, those that were found.
+        at: The time of the decision, in seconds since the Unix epoch.
+        by: The coordinator or operator that decided.
+        reason: The reason for an abort or a manual decision, or "".
+        done: True if every branch is known to have applied the decision.
+        heuristic: The outcomes of branches that were ended against the decision, by participant.
+        resolved: An operator's acknowledgement of those outcomes, or None.
+    """
 
     __slots__ = ("at", "branches", "by", "decision", "done", "gtid", "heuristic", "reason", "resolved")
 
@@ -103,7 +117,7 @@ def amended(
     branches: Sequence[Branch] = (),
     resolved: Resolution | None = None,
 ) -> DecisionRecord:
-    """With what was found out since, besides what it says already. (A decision is never changed.)"""
+    """Return a copy of the record with the given information added. The decision itself never changes."""
     found = DecisionRecord(
         record.gtid,
         record.decision,
@@ -116,7 +130,7 @@ def amended(
     )
     more = {name: what for name, what in (heuristic or {}).items() if record.heuristic.get(name) != what}
     found.heuristic.update(more)
-    # an operator has seen to what he knew of
+    # An acknowledgement covers only the outcomes that were known when it was made.
     found.resolved = resolved if resolved is not None or more else record.resolved
     for branch in branches:
         kept = found.branch(branch.participant)
@@ -128,7 +142,7 @@ def amended(
 
 
 def merged(stored: DecisionRecord, change: DecisionRecord) -> DecisionRecord:
-    """What stands, with what ``change`` knows besides: neither loses what the other one found out."""
+    """Merge ``change`` into the stored record, keeping the information of both."""
     seen = stored.heuristic.items() <= change.heuristic.items()
     return amended(
         stored,
@@ -140,14 +154,14 @@ def merged(stored: DecisionRecord, change: DecisionRecord) -> DecisionRecord:
 
 
 def unpack(data: bytes) -> DecisionRecord:
-    """Raises RemoteProtocolError: the log holds something that is no record of ours."""
+    """Decode a record. Raises RemoteProtocolError if it is invalid."""
     try:
         found = json.loads(data)
         if found["v"] != VERSION:
             raise RemoteProtocolError(f"a decision record of version {found['v']!r}, expected {VERSION}")
         gtid = parse(found["gtid"])
         if gtid is None:
-            raise RemoteProtocolError(f"a decision record of {found['gtid']!r}, which is no name of a transaction")
+            raise RemoteProtocolError(f"a decision record of {found['gtid']!r}, which is not a transaction id")
         return DecisionRecord(
             gtid,
             Decision(found["decision"]),

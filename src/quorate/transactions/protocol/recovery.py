@@ -1,16 +1,16 @@
 """Recovery: compares the prepared branches of all participants with the decision log, and ends them accordingly.
 
-A branch whose transaction is decided follows the decision. An undecided transaction whose time is up is aborted *by a
-decision*: ABORT is written by the same compare-and-set as COMMIT before anything is rolled back. So a coordinator that
-slept and comes back loses. Then the branch is fenced against its old coordinator and rolled back. The participant is
-asked again afterwards, for a slow prepare may have arrived in between.
+A branch of a decided transaction follows the decision. An undecided transaction that is past its deadline is aborted
+*by a decision*: ABORT is written with the same compare-and-set as COMMIT before anything is rolled back, so a
+coordinator that resumes after a pause loses. Then the branch is fenced against its old coordinator and rolled back. The
+participant is queried again afterwards, because a slow prepare may have arrived in between.
 
-Then the other way round. For every COMMIT, recovery asks the participants that are not known to have followed it, so
-that a branch that a participant lost is found. Before an ABORT is closed, all participants are asked whether an
-operator has committed a branch by hand.
+Recovery also checks in the other direction. For every COMMIT, it queries the participants that are not known to have
+applied it, which detects a branch that a participant has lost. Before an ABORT is closed, it queries all participants,
+in case an operator has committed a branch by hand.
 
-Safety depends on the compare-and-set and on the horizon alone. Clocks only decide when an abort is tried, and how long
-records are kept. A wrong clock makes transactions abort early or late; it cannot split one.
+Safety depends only on the compare-and-set and the horizon. Clocks determine only when an abort is tried, and how long
+records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,27 +26,33 @@ from quorate.transactions.protocol.participant import Branch, Outcome, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 
 KEEP_SECONDS = 60.0
-"""How long after its deadline a finished decision is kept."""
+"""The time after its deadline for which a finished decision is kept."""
 RESOLVED_KEEP_SECONDS = 7 * 86400.0
-"""How long a decision is kept after an operator has acknowledged that a branch ended otherwise."""
+"""The time for which a decision is kept after an operator has acknowledged its heuristic outcome."""
 REQUEST_SECONDS = 30.0
-"""For one participant's part of a sweep."""
+"""The time limit for one participant's part of a sweep."""
 ROUNDS = 3
 AHEAD_SECONDS = 60.0
-"""A transaction that began later than that from now on began by a clock that was wrong: it is late, or it would stay prepared until its clock's time has come."""
+"""A transaction that began more than this far in the future had a wrong clock.
+
+It counts as overdue, or it would stay prepared until that time.
+"""
 
 
 class SweepReport:
-    """What a sweep found and did.
+    """The findings and actions of a recovery sweep.
 
-    - ``committed``, ``aborted``: branches that it ended, as (gtid, participant).
-    - ``in_doubt``: branches that are still prepared, as (gtid, participant, age in seconds).
-    - ``foreign``: prepared branches that are not ours, as (participant, name).
-    - ``heuristic``: branches that ended against the decision, as (gtid, participant, what).
-    - ``unresolved``: the same, old ones too, that no operator has acknowledged yet.
-    - ``unreachable``: why a participant did not answer, by its name.
-    - ``unknown``: (gtid, participant) if it is not known, or not yet, whether the participant followed the decision.
-    - ``unreadable``: keys of the decision log that hold no valid record.
+    Attributes:
+        committed: The branches that the sweep committed, as (gtid, participant).
+        aborted: The branches that it rolled back, as (gtid, participant).
+        in_doubt: The branches that are still prepared, as (gtid, participant, age in seconds).
+        foreign: The prepared branches of other systems or spaces, as (participant, name).
+        heuristic: The branches that ended against the decision, as (gtid, participant, outcome).
+        unresolved: All heuristic outcomes, including old ones, that no operator has acknowledged.
+        unreachable: The error of each participant that failed, by name.
+        unknown: The (gtid, participant) pairs for which it is not known whether the decision was applied.
+        unreadable: The keys of the decision log that hold no valid record.
+        forgotten: The number of old records that were deleted.
     """
 
     def __init__(self) -> None:
@@ -69,7 +75,7 @@ class SweepReport:
 def sweep(
     participants: Mapping[str, Any], log: DecisionLog, space: str, by: str, *, keep: float = KEEP_SECONDS
 ) -> Flow[SweepReport]:
-    """One round over all participants and all decisions. Raises QuorateError if the log is unavailable."""
+    """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable."""
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
         record.gtid: record for record in (yield from call_method("sweep log: records", log, "records"))
@@ -99,7 +105,7 @@ def sweep(
 def _sweep_one(
     participant: Any, log: DecisionLog, space: str, by: str, known: dict[Gtid, DecisionRecord], report: SweepReport
 ) -> Flow[set[Gtid]]:
-    """What is still prepared at the end, for whatever reason."""
+    """Sweep one participant, and return the transactions that are still prepared there afterwards."""
     name = participant.name
     for again in range(ROUNDS):
         found: Sequence[Prepared] = yield from call_method(f"sweep {name}: recover", participant, "recover")
@@ -125,7 +131,11 @@ def _sweep_one(
 
 
 def _is_late(gtid: Gtid, time: float, age: float | None = None) -> bool:
-    """By the clock; or it has been prepared (``age``) for longer than it was to last; or it began by a clock that was wrong."""
+    """Return True if the transaction is overdue.
+
+    That is so if its deadline has passed, its branch has been prepared (``age``) for longer than its timeout, or it
+    began in the future.
+    """
     lasts = gtid.deadline - gtid.began
     return (
         time > gtid.deadline + GRACE_SECONDS
@@ -143,13 +153,13 @@ def _end(
     report: SweepReport,
     time: float,
 ) -> Flow[bool]:
-    """Whether the branch is ended now."""
+    """End a prepared branch if its transaction is decided or overdue. Return True if it has ended."""
     gtid = part.branch.gtid
     record = known.get(gtid)
     late = _is_late(gtid, time, prepared.age)
     try:
         if record is None:
-            # the list may be older than the decision
+            # The list of records may be older than the decision.
             record = yield from call_method("sweep log: read", log, "read", gtid)
         if record is None:
             if not late:
@@ -157,12 +167,12 @@ def _end(
             abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
             record = yield from decide(log, abort, None, time)
     except RemoteProtocolError as error:
-        # its record cannot be read: others' can
+        # This record is unreadable, but other transactions can still be recovered.
         report.unreachable[part.name] = str(error)
         return False
     known[gtid] = record
     if (prepared.live or part.participant.holds(part.branch)) and not late:
-        # its coordinator is about to tell it
+        # Its own coordinator is about to end it.
         return False
     kept = record.branch(part.name)
     if kept is not None:
@@ -174,13 +184,14 @@ def _end(
         return False
     try:
         if record.reason == TOO_LATE:
-            # whatever it was, everybody had followed it: this list is old, or the branch came later or came back
+            # All branches had applied the deleted decision. So this list is stale, or the branch arrived late or
+            # reappeared.
             if (
                 yield from call_method(f"sweep {part.name}: outcome", part.participant, "outcome", part.branch)
             ) is Outcome.COMMITTED:
                 return True
         elif kept is None or kept.token != part.branch.token:
-            # so that it can be asked for if it turns out not to be there
+            # Record the token, so that the outcome can be queried if the branch turns out to be gone.
             record = known[gtid] = amended(known[gtid], branches=[part.branch])
             yield from call_method("sweep log: amend", log, "amend", [record])
         yield from call_method(f"sweep {part.name}: fence", part.participant, "fence", part.branch)
@@ -191,7 +202,7 @@ def _end(
     if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
         yield from _report_heuristic(record, part.name, outcome.value, known, log, report)
     elif not part.ended_before:
-        # else the list was old: under load, coordinators end branches while a sweep runs
+        # Otherwise the list was stale: under load, coordinators end branches while a sweep runs.
         (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((gtid.text, part.name))
     return True
 
@@ -204,7 +215,7 @@ def _report_heuristic(
     log: DecisionLog,
     report: SweepReport,
 ) -> Flow[None]:
-    """Report what is against the decision, and write it down if that is new."""
+    """Report a heuristic outcome, and record it if it is new."""
     if not (yield from against(record, {participant: what}, log)):
         return
     report.add_heuristic(record.gtid, participant, what)
@@ -222,7 +233,7 @@ def _verify_decisions(
     listed: Mapping[str, set[Gtid]],
     report: SweepReport,
 ) -> Flow[None]:
-    """Close the decisions that all have followed, and find those that one has not."""
+    """Mark the decisions that all branches have applied as done, and detect those that a branch has not."""
     time = yield from now()
     closed: list[DecisionRecord] = []
     for record in list(known.values()):
@@ -250,7 +261,7 @@ def _all_committed(
     for branch in record.branches:
         participant = participants.get(branch.participant)
         if participant is None:
-            # somebody who knows it has to ask
+            # A coordinator that has this participant must check it.
             report.unknown.append((record.gtid.text, branch.participant))
         if participant is None or branch.participant not in listed or record.gtid in listed[branch.participant]:
             followed = False
@@ -275,8 +286,11 @@ def _none_committed(
     listed: Mapping[str, set[Gtid]],
     report: SweepReport,
 ) -> Flow[bool]:
-    """Everybody is asked, for who took part in what was aborted is not written down. Who cannot tell without a token, and has left none, is believed:
-    nobody who looked has seen its branch prepared."""
+    """Return True if no participant has committed a branch of an aborted transaction.
+
+    All participants are queried, because an abort record does not list all branches. UNKNOWN is accepted from a
+    participant that has no token in the record, because no sweep has seen its branch prepared.
+    """
     if len(listed) != len(participants) or any(record.gtid in left for left in listed.values()):
         return False
     followed = True
@@ -310,7 +324,7 @@ def _forget(
     report: SweepReport,
     keep: float,
 ) -> Flow[None]:
-    """What is finished and old. What an operator has to see stays until it is resolved."""
+    """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
     time = yield from now()
     before = time - keep
     old = [
@@ -320,15 +334,16 @@ def _forget(
     ]
     horizon = 0.0
     if old:
-        # no higher than it must be: all that is undecided below it is aborted, and a clock may be wrong
+        # Raise the horizon no further than necessary: it aborts all undecided transactions below it, and a clock may be
+        # wrong.
         horizon = max(gtid.deadline for gtid in old) + 0.001
         yield from call_method("sweep log: forget", log, "forget", old, horizon)
         report.forgotten = len(old)
-    # what cannot be read may be a decision that is not finished
+    # An unreadable record may be an unfinished decision.
     tidying = [] if report.unreadable else list(participants.values())
     if old and tidying:
-        # What a participant keeps to tell outcomes by is asked for as long as a decision is not finished. Below the horizon there are no new ones now;
-        # a coordinator whose clock is slow may have taken one since the sweep began.
+        # A participant must keep outcomes while their decision is unfinished. No new decision can appear below the
+        # horizon now, but a coordinator with a slow clock may have written one since the sweep began.
         records: Sequence[DecisionRecord] = yield from call_method("sweep log: records again", log, "records")
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
     for participant in tidying:
@@ -338,12 +353,12 @@ def _forget(
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__
             report.unreachable.setdefault(
-                participant.name, f"what it kept of old transactions cannot be deleted: {why}"
+                participant.name, f"its outcomes of old transactions cannot be deleted: {why}"
             )
 
 
 def _kept_for_operators(record: DecisionRecord, time: float) -> bool:
-    """Whether they still have to see it, or may want to see who closed it."""
+    """Return True if operators still need the record, to acknowledge it or to see who did."""
     return record.waits_for_operator or (
         record.resolved is not None and time < record.resolved.at + RESOLVED_KEEP_SECONDS
     )

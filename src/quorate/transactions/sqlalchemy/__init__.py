@@ -1,34 +1,35 @@
-"""SQLAlchemy 2.1: its sessions, connections and engines in transactions of a coordinator.
+"""The SQLAlchemy 2.1 integration: enlist its sessions, connections and engines in a coordinator's transactions.
 
-Two ways, which may be mixed:
+There are two ways, which can be mixed::
 
-    with coordinator.transaction() as tx:           # with aio.Coordinator: async with, await tx.enlist, AsyncSession
+    with coordinator.transaction() as tx:           # asyncio: async with, await tx.enlist, AsyncSession
         session = tx.enlist(Session(engine))        # or a sessionmaker, a Connection, an Engine
-        session.add(Order(…))
-        tx.enlist(stock)                            # whatever else takes part
+        session.add(Order(...))
+        tx.enlist(stock)                            # any other participant
 
-    coordinator.bind(orders_engine, "orders")       # from now on the coordinator decides this engine's two-phase transactions
+    coordinator.bind(orders_engine, "orders")       # the coordinator now decides its two-phase transactions
     coordinator.bind(stock_engine, "stock")
     with Session(twophase=True, binds={Order: orders_engine, Item: stock_engine}) as session:
-        session.add(Order(…))
+        session.add(Order(...))
         session.commit()
 
-SQLAlchemy's own two-phase commit prepares every connection and then commits one after the other, and writes down nothing: one that breaks in
-between leaves some committed and some not. Here the first of them decides for all, in the decision log, and tells all.
+SQLAlchemy's own two-phase commit prepares every connection and then commits one after the other, without a log. A crash
+in between leaves only some of them committed. Here, the first commit writes the decision to the log and commits all
+connections.
+
+Errors during the work are raised as SQLAlchemy raises them. The outcome is reported by this package's own exceptions,
+unwrapped: ``AbortedError``, ``InDoubtError``, ``NotYetAppliedError`` and ``HeuristicOutcomeError``.
 
 ``dialect``
-    what a bound engine's dialect does otherwise;
+    The overrides of a bound engine's dialect.
 ``scope``
-    the transaction that connections of SQLAlchemy's take part in together, and each one's seat in it;
+    The transaction that several connections share, and each connection's enlistment in it.
 ``listeners``
-    which connections belong to one Session's transaction;
+    The event listeners that group a Session's connections.
 ``enlisted``
-    what ``Transaction.enlist`` does with SQLAlchemy's objects;
+    ``Transaction.enlist`` for SQLAlchemy's objects.
 ``manual_recovery``
-    ``recover_twophase``, ``commit_prepared``, ``rollback_prepared``.
-
-What fails while a transaction works is raised as SQLAlchemy raises it. How it ended is told by this package's own exceptions, unwrapped: Aborted,
-InDoubt, NotYetApplied, HeuristicOutcome.
+    ``recover_twophase``, ``commit_prepared`` and ``rollback_prepared``.
 """
 
 from quorate.transactions.sqlalchemy import listeners

@@ -1,11 +1,15 @@
-"""What the dialect of an engine does otherwise once a coordinator has a part in it.
+"""The overrides that make an engine's dialect cooperate with a coordinator.
 
-The dialect object is given a class made of its own and ``Coordinated``, so that the engine, its pool and all engines derived from it by
-``execution_options`` are of one mind. It overrides the methods that SQLAlchemy documents for dialects to override: those of two-phase transactions;
-``do_commit`` and ``do_rollback``, which must not end a coordinator's branch; ``do_execute``, which begins the branch of a Connection's own
-two-phase transaction, for whether it is a Session's is known only after ``begin_twophase`` (``listeners``).
+The dialect object's class is replaced by a subclass that mixes in ``Coordinated``. So the engine, its pool, and all
+engines derived from it by ``execution_options`` behave alike. It overrides only methods that SQLAlchemy documents for
+dialects:
 
-Two-phase transactions whose xid the user chose are left as SQLAlchemy makes them.
+- The methods of two-phase transactions.
+- ``do_commit`` and ``do_rollback``, which must not end a coordinator's branch.
+- ``do_execute``, which begins the branch of a Connection's own two-phase transaction. Whether the transaction belongs
+  to a Session is known only after ``begin_twophase`` (``listeners``).
+
+Two-phase transactions with an xid that the application chose keep SQLAlchemy's behaviour.
 """
 
 from typing import Any, cast
@@ -34,7 +38,7 @@ _KINDS = {"postgresql": POSTGRES, "mysql": MARIADB, "mariadb": MARIADB}
 
 
 class Binding:
-    """Whose decisions an engine follows, and under which name recovery finds its branches."""
+    """An engine's coordinator, its participant, and the time limit of its transactions in seconds."""
 
     __slots__ = ("coordinator", "participant", "timeout")
 
@@ -47,7 +51,7 @@ class Binding:
         return f"{gtid.text}/{self.participant.name}"
 
     def gtid(self, xid: object) -> Gtid | None:
-        """None if the xid is none of a branch of this engine's."""
+        """Return the transaction id in an xid, or None if the xid is not a branch of this engine."""
         text, _, name = str(xid).rpartition("/")
         return parse(text) if name == self.participant.name else None
 
@@ -57,16 +61,16 @@ class Binding:
 
 
 class Coordinated(DefaultDialect):
-    """Comes before the dialect's own class."""
+    """The mixin that precedes the dialect's own class."""
 
     quorate: Binding | None = None
 
-    # ---- two-phase transactions
+    # ---- Two-phase transactions
 
     def create_xid(self) -> Any:
         binding = self.quorate
         if binding is None:
-            return super().create_xid()  # type: ignore[no-untyped-call]  # SQLAlchemy has no types there
+            return super().create_xid()  # type: ignore[no-untyped-call]  # SQLAlchemy has no types here
         return binding.xid(binding.coordinator.engine.new_gtid(binding.timeout))
 
     def do_begin_twophase(self, connection: Connection, xid: Any) -> None:
@@ -104,7 +108,7 @@ class Coordinated(DefaultDialect):
             super().do_rollback_twophase(connection, xid, is_prepared, recover)
 
     def do_recover_twophase(self, connection: Connection) -> list[Any]:
-        """What is prepared here by this engine's name, and what is not a coordinator's at all."""
+        """Return the prepared xids of this engine's participant, and those that belong to no coordinator."""
         listed = super().do_recover_twophase(connection)
         binding = self.quorate
         if binding is None:
@@ -114,7 +118,7 @@ class Coordinated(DefaultDialect):
         return [*manual_recovery.prepared(binding.coordinator, binding.participant), *foreign]
 
     def _resolve_manually(self, decision: Decision, xid: Any) -> bool:
-        """Whether the xid is that of a branch of ours."""
+        """Resolve a prepared branch by hand. Return False if the xid is not a branch of this engine."""
         gtid = None if self.quorate is None else self.quorate.gtid(xid)
         if self.quorate is None or gtid is None:
             return False
@@ -122,7 +126,7 @@ class Coordinated(DefaultDialect):
         return True
 
     def _scope(self, connection: Connection, enlistment: Enlistment) -> TransactionScope:
-        """A connection that no Session has taken up by now is one by itself."""
+        """Return the enlistment's scope. A connection that no Session has claimed by now gets its own."""
         scope = enlistment.scope
         if scope is None:
             binding = self.quorate
@@ -132,11 +136,11 @@ class Coordinated(DefaultDialect):
             scope = ConnectionScope(binding.coordinator, binding.new_transaction(gtid))
             scope.take(enlistment, connection, binding.participant)
         elif enlistment.part is None:
-            # it could not be begun
+            # The branch failed to begin.
             scope.check()
         return scope
 
-    # ---- statements
+    # ---- Statements
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         self._ensure_begun(context)
@@ -157,7 +161,7 @@ class Coordinated(DefaultDialect):
         if enlistment is not None and enlistment.part is None:
             self._scope(context.root_connection, enlistment)
 
-    # ---- the ends of other transactions
+    # ---- Commit and rollback of ordinary transactions
 
     def do_commit(self, dbapi_connection: Any) -> None:
         enlistment = _enlistment_at(dbapi_connection)
@@ -184,16 +188,16 @@ class Coordinated(DefaultDialect):
         finally:
             enlistment.leave()
         if enlistment.part is None:
-            # nothing was begun, but maybe by a cursor of the driver's own
+            # No branch was begun, but a raw driver cursor may have begun a transaction.
             self.do_rollback(dbapi_connection)
 
 
 def _enlistment_at(fairy: Any) -> Enlistment | None:
-    """Of what the pool handed out."""
+    """Return the enlistment of a connection that the pool has handed out, or None."""
     try:
         enlistment: Enlistment | None = fairy.info.get(KEY)
     except NotImplementedError:
-        # SQLAlchemy looks at the first connection of an engine before its pool has it
+        # SQLAlchemy inspects an engine's first connection before the pool owns it.
         return None
     if enlistment is None or enlistment.is_of(fairy):
         return enlistment
@@ -212,7 +216,9 @@ _classes: dict[type[Any], type[Any]] = {}
 
 
 def install(engine: Engine) -> Coordinated:
-    """The engine's dialect, made to leave a coordinator's branches alone. Changes nothing for connections that take no part."""
+    """Mix ``Coordinated`` into the engine's dialect, and return it. Connections that are not enlisted are
+    unaffected.
+    """
     dialect = engine.dialect
     if not isinstance(dialect, Coordinated):
         own = type(dialect)
@@ -227,11 +233,19 @@ def install(engine: Engine) -> Coordinated:
 
 
 def bind(coordinator: CoordinatorApi, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
-    """Make ``coordinator`` decide the two-phase transactions of ``engine`` (an Engine or AsyncEngine), which is given back. ``participant``: the coordinator's, or
-    its name, that is this engine's database; may be left out if that can be seen from the engine's URL. ``timeout``: seconds, of its
-    transactions; by default the coordinator's.
+    """Make a coordinator decide the two-phase transactions of an engine.
 
-    Raises UsageError.
+    Args:
+        coordinator: The coordinator.
+        engine: An ``Engine`` or ``AsyncEngine``, matching the kind of the coordinator.
+        participant: The participant, or its name, that is this engine's database. None infers it from the URL.
+        timeout: The time limit of the engine's transactions in seconds, or None for the coordinator's.
+
+    Returns:
+        ``engine``.
+
+    Raises:
+        UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
     """
     blocking: Engine = getattr(engine, "sync_engine", engine)
     check_kind(coordinator, blocking.dialect)
@@ -259,12 +273,12 @@ def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) 
                 f"the engine is of {kind}, and {chosen.name!r} is {getattr(chosen, 'kind', 'no database')}"
             )
         return chosen
-    # whether it is on the same server is looked at when a connection takes part
+    # Whether it is on the same server is checked when a connection is enlisted.
     url = engine.url
     database = url.database or (url.username if kind == POSTGRES else "")
     fitting = [one for one in coordinator.engine.databases if one.kind == kind and one.database in ("", database)]
     if len(fitting) != 1:
         raise UsageError(
-            f"which participant {url!r} is cannot be told; name it: bind(engine, …), one of {', '.join(sorted(known)) or 'none'}"
+            f"the participant of {url!r} cannot be determined; name it: bind(engine, …), one of {', '.join(sorted(known)) or 'none'}"
         )
     return fitting[0]

@@ -1,12 +1,14 @@
-"""What ``TransactionApi.enlist`` does with SQLAlchemy's objects.
+"""``Transaction.enlist`` for SQLAlchemy's objects, and their async variants.
 
-A *Connection* takes part until the end, and is the caller's again then, outside of a transaction. Of an *Engine* one is checked out, and given back at the
-end. A *Session* takes part with every connection that it takes up until the end, whichever engines it is bound to; a *sessionmaker* makes one, which
-is closed at the end. Their asynchronous kinds likewise.
+- A *Connection* takes part until the transaction ends. Then the caller has it back, outside any transaction.
+- From an *Engine*, a connection is checked out, and returned at the end.
+- A *Session* takes part with every connection that it acquires, from any engine.
+- A *sessionmaker* creates a Session, which is closed at the end.
 
-The commit goes through SQLAlchemy's own: each Session is told to commit, one inside the other, so that all of them have flushed, and the
-listeners of ``before_commit`` were heard, before the first connection is to commit. There the coordinator commits, everywhere. Then each Session sees
-its connections committed, and does what it does after a commit. If the coordinator could not commit, each sees that exception, and is rolled back.
+The commit goes through SQLAlchemy's own. The Sessions' commits are nested, so that all of them have flushed and run
+their ``before_commit`` listeners before the first connection commits. At that point the coordinator commits all
+branches. Then each Session sees its connections as committed, and finishes as usual. If the coordinator fails to
+commit, each Session sees that exception and is rolled back.
 """
 
 from collections.abc import Callable
@@ -27,21 +29,21 @@ from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, check_kind, 
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
-    """SQLAlchemy's bridge: what runs there may wait for the event loop."""
+    """Run a function in SQLAlchemy's greenlet, from which it can wait for the event loop."""
     return await greenlet_spawn(function, *arguments)
 
 
 class EnlistedResources:
-    """Of one transaction. Its methods run in the calling thread, or in a greenlet."""
+    """The SQLAlchemy objects of one transaction. Its methods run in the calling thread, or in a greenlet."""
 
     def __init__(self, transaction: TransactionApi) -> None:
         self._scope = JoinedScope(transaction.coordinator, transaction)
         self._sessions: list[tuple[Session, bool]] = []
         self._connections: list[tuple[Connection, Any]] = []
-        """And what has to be called to give each back."""
+        """The connections, each with the function that returns it to its pool, or None."""
 
     def enlist(self, what: Any, resource: Any) -> Any:
-        """What can be worked with: of a maker what it made."""
+        """Enlist an object and return it, or the Session or Connection that a factory or an engine has created."""
         self._scope.transaction._txn.check_active()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
             made = what()
@@ -67,8 +69,8 @@ class EnlistedResources:
             self._connection(what.sync_connection, resource, None)
         else:
             raise UsageError(
-                f"{type(what).__qualname__} cannot be enlisted; of SQLAlchemy's an Engine, a Connection, a Session or a sessionmaker can, "
-                "and their asynchronous kinds"
+                f"{type(what).__qualname__} cannot be enlisted; expected an Engine, a Connection, a Session or a sessionmaker, "
+                "or one of their async variants"
             )
         return what
 
@@ -105,10 +107,10 @@ class EnlistedResources:
             raise
         self._connections.append((connection, give_back))
 
-    # ---- the end
+    # ---- Commit and rollback
 
     def commit(self) -> None:
-        """Raises what ``TransactionApi.commit`` does, and what SQLAlchemy does of a flush that fails."""
+        """Flush and commit. Raises the errors of ``Transaction.commit``, and SQLAlchemy's for a failed flush."""
         scope = self._scope
         scope.transaction._txn.check_active()
         try:
@@ -117,7 +119,7 @@ class EnlistedResources:
             scope.ending = True
             self._commit_session(0)
             for connection, _ in self._connections:
-                # of one that was lost meanwhile there is nothing to commit
+                # A connection that was lost in the meantime has nothing to commit.
                 connection.rollback() if connection.invalidated else connection.commit()
         except BaseException:
             self._roll_back()
@@ -127,7 +129,7 @@ class EnlistedResources:
             raise scope.deferred_error
 
     def _commit_session(self, number: int) -> None:
-        """This one and those after it, and then all."""
+        """Commit this Session and, nested inside its commit, the later ones and finally the transaction."""
         scope = self._scope
         if number == len(self._sessions):
             self._decide()
@@ -135,7 +137,7 @@ class EnlistedResources:
         scope.next = partial(self._commit_session, number + 1)
         self._sessions[number][0].commit()
         if scope.next is not None:
-            # it had nothing to do with any connection
+            # This Session used no connection, so the nested commit did not run.
             scope.next = None
             self._commit_session(number + 1)
 
@@ -155,7 +157,7 @@ class EnlistedResources:
         self._roll_back()
 
     def _roll_back(self) -> None:
-        """Everywhere, unless it is decided; and SQLAlchemy is told."""
+        """Roll back all branches unless the transaction is decided, and roll back SQLAlchemy's objects."""
         scope = self._scope
         scope.ending = True
         scope.next = None
@@ -163,7 +165,7 @@ class EnlistedResources:
             scope.rollback()
         finally:
             for session, _ in self._sessions:
-                # what ends here has its own exception already, or has none
+                # An error here must not replace the exception that caused the rollback.
                 with suppress(Exception):
                     session.rollback()
             for connection, _ in self._connections:
@@ -172,7 +174,7 @@ class EnlistedResources:
             self._part()
 
     def _part(self) -> None:
-        """Give back what is not the caller's."""
+        """Release the Sessions and connections, and close those that the caller does not own."""
         for session, close in self._sessions:
             session.info.pop(KEY, None)
             if close:
@@ -184,5 +186,5 @@ class EnlistedResources:
 
 
 def _is(what: Any, *names: str) -> bool:
-    """Without importing what needs greenlets."""
+    """Test for a SQLAlchemy class by name, without importing the modules that need greenlet."""
     return any(kind.__name__ in names and kind.__module__.startswith("sqlalchemy.") for kind in type(what).__mro__)

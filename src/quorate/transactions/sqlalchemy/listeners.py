@@ -1,11 +1,12 @@
-"""Which connections belong to one transaction of a Session.
+"""The event listeners that find out which connections belong to one transaction of a Session.
 
-A Session takes a Connection from each of its engines, calls ``begin_twophase`` on it, and then tells ``after_begin`` (SQLAlchemy, ORM events): only there one
-learns which Session it is. So ``begin_twophase`` begins nothing at the database; this listener does, the first of all, under the name of the
-transaction that the Session's other connections have. A connection that nobody takes up is a transaction by itself, begun with its first statement.
+A Session takes a Connection from each of its engines, calls ``begin_twophase`` on it, and then fires ``after_begin``
+(SQLAlchemy, "ORM Events"). Only that event reveals the Session. So ``begin_twophase`` sends nothing to the database.
+This listener, which runs first, begins the branch, with the transaction id of the Session's other connections. A
+connection that no Session claims is a transaction of its own, which begins with its first statement.
 
-``Session.commit`` prepares each connection and then commits each, and so does ``Session.prepare`` for those who commit later: the first means that
-one connection alone needs no prepare, the second that it does.
+``Session.commit`` prepares each connection and then commits each. ``Session.prepare`` also prepares each, for callers
+that commit later. In the first case a single connection can skip the prepare; in the second it cannot.
 """
 
 import weakref
@@ -34,9 +35,9 @@ def _after_begin(session: Session, transaction: SessionTransaction, connection: 
             raise UsageError("the connection takes part in another transaction")
         return
     if enlistment is None or isinstance(enlistment.scope, SessionScope):
-        # no business of ours, or taken up before, and begins a savepoint now
+        # The connection is not ours, or it is already enlisted and is beginning a savepoint.
         return
-    binding = connection.dialect.quorate  # type: ignore[attr-defined]  # who has a seat has a bound engine
+    binding = connection.dialect.quorate  # type: ignore[attr-defined]  # an enlisted connection's engine is bound
     root = transaction
     while root.parent is not None:
         root = root.parent
@@ -55,7 +56,7 @@ def _rename(enlistment: Enlistment, connection: Connection, xid: str) -> None:
 
 
 def _watch(root: SessionTransaction, scope: SessionScope) -> None:
-    """Whether a prepare is what the user asked for."""
+    """Track whether the application calls ``prepare`` explicitly."""
     own, transaction = root.prepare, weakref.ref(root)
     explicit = False
 
@@ -68,7 +69,7 @@ def _watch(root: SessionTransaction, scope: SessionScope) -> None:
         found = transaction()
         return not explicit and found is not None and len(found.connections) == 1
 
-    root.prepare = prepare  # type: ignore[method-assign]  # of this transaction alone
+    root.prepare = prepare  # type: ignore[method-assign]  # only for this transaction
     scope.alone = alone
 
 
@@ -76,12 +77,12 @@ def _watch(root: SessionTransaction, scope: SessionScope) -> None:
 def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
     scope = _scopes.pop(transaction, None)
     if scope is not None and scope.deferred_error is not None:
-        # the Session knows that it is committed
+        # The Session has now seen the commit, so the deferred error can be raised.
         raise scope.deferred_error
 
 
 def join(scope: TransactionScope, connection: Connection, enlistment: Enlistment | None, resource: Any) -> None:
-    """Take a connection into the transaction that the user began."""
+    """Enlist a connection in the transaction that the application began with the coordinator."""
     dialect = install(connection.engine)
     binding = dialect.quorate
     if binding is not None and binding.coordinator is not scope.coordinator:

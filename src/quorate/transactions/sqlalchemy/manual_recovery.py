@@ -1,8 +1,8 @@
-"""``recover_twophase``, ``commit_prepared`` and ``rollback_prepared`` of SQLAlchemy's connections: somebody ends by hand what he finds prepared.
+"""Manual recovery through SQLAlchemy's ``recover_twophase``, ``commit_prepared`` and ``rollback_prepared``.
 
-Recovery does that by itself, so these are for those who have been doing it with SQLAlchemy. What is said by hand is a decision as any other: it is written to the
-decision log first, if there is none yet, for all branches of the transaction that are prepared anywhere, and all of them follow. If it was decided
-otherwise before, that stands.
+Recovery is automatic, so these exist for applications that already use them. A manual decision is like any other. If
+there is no decision yet, it is first written to the decision log, and then applied to the transaction's prepared
+branches in all participants. An earlier decision is final.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ def _wait(found: Any) -> Any:
 
 
 def prepared(coordinator: Any, participant: Any) -> list[str]:
-    """The xids of the participant's branches in the coordinator's space."""
+    """Return the xids of the participant's prepared branches in the coordinator's space."""
     request = call_method(f"{participant.name}: recover", participant, "recover")
     listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_SECONDS, request)))
     space = coordinator.engine.space
@@ -37,8 +37,15 @@ def prepared(coordinator: Any, participant: Any) -> list[str]:
 
 
 def resolve(coordinator: Any, gtid: Gtid, decision: Decision) -> None:
-    """Raises UsageError if it is decided otherwise, nothing is prepared, or it is of another space; NotYetApplied, HeuristicOutcome; InDoubt; ParticipantError if a
-    participant cannot be asked what is prepared there."""
+    """Decide a transaction by hand, and apply the decision.
+
+    Raises:
+        UsageError: The transaction has the opposite decision, has nothing prepared, or is in another space.
+        NotYetAppliedError: A participant has not applied the decision.
+        HeuristicOutcomeError: A branch was ended against the decision.
+        InDoubtError: It is unknown whether the decision was written.
+        ParticipantError: A participant's prepared branches cannot be listed.
+    """
     report: CompletionReport = _wait(coordinator.executor.run(_resolve(coordinator.engine, gtid, decision)))
     against = report.against()
     if against:
@@ -63,7 +70,7 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
 
 
 def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
-    """All that are prepared, wherever. Raises if somebody cannot be asked."""
+    """Return the transaction's prepared branches in all participants. Raises if one cannot be queried."""
     found: list[Branch] = []
     for participant in engine.participants.values():
         request = call_method(f"{participant.name}: recover", participant, "recover")

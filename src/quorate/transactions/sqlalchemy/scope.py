@@ -1,11 +1,13 @@
-"""A transaction that connections of SQLAlchemy's take part in together, and each one's seat in it.
+"""The transaction that several SQLAlchemy connections share (a scope), and each connection's enlistment in it.
 
-A unit is either *joined*, to a transaction that the user began with the coordinator, or stands for a two-phase transaction of SQLAlchemy's: that of one
-Session with all its connections, or that of one Connection by itself. A seat is found by its Connection while a two-phase transaction lasts, and by what SQLAlchemy's
-pool hands out (the "fairy", one per checkout), so that what a pool does with a connection later is not mistaken for the transaction's.
+A scope is either *joined* to a transaction that the application began with the coordinator, or represents a two-phase
+transaction of SQLAlchemy: that of a Session with all its connections, or that of a single Connection.
 
-Whoever ends it first ends it for all: the first commit decides and applies it everywhere, the first rollback rolls back everywhere; the
-others find that it is over, and only leave their seats.
+An enlistment is found by its Connection while a two-phase transaction lasts, and by the pool's proxy (the "fairy", one
+per checkout). So what the pool later does with the connection is not mistaken for a part of the transaction.
+
+The first connection to end the transaction ends it for all. The first commit decides and applies it everywhere, and the
+first rollback rolls back everywhere. The other connections find that it has ended, and only leave.
 """
 
 import weakref
@@ -26,13 +28,13 @@ from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
 
 KEY = "quorate"
-"""Of a seat in ``info`` of a pool's entry, and of a joined unit in ``info`` of a Session."""
+"""The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
 
 _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
 
 
 class Enlistment:
-    """One connection's. ``scope`` is None until it is known, ``part`` until the branch is begun."""
+    """One connection's part in a scope. ``scope`` is None until it is known, and ``part`` until the branch begins."""
 
     __slots__ = ("__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "scope", "session", "xid")
 
@@ -53,7 +55,7 @@ class Enlistment:
         return self._fairy() is fairy
 
     def begin(self, resource: Any) -> None:
-        """Start the branch. Raises what ``TransactionApi.enlist`` does."""
+        """Start the branch. The errors are those of ``Transaction.enlist``."""
         scope, fairy = self.scope, self._fairy()
         assert scope is not None
         assert fairy is not None
@@ -65,7 +67,7 @@ class Enlistment:
             participant, _, part = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
         assert part is None
         if type(driver).__module__.startswith("asyncpg"):
-            # SQLAlchemy begins asyncpg's transactions itself, where other drivers do
+            # For asyncpg, SQLAlchemy begins transactions itself. Other drivers do that on their own.
             adapted = fairy.dbapi_connection
             if not adapted.autocommit:
                 session.begin_options = _options_of(adapted)  # type: ignore[attr-defined]  # AsyncpgSession has it
@@ -87,7 +89,7 @@ class Enlistment:
         self._autocommit = None
 
     def leave(self) -> None:
-        """The transaction is over for this connection. A connection that is broken, or still busy with it, is not used again."""
+        """Leave the scope. A connection that is broken, or still busy with the transaction, is invalidated."""
         fairy, connection = self._fairy(), self._connection()
         if connection is not None and _by_connection.get(connection) is self:
             del _by_connection[connection]
@@ -100,7 +102,7 @@ class Enlistment:
         self._restore(fairy)
         busy = self.scope is not None and self.scope.state == COMMITTING
         if self.session is not None and (busy or self.session.state() != sessions.IDLE):
-            # whoever waits for its answer hears of it before it is closed
+            # Wake up any task that waits for a response before the connection is closed.
             self.session.disconnect()
             if connection is not None and not connection.closed:
                 connection.invalidate()
@@ -108,12 +110,12 @@ class Enlistment:
                 fairy.invalidate()
 
     def lost(self) -> None:
-        """SQLAlchemy closes the driver's connection."""
+        """Handle SQLAlchemy's closing of the driver's connection."""
         scope, part = self.scope, self.part
         if scope is None or part is None:
             return
         if scope.state == COMMITTING and self.session is not None:
-            # a commit that was cancelled goes on without it
+            # A commit whose caller was cancelled continues without this connection.
             self.session.disconnect()
         if scope.state not in OPEN:
             return
@@ -122,7 +124,7 @@ class Enlistment:
         _let_go(part)
 
     def abandon(self) -> None:
-        """Its connection went back to its pool and nobody ended it."""
+        """Handle a connection that returned to its pool before its transaction ended."""
         if self.scope is not None:
             self.scope.doom("a connection went back to its pool before the end")
         if self.part is not None:
@@ -143,13 +145,13 @@ def _options_of(adapted: Any) -> str:
 
 
 def enlistment_of(connection: Connection, xid: str | None = None) -> Enlistment | None:
-    """The one of this connection; with ``xid``: in that transaction."""
+    """Return the connection's enlistment or None. With ``xid``, only an enlistment in that transaction counts."""
     enlistment = _by_connection.get(connection)
     return enlistment if enlistment is not None and (xid is None or enlistment.xid == xid) else None
 
 
 class TransactionScope:
-    """``joined``: to a transaction that the user began."""
+    """The base class of scopes. ``joined`` is true if the application began the transaction with the coordinator."""
 
     joined = False
 
@@ -157,10 +159,10 @@ class TransactionScope:
         self.coordinator = coordinator
         self.transaction = transaction
         self.doomed = ""
-        """Why it cannot be committed any more."""
+        """The reason why the transaction can no longer commit, or ""."""
         self.deferred_error: Exception | None = None
-        """What is told when SQLAlchemy has seen the commit, which it was."""
-        # the connection goes back to its pool when the commit returns
+        """An error of a committed transaction, which is raised after SQLAlchemy has seen the commit."""
+        # No early acknowledgement, because the connection returns to its pool when the commit returns.
         transaction._txn.early = False
 
     @property
@@ -172,7 +174,7 @@ class TransactionScope:
         return self.state not in OPEN
 
     def wait(self, found: Any) -> Any:
-        """Whatever a coordinator gives: one for event loops is waited for in SQLAlchemy's greenlet."""
+        """Return a coordinator's result. An awaitable is awaited from SQLAlchemy's greenlet."""
         return await_only(found) if isawaitable(found) else found
 
     def doom(self, why: str) -> None:
@@ -180,14 +182,16 @@ class TransactionScope:
             self.doomed = why
 
     def check(self) -> None:
-        """Raises Aborted, UsageError if nothing can be done in it any more."""
+        """Raise AbortedError or UsageError if the transaction can do no more work."""
         if self.doomed:
             raise AbortedError(self.transaction.gtid, self.doomed)
         self.transaction._txn.check_active()
 
     def take(self, enlistment: Enlistment, connection: Connection, resource: Any) -> None:
-        """Give the connection its seat, and begin its branch. Whatever goes wrong then, the unit cannot be committed: it would be without what
-        the connection does."""
+        """Add a connection to the scope, and begin its branch.
+
+        After any failure the scope cannot commit, because it would lack this connection's work.
+        """
         if enlistment.scope is not None:
             raise UsageError(
                 "the connection worked before its Session took it up, so that it is in a transaction of its own; "
@@ -203,21 +207,21 @@ class TransactionScope:
             raise
 
     def prepare(self) -> None:
-        """SQLAlchemy prepares one of the connections. Raises Aborted."""
+        """Handle SQLAlchemy's prepare of one connection. Raises AbortedError."""
         raise NotImplementedError
 
     def commit(self, enlistment: Enlistment) -> None:
-        """SQLAlchemy commits one of the connections. Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
+        """Handle SQLAlchemy's commit of one connection. The errors are those of ``Transaction.commit``."""
         raise NotImplementedError
 
     def rollback(self, enlistment: Enlistment | None = None) -> None:
-        """SQLAlchemy rolls one of the connections back."""
+        """Handle SQLAlchemy's rollback of one connection."""
         if not self.over:
             self.wait(self.transaction.end_by_rollback())
 
 
 class ConnectionScope(TransactionScope):
-    """That of one Connection. If its user prepares it, he is to find it prepared, from anywhere."""
+    """The two-phase transaction of one Connection. After an explicit prepare, any connection can see it prepared."""
 
     def prepare(self) -> None:
         if self.state == PREPARED:
@@ -242,8 +246,12 @@ class ConnectionScope(TransactionScope):
 
 
 class SessionScope(ConnectionScope):
-    """That of a Session's connections. ``alone``: it has one, and was not told to prepare it, so that the commit may do without, though SQLAlchemy calls
-    for a prepare always. The Session is to see that it is committed before it is told that something else is amiss."""
+    """The two-phase transaction of a Session's connections.
+
+    ``alone`` returns True if the Session has one connection and was not prepared explicitly. The commit then skips the
+    prepare that SQLAlchemy always requests. An error of a committed transaction is deferred until the Session has seen
+    the commit.
+    """
 
     alone: Callable[[], bool] = staticmethod(lambda: False)
 
@@ -264,14 +272,16 @@ class SessionScope(ConnectionScope):
 
 
 class JoinedScope(TransactionScope):
+    """The scope of a transaction that the application began with the coordinator."""
+
     joined = True
     ending = False
-    """The user's transaction is at its end, so that SQLAlchemy's may be."""
+    """True once the application's transaction is ending, so that SQLAlchemy's transactions may end too."""
     next: Callable[[], None] | None = None
-    """What has to be done before SQLAlchemy may see that a connection is committed."""
+    """The function that must run before SQLAlchemy may see a connection as committed."""
 
     def prepare(self) -> None:
-        """Nothing can be said before all have flushed."""
+        """Do nothing, because no branch can vote before all Sessions have flushed."""
 
     def commit(self, enlistment: Enlistment) -> None:
         if not self.ending:
@@ -284,7 +294,9 @@ class JoinedScope(TransactionScope):
             following()
 
     def rollback(self, enlistment: Enlistment | None = None) -> None:
-        """One connection is rolled back by itself: the others are when the transaction ends, which it cannot do otherwise any more."""
+        """Roll back one connection. The transaction can then only abort, and the others are rolled back when it
+        ends.
+        """
         if enlistment is None:
             super().rollback()
             return
