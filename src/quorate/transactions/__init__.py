@@ -1,19 +1,24 @@
-"""Atomic commit over databases that know nothing of one another: two-phase commit whose decisions are replicated.
+"""Atomic commit across independent databases: two-phase commit with a replicated decision log.
+
+In X/Open XA terms, the coordinator is the transaction manager, a participant is a resource manager, and a branch is one
+participant's part of a global transaction.
 
 ``Coordinator``, ``Transaction``
-    for programs with an event loop; ``sync`` has the same for those without;
+    The API for asyncio. ``sync`` has the same classes for blocking code.
 ``databases``
-    PostgreSQL and MariaDB; ``sql`` how each takes part, ``drivers`` their connections;
+    PostgreSQL and MariaDB. ``participants`` has their protocols, and ``drivers`` adapts their connections.
 ``participants.kv``
-    our own store, of several shards, or of a cluster of its own;
+    Quorate's key-value store, across shards or as a separate cluster.
 ``protocol.participant``
-    the interface, for systems of your own; ``conformance`` the kit that tests one;
-``zope``
-    a bridge to Zope's ``transaction``;
+    The interface for your own participants. ``conformance`` is the kit that tests one.
+``sqlalchemy``, ``django``, ``zope``
+    The framework integrations.
 ``protocol.commit``, ``protocol.recovery``
-    the protocol, as flows (``protocol.flow``) that ``executors`` carry out;
+    The protocol, written as flows (``protocol.flow``) that the ``executors`` run.
 ``protocol.decision_log``, ``logs``
-    where decisions lie.
+    The interface of the decision log, and its implementations.
+``admin``
+    The operations behind ``quorate txn``.
 """
 
 from quorate.transactions.aio import Coordinator, Transaction

@@ -173,7 +173,8 @@ def _decisions(table: Table) -> str | Path:
         return _near(table, text)
     text = _LOGIN.sub(r"\1***@", text)
     raise ConfigError(
-        f'{table.key("decisions")}: expected "host:port" or several of them with commas between, "zookeeper://host:port", '
+        f'{table.key("decisions")}: expected "host:port" or several of them with commas between, '
+        '"zookeeper://host:port", '
         f'or the path of a file, which begins with / or ./, found {text!r}',
         table.file,
     )  # fmt: skip
@@ -250,7 +251,8 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
     addresses = table.text("addresses")
     if not all(is_host_port(part) for part in addresses.split(",")):
         raise ConfigError(
-            f'{table.key("addresses")}: expected "host:port" or several of them with commas between, found {addresses!r}',
+            f'{table.key("addresses")}: expected "host:port" or several of them with commas between, found '
+            f"{addresses!r}",
             table.file,
         )
     key = _key(table)

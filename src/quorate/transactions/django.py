@@ -119,7 +119,8 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
     """Enlist a Django connection and return it. Its atomic block is appended to the transaction's ``blocks``."""
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(
-            f"{type(what).__qualname__} cannot be enlisted; expected a Django connection, such as connections['default']"
+            f"{type(what).__qualname__} cannot be enlisted; expected a Django connection, such as "
+            "connections['default']"
         )
     wrapper = connections[what.alias]
     if isinstance(what, BaseDatabaseWrapper) and what is not wrapper:
@@ -128,7 +129,8 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
         return what
     if wrapper.in_atomic_block:
         raise UsageError(
-            f"the database {wrapper.alias!r} is in an atomic block already, which Django would commit by itself: enlist it outside of such blocks "
+            f"the database {wrapper.alias!r} is in an atomic block already, which Django would commit by itself: "
+            "enlist it outside of such blocks "
             "(with ATOMIC_REQUESTS the view needs @transaction.non_atomic_requests; a test, TransactionTestCase)"
         )
     if not wrapper.get_autocommit():

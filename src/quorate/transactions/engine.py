@@ -195,7 +195,8 @@ class Engine:
             )
             but = "".join(f"; {name} cannot be queried ({why})" for name, why in sorted(unreachable.items()))
             raise UsageError(
-                f"{how} the {session.kind} database of this connection{but}; name the participant: enlist(connection, resource=…), "
+                f"{how} the {session.kind} database of this connection{but}; name the participant: "
+                "enlist(connection, resource=…), "
                 f"one of {', '.join(sorted(one.name for one in fitting or candidates))}"
             )
         self._identified[session.connection] = fitting[0]
@@ -362,7 +363,8 @@ class TransactionState:
     def _check(self, *states: str) -> None:
         if self.is_inherited:
             raise UsageError(
-                f"transaction {self.gtid.text} was begun by the process that this one was forked from, and is ended there; begin another one"
+                f"transaction {self.gtid.text} was begun by the process that this one was forked from, and is ended "
+                "there; begin another one"
             )
         if self.state not in states:
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: nothing can be done in it any more")
@@ -674,7 +676,8 @@ class TransactionState:
 def _unregistered_error(participant: Any) -> UsageError:
     name = getattr(participant, "name", participant)
     return UsageError(
-        f"the participant {name!r} is not one of the coordinator's: recovery would not find its branches; give it to the Coordinator"
+        f"the participant {name!r} is not one of the coordinator's: recovery would not find its branches; give it to "
+        "the Coordinator"
     )
 
 

@@ -72,7 +72,8 @@ def join(
     """
     if not isinstance(coordinator, Coordinator):
         raise UsageError(
-            f"{type(coordinator).__name__} is not a Coordinator of quorate.transactions.sync, and Zope's transaction knows no event loop"
+            f"{type(coordinator).__name__} is not a Coordinator of quorate.transactions.sync, and Zope's transaction "
+            "knows no event loop"
         )
     manager = package.manager if transaction is None else transaction
     if callable(getattr(manager, "get", None)):
@@ -86,7 +87,8 @@ def join(
     if found is not None and found.joined:
         if found.coordinator is not coordinator:
             raise UsageError(
-                "another coordinator's data manager is in this transaction already, and there can be only one decision: "
+                "another coordinator's data manager is in this transaction already, and there can be only one "
+                "decision: "
                 "give all participants to one coordinator"
             )
         return found

@@ -495,7 +495,8 @@ class Client:
             for key in [*[condition.key for condition in conditions], *[write.key for write in writes]]:
                 if self._router.shard_of(key).group != group:
                     raise RequestRejectedError(
-                        f"{operation}: the keys are in several shards, which requires a transaction (quorate.transactions)"
+                        f"{operation}: the keys are in several shards, which requires a transaction "
+                        "(quorate.transactions)"
                     )
         body = commit_body(conditions, writes)
         result = await self._session(group).write(operation, commands.COMMIT, body, deadline, seconds, turn)

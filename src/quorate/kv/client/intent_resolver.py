@@ -13,9 +13,12 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result
 
 _RESERVE_SECONDS = 0.5
-"""The end of a call's time, at most a quarter of it, in which a write to a locked key is not sent again.
+"""The time before the deadline in which a write to a locked key is not resent.
 
-An attempt that the deadline cuts short would turn ``LockedError`` (not done) into ``DeadlineExceededError`` (may be done).
+It is at most a quarter of the time left.
+
+An attempt that the deadline cuts short would turn ``LockedError`` (not applied) into ``DeadlineExceededError``
+(possibly applied).
 """
 
 
@@ -30,6 +33,8 @@ class CommandClient(Protocol):
 
 
 class IntentResolver:
+    """Executes the steps of intent resolution on the event loop."""
+
     def __init__(self, client: CommandClient) -> None:
         self._client = client
 

@@ -72,7 +72,8 @@ class AsyncTransaction:
         group = await self._client.group_of(key, self._deadline)
         if self.group not in (0, group):
             raise UsageError(
-                f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a cross-shard transaction"
+                f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a "
+                "cross-shard transaction"
             )
         self.group = group
 

@@ -106,7 +106,7 @@ MESSAGES: Final = {
     LEASED: "a key belongs to a lease, or its lock is held: it cannot be in a cross-shard transaction",
     FULL: "too many transactions are prepared here, or too many outcomes are kept",
     OTHER_INTENT: "a different intent with the same id is already prepared",
-    TOO_LARGE: f"the result of the commit's reads is too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
+    TOO_LARGE: f"the commit's reads are too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
     NO_SESSION: "there is no such session: it was closed, or expired",
     ALREADY_ACKED: "the command was already acknowledged, and its result is no longer stored",
     TOO_MANY: "the session has too many commands in flight",

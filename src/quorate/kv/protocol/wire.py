@@ -62,7 +62,7 @@ from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 MAGIC: Final = b"QKV"
 VERSION: Final = 3
 VERSIONS: Final = (1, 2, 3)
-"""Those that a member speaks."""
+"""The protocol versions that a member supports."""
 ADDRESS_NAMES: Final = ("peer", "client", "http")
 """The names of the addresses that a member advertises."""
 REQUEST_MAX: Final = COMMAND_MAX + (64 << 10)

@@ -234,7 +234,8 @@ class RequestHandler(ClientConnection):
                 self.respond(
                     id_,
                     wire.REFUSED,
-                    b"the keys are in several shards, but a commit covers only one: use a transaction (quorate.transactions)",
+                    b"the keys are in several shards, but a commit covers only one: use a transaction "
+                    b"(quorate.transactions)",
                 )
                 return
         if service is None:

@@ -108,11 +108,13 @@ class Operator:
         found = parse(text)
         if found is None:
             raise UsageError(
-                f"{text!r} is not a Quorate transaction id; foreign branches must be ended by the system that prepared them"
+                f"{text!r} is not a Quorate transaction id; foreign branches must be ended by the system that "
+                "prepared them"
             )
         if found.space != self.space:
             raise UsageError(
-                f"{text} belongs to the space {found.space!r}, but the configuration is for {self.space!r}: only its own coordinators may end it"
+                f"{text} belongs to the space {found.space!r}, but the configuration is for {self.space!r}: only its "
+                "own coordinators may end it"
             )
         return found
 
@@ -201,21 +203,24 @@ class Operator:
         if record is None:
             self._check_known(status)
             raise UsageError(
-                f"transaction {gtid} is undecided, and cannot be committed by hand: its participants are not known before the decision, and a participant "
+                f"transaction {gtid} is undecided, and cannot be committed by hand: its participants are not known "
+                "before the decision, and a participant "
                 "that has not prepared would lose its part; abort it, or wait for its coordinator"
             )
         if status.forgotten:
             self._check_known(status)
         if record.decision is not Decision.COMMIT:
             raise UsageError(
-                f"transaction {gtid} is decided: it was aborted by {record.by} ({record.reason}), and a decision is final"
+                f"transaction {gtid} is decided: it was aborted by {record.by} ({record.reason}), and a decision is "
+                "final"
             )
         return (yield from self._complete(record))
 
     def _check_known(self, status: TransactionReport) -> None:
         if status.nothing and not status.unreachable:
             raise UsageError(
-                f"unknown transaction {status.gtid}: it never existed, or it is finished and its record has been deleted"
+                f"unknown transaction {status.gtid}: it never existed, or it is finished and its record has been "
+                "deleted"
             )
 
     # ---- Completion
@@ -319,7 +324,8 @@ class Operator:
                 and participant.unknown_for_now
             ):
                 raise QuorateError(
-                    f"{found.participant} cannot report the outcome of its branch yet: a connection still has it, or the server has to be restarted"
+                    f"{found.participant} cannot report the outcome of its branch yet: a connection still has it, or "
+                    "the server has to be restarted"
                 )
         for name, why in unreachable.items():
             raise QuorateError(f"{name} cannot be queried for its branches: {why}")

@@ -213,7 +213,9 @@ def a_branch_that_only_read_leaves_nothing_behind(check: Check) -> None:
     branch = check.branch()
     check.do("read", probe.it, branch)
     vote = probe.call("prepare", branch)
-    check.expect(vote in (Vote.YES, Vote.GUARDS, Vote.READ_ONLY), f"prepare returned {vote!r} where nothing was written")
+    check.expect(
+        vote in (Vote.YES, Vote.GUARDS, Vote.READ_ONLY), f"prepare returned {vote!r} where nothing was written"
+    )
     if vote is not Vote.READ_ONLY:
         probe.commit(branch)
     probe.let_go(branch)

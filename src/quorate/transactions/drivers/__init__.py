@@ -18,9 +18,13 @@ _frameworks: "weakref.WeakKeyDictionary[type[Any], str]" = weakref.WeakKeyDictio
 
 
 _CONNECTIONS = {
-    "psycopg": ("Connection", "AsyncConnection"), "asyncpg": ("Connection",), "pymysql": ("Connection",), "MySQLdb": ("Connection",),
-    "aiomysql": ("Connection",), "asyncmy": ("Connection",),
-}  # fmt: skip
+    "psycopg": ("Connection", "AsyncConnection"),
+    "asyncpg": ("Connection",),
+    "pymysql": ("Connection",),
+    "MySQLdb": ("Connection",),
+    "aiomysql": ("Connection",),
+    "asyncmy": ("Connection",),
+}
 """The names of the drivers' connection classes, by module."""
 _LEADS_TO_IT = ("driver_connection", "raw_connection", "_con", "__wrapped__")
 """The attributes in which wrappers keep the driver's connection.
@@ -48,7 +52,8 @@ def session_for(given: Any) -> Session:
         if connection is None:
             raise UsageError(f"{_name_of(given)} has no connection any more: it was closed, or given back to its pool")
     raise UsageError(
-        f"{_name_of(given)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, PyMySQL, "
+        f"{_name_of(given)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, "
+        "PyMySQL, "
         "mysqlclient, aiomysql and asyncmy"
     )
 

@@ -23,7 +23,8 @@ _QUOTED = re.compile(
 _BODY = re.compile(r"\bbegin\s+atomic\b", re.IGNORECASE)
 """Matches the start of a function body, whose statements do not end a transaction."""
 _ENDS = re.compile(
-    r"(?: \s | --[^\n]*\n | /\*.*?\*/ )*+ (?P<words> commit | end | abort | begin | start\s+transaction | prepare\s+transaction "
+    r"(?: \s | --[^\n]*\n | /\*.*?\*/ )*+ (?P<words> commit | end | abort | begin | start\s+transaction | "
+    r"prepare\s+transaction "
     r"| rollback (?! \s+ (?:(?:work|transaction)\s+)? to\b) ) \b",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
@@ -34,10 +35,11 @@ _READ_MAX = 4000
 _ROWS = re.compile(r"\s*(?:select|insert|update|delete|merge|with|values)\b", re.IGNORECASE)
 _CALLS = re.compile(r"\binto\s+[\w.\"]+\s*\(|(\w+)\"?\s*\(", re.IGNORECASE)
 _HARMLESS = frozenset((
-    "abs", "all", "and", "any", "array", "as", "avg", "by", "cast", "ceil", "coalesce", "conflict", "count", "date_trunc", "distinct", "exists",
-    "extract", "filter", "floor", "from", "greatest", "in", "interval", "join", "least", "length", "lower", "max", "min", "mod", "not", "now",
-    "nullif", "numeric", "on", "or", "over", "returning", "round", "row", "select", "substr", "substring", "sum", "then", "trim", "union", "upper",
-    "using", "values", "varchar", "when", "where",
+    "abs", "all", "and", "any", "array", "as", "avg", "by", "cast", "ceil", "coalesce", "conflict", "count",
+    "date_trunc", "distinct", "exists", "extract", "filter", "floor", "from", "greatest", "in", "interval", "join",
+    "least", "length", "lower", "max", "min", "mod", "not", "now", "nullif", "numeric", "on", "or", "over", "returning",
+    "round", "row", "select", "substr", "substring", "sum", "then", "trim", "union", "upper", "using", "values",
+    "varchar", "when", "where",
 ))  # fmt: skip
 """The keywords and functions that may precede a parenthesis in a plain statement."""
 

@@ -48,14 +48,16 @@ class KazooConnection:
     def request(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         if self._inherited:
             raise UsageError(
-                f"the KazooClient of {self.name} was made before this process was forked off, and its connection is the other process's; "
+                f"the KazooClient of {self.name} was made before this process was forked off, and its connection is "
+                "the other process's; "
                 "make one in each process, or give the ensemble's address"
             )
         until = time.monotonic() + seconds
         client = self._client
         if not self._connected.wait(seconds):
             raise EnsembleError(
-                f"no connection to ZooKeeper at {self.name} in {seconds:g} s; the KazooClient is {client.client_state}; your program has to start it"
+                f"no connection to ZooKeeper at {self.name} in {seconds:g} s; the KazooClient is "
+                f"{client.client_state}; your program has to start it"
             )
         session = client.client_id
         waiting = [self._send(request) for request in requests]

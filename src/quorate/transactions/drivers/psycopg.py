@@ -41,7 +41,8 @@ _CUT_OFF = ("57P01", "57P02", "57P03", "57P05")
 
 
 _RESET = (
-    "close all; set session authorization default; reset role; reset all; unlisten *; select pg_advisory_unlock_all(); discard temp; discard sequences; "
+    "close all; set session authorization default; reset role; reset all; unlisten *; select "
+    "pg_advisory_unlock_all(); discard temp; discard sequences; "
     "select name from pg_prepared_statements where from_sql and name not like 'quorate%'"
 )
 """DISCARD ALL, except for the statements that the driver has prepared and still uses.

@@ -39,7 +39,8 @@ class BranchOptions:
         """Raise UsageError if an option is set. A framework's connections use the framework's own settings."""
         if str(self):
             raise UsageError(
-                "isolation and read_only are for drivers' connections; Django and SQLAlchemy have settings of their own, such as "
+                "isolation and read_only are for drivers' connections; Django and SQLAlchemy have settings of their "
+                "own, such as "
                 "execution_options(isolation_level=…, postgresql_readonly=True)"
             )
 
@@ -55,7 +56,8 @@ DEFAULT_OPTIONS = BranchOptions()
 def guard_message(participant: str, gtid: str) -> str:
     """Return the message for an application that tries to end the branch on the connection itself."""
     return (
-        f"the connection takes part in transaction {gtid} as {participant!r}, and is committed or rolled back with the others when that transaction ends; "
+        f"the connection takes part in transaction {gtid} as {participant!r}, and is committed or rolled back with "
+        "the others when that transaction ends; "
         "a savepoint undoes a part of the work"
     )
 

@@ -62,7 +62,8 @@ class OwnConnection:
             self.chroot = check_path("/" + chroot) if chroot else ""
         except (ValueError, UsageError) as error:
             raise UsageError(
-                f"{SCHEME + address!r} is not a valid address ({error}), expected zookeeper://host:port,host:port/chroot"
+                f"{SCHEME + address!r} is not a valid address ({error}), expected "
+                "zookeeper://host:port,host:port/chroot"
             ) from None
         self.name = ",".join(f"{host}:{port}" for host, port in self._servers)
         self._closed = False

@@ -192,7 +192,8 @@ class _Run:
             if hasattr(found, "close"):
                 found.close()
             raise UsageError(
-                f"{task.point}: this needs an event loop: use quorate.transactions.Coordinator for asynchronous connections"
+                f"{task.point}: this needs an event loop: use quorate.transactions.Coordinator for asynchronous "
+                "connections"
             )
         if self._watch is not None:
             self._watch("after", task.point)

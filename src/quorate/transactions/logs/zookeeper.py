@@ -142,7 +142,8 @@ class ZooKeeperLog:
         size = sum(operation.size() for operation in operations)
         if size > self.request_max:
             raise VotedNoError(
-                f"the decision and what is written with it are {size} bytes, and a request to ZooKeeper has {self.request_max} at most"
+                f"the decision and what is written with it are {size} bytes, and a request to ZooKeeper has "
+                f"{self.request_max} at most"
             )
 
     def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
@@ -291,7 +292,10 @@ class ZooKeeperLog:
             if refused is not None and refused.code != Code.NODE_EXISTS:
                 message = describe_rejection(above, refused)
                 if end == 2 and self.ensemble.connection.chroot:
-                    message = f"the ensemble has no {self.ensemble.connection.chroot}, the path in the address; create it first"
+                    message = (
+                        f"the ensemble has no {self.ensemble.connection.chroot}, the path in the address; create it "
+                        "first"
+                    )
                 raise EnsembleError(f"no decision log can be made: {message}")
         whole = [
             create(self.root),

@@ -132,8 +132,10 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
                 f"BEGIN NOT ATOMIC {again}IF ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS} THEN "
                 "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'its clock and ours differ by more than a minute'; "
                 f"ELSEIF GET_LOCK({lock_name(branch)}, 0) = 1 THEN {chosen}"
-                f"XA START {xid(branch)}; SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}; "
-                "ELSE SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'another connection holds the lock of this branch'; END IF; END",
+                f"XA START {xid(branch)}; SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION "
+                f"innodb_lock_wait_timeout = {wait}; "
+                "ELSE SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'another connection holds the lock of this branch'; "
+                "END IF; END",
                 "begin",
             )
         except SqlError as error:
@@ -153,11 +155,15 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         self._begun[branch.gtid.text] = ActiveBranch(session, modes.read_only)
 
     def _witness(self, branch: Branch, kind: int) -> str:
-        return f"INSERT INTO {self._table} VALUES ({_until(branch)}, {_hex(branch.gtid.text)}, {_hex(branch.participant)}, {kind})"
+        return (
+            f"INSERT INTO {self._table} VALUES ({_until(branch)}, {_hex(branch.gtid.text)}, "
+            f"{_hex(branch.participant)}, {kind})"
+        )
 
     def _this_witness(self, branch: Branch) -> str:
         return (
-            f"{self._table} WHERE until = {_until(branch)} AND gtrid = {_hex(branch.gtid.text)} AND branch = {_hex(branch.participant)} "
+            f"{self._table} WHERE until = {_until(branch)} AND gtrid = {_hex(branch.gtid.text)} AND branch = "
+            f"{_hex(branch.participant)} "
             f"AND kind <> {FENCE_ROW}"
         )
 
@@ -169,7 +175,10 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         """
         if getattr(self._begun[branch.gtid.text].session, "is_own", False):
             return "DO RELEASE_ALL_LOCKS();"
-        return f"SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout); DO RELEASE_LOCK({lock_name(branch)});"
+        return (
+            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout); DO "
+            f"RELEASE_LOCK({lock_name(branch)});"
+        )
 
     def prepare(self, branch: Branch) -> Flow[Vote]:
         session, name = self._begun[branch.gtid.text].session, xid(branch)
@@ -210,7 +219,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         if session is not None and session.state() == sessions.OPEN:
             # This works in any state. XA END fails if the branch has already ended, or a deadlock rolled it back.
             statement = (
-                f"BEGIN NOT ATOMIC BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; XA END {xid(branch)}; END; "
+                f"BEGIN NOT ATOMIC BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; XA END {xid(branch)}; "
+                "END; "
                 f"XA ROLLBACK {xid(branch)}; {self._after(branch)} END"
             )
             try:
@@ -253,7 +263,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             raise
         if verb == "COMMIT" and not (yield from self._has_witness(branch)):
             raise ParticipantError(
-                "MariaDB reported a commit, but the branch's witness row is missing; the branch will be listed again after the server's restart"
+                "MariaDB reported a commit, but the branch's witness row is missing; the branch will be listed again "
+                "after the server's restart"
             )
 
     def recover(self) -> Flow[Sequence[Prepared]]:
@@ -298,7 +309,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         yield from self._owner_gone(branch)
         statement = (
             f"BEGIN NOT ATOMIC SET @w = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = 0; "
-            f"BEGIN DECLARE CONTINUE HANDLER FOR {_DUPLICATE}, {_LOCK_WAIT} BEGIN END; {self._witness(branch, FENCE_ROW)}; END; "
+            f"BEGIN DECLARE CONTINUE HANDLER FOR {_DUPLICATE}, {_LOCK_WAIT} BEGIN END; "
+            f"{self._witness(branch, FENCE_ROW)}; END; "
             "SET SESSION innodb_lock_wait_timeout = @w; END"
         )
         yield from self._several(statement, "fence")
@@ -359,7 +371,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             f"FOR old IN (SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {_hex(f'q.{space}.')} "
             f"AND gtrid < {_hex(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
             f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_SECONDS}) * 1000) LIMIT {TIDY_ROWS}) DO "
-            f"DELETE FROM {self._table} WHERE until = old.until AND gtrid = old.gtrid AND branch = old.branch; END FOR; "
+            f"DELETE FROM {self._table} WHERE until = old.until AND gtrid = old.gtrid AND branch = old.branch; END "
+            "FOR; "
             "COMMIT; SET SESSION innodb_lock_wait_timeout = @w; END"
         )
         try:
@@ -378,7 +391,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
         """
         owner = (yield from self._owner(branch)) or 0
         found = yield from self._execute_pooled(
-            f"SELECT trx_rows_locked, trx_tables_locked FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = {owner}",
+            "SELECT trx_rows_locked, trx_tables_locked FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id "
+            f"= {owner}",
             "locks",
         )
         waiters = yield from self._execute_pooled(

@@ -93,7 +93,8 @@ class MariaDBSetup:
 
     def _check_server(self) -> Flow[None]:
         result = yield from self._execute_pooled(
-            "SELECT VERSION(), @@innodb_read_only, @@log_bin, CURRENT_USER(), (SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_VARIABLES "
+            "SELECT VERSION(), @@innodb_read_only, @@log_bin, CURRENT_USER(), (SELECT VARIABLE_VALUE FROM "
+            "information_schema.GLOBAL_VARIABLES "
             "WHERE VARIABLE_NAME = 'WSREP_ON')",
             "check",
         )
@@ -111,7 +112,8 @@ class MariaDBSetup:
         )
         if str(binary_log) in ("1", "ON"):
             self.warnings.append(
-                f"{self._name}: the server writes a binary log: after a crash of the server it may be at odds with the tables about prepared branches "
+                f"{self._name}: the server writes a binary log: after a crash of the server it may be at odds with "
+                "the tables about prepared branches "
                 "(MDEV-32830, MDEV-33168), and replicas keep their rows locked until they are ended (MDEV-32020)"
             )
         self._user = str(user)
@@ -119,18 +121,22 @@ class MariaDBSetup:
     def _check_version(self, version: str) -> None:
         if "MariaDB" not in version:
             raise ConfigurationError(
-                f"{self._name}: the server is MySQL {version}, whose XA was not tried; MariaDB 10.5 or newer can take part"
+                f"{self._name}: the server is MySQL {version}, whose XA was not tried; MariaDB 10.5 or newer can "
+                "take part"
             )
         numbers = tuple(int(digits) for digits in version.partition("-")[0].split(".")[:3])
         if numbers < OLDEST:
             raise ConfigurationError(
-                f"{self._name}: MariaDB {version} rolls prepared branches back when their connection is lost (MDEV-742); 10.5.2 is the first that keeps them"
+                f"{self._name}: MariaDB {version} rolls prepared branches back when their connection is lost "
+                "(MDEV-742); 10.5.2 is the first that keeps them"
             )
 
     def _check_engines(self) -> Flow[None]:
         result = yield from self._execute_pooled(
-            "SELECT t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE "
-            f"WHERE t.TABLE_SCHEMA = {self._schema} AND t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES' ORDER BY t.TABLE_NAME",
+            "SELECT t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON "
+            "e.ENGINE = t.ENGINE "
+            f"WHERE t.TABLE_SCHEMA = {self._schema} AND t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES' ORDER BY "
+            "t.TABLE_NAME",
             "check engines",
         )
         wrong = [(str(table), str(engine)) for table, engine in result.rows if str(table) not in self._ignored]
@@ -138,25 +144,29 @@ class MariaDBSetup:
             table, engine = wrong[0]
             more = f" (and {len(wrong) - 1} more)" if len(wrong) > 1 else ""
             raise ConfigurationError(
-                f"{self._name}: the table {table}{more} is of the engine {engine}, which is not transactional: its rows would survive a rollback; "
+                f"{self._name}: the table {table}{more} is of the engine {engine}, which is not transactional: its "
+                "rows would survive a rollback; "
                 "make it InnoDB, or name it in ignore_tables"
             )
 
     def _check_witness(self) -> Flow[None]:
         try:
             there = yield from self._execute_pooled(
-                f"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = {self._schema} AND TABLE_NAME = 'quorate_txn'",
+                f"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = {self._schema} AND TABLE_NAME "
+                "= 'quorate_txn'",
                 "look for the witness table",
             )
             if not int(there.rows[0][0]):
                 yield from self._execute_pooled(
-                    f"CREATE TABLE IF NOT EXISTS {self._table} (until BIGINT NOT NULL, gtrid VARBINARY(64) NOT NULL, branch VARBINARY(64) NOT NULL, "
+                    f"CREATE TABLE IF NOT EXISTS {self._table} (until BIGINT NOT NULL, gtrid VARBINARY(64) NOT NULL, "
+                    "branch VARBINARY(64) NOT NULL, "
                     "kind TINYINT NOT NULL, PRIMARY KEY (until, gtrid, branch)) ENGINE = InnoDB",
                     "make the witness table",
                 )
         except SqlError as error:
             raise ConfigurationError(
-                f"{self._name}: the witness table {self._database}.quorate_txn is not there and cannot be made ({error})"
+                f"{self._name}: the witness table {self._database}.quorate_txn is not there and cannot be made "
+                f"({error})"
             ) from error
         # These statements test only the privileges. They touch no row, because even the first may be locked by a
         # prepared branch.
@@ -191,7 +201,8 @@ class MariaDBSetup:
         holder = found.rows[0][0]
         if holder is None or int(holder) != int(connection):
             raise ConfigurationError(
-                f"{self._name}: the connection is to another server than recovery's, which would not find what is prepared on it"
+                f"{self._name}: the connection is to another server than recovery's, which would not find what is "
+                "prepared on it"
             )
         if str(user) == self._user:
             return
@@ -205,6 +216,8 @@ class MariaDBSetup:
             raise self._refused(error, f"the connection's user {user}", "INSERT") from error
         if not self._may_kill:
             raise ConfigurationError(
-                f"{self._name}: the connection's user is {user}, and recovery's is {self._user}, who lacks the right CONNECTION ADMIN to end a connection "
-                "of another: recovery could not end what it prepared while the connection lives; grant it, or use one user for both"
+                f"{self._name}: the connection's user is {user}, and recovery's is {self._user}, who lacks the right "
+                "CONNECTION ADMIN to end a connection "
+                "of another: recovery could not end what it prepared while the connection lives; grant it, or use "
+                "one user for both"
             )

@@ -71,14 +71,18 @@ _NOT_OURS = "quorate.ended"
 _ENDS = {"0": "", "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
 """The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
-_BEGIN_QUERY = f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled back', false)"
+_BEGIN_QUERY = (
+    f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled "
+    "back', false)"
+)
 """The first query of a branch on a pooled connection. It also releases locks that a trigger may have left.
 
 An application's own connection keeps such locks.
 """
 _VOTE_QUERY = (
     f"select pg_advisory_xact_lock_shared({{key}}), case when current_setting('{_MARK}', true) = {{name}} and "
-    f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else current_setting('{_NOT_OURS}') end, "
+    f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else "
+    f"current_setting('{_NOT_OURS}') end, "
     "pg_current_xact_id()::text"
 )
 """Makes the lock a transaction lock, and selects the xid both before and after forcing its assignment.
@@ -119,7 +123,8 @@ def _holds(branch: Branch) -> str:
     """Return the SQL condition for the rows of the branch's lock in ``pg_locks``."""
     key = lock_key(branch) & ((1 << 64) - 1)
     return (
-        "locktype = 'advisory' and objsubid = 1 and database = (select oid from pg_database where datname = current_database()) "
+        "locktype = 'advisory' and objsubid = 1 and database = (select oid from pg_database where datname = "
+        "current_database()) "
         f"and classid = {key >> 32}::bigint::oid and objid = {key & 0xFFFFFFFF}::bigint::oid"
     )
 
@@ -194,7 +199,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         elif getattr(session, "is_own", False):
             first = _format_query(_BEGIN_QUERY, branch)
         else:
-            first = f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
+            first = (
+                f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', "
+                "false)"
+            )
         return (
             f"begin isolation level read committed; {first}; commit; "
             f"{begin}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
@@ -276,7 +284,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """Return a description of how the server's slots for prepared transactions are used."""
         try:
             result = yield from self._execute_pooled(
-                "select count(*), count(*) filter (where gid like 'q.%'), current_setting('max_prepared_transactions') from pg_prepared_xacts",
+                "select count(*), count(*) filter (where gid like 'q.%'), "
+                "current_setting('max_prepared_transactions') from pg_prepared_xacts",
                 "slots",
             )
         except ParticipantError as error:
@@ -497,22 +506,29 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         xid.
         """
         mine = (
-            "h.pid is null and h.virtualtransaction = (select n.virtualtransaction from pg_locks n join pg_prepared_xacts x "
-            f"on n.transactionid = x.transaction where n.locktype = 'transactionid' and n.pid is null and n.granted and x.gid = '{gid(branch)}')"
+            "h.pid is null and h.virtualtransaction = (select n.virtualtransaction from pg_locks n join "
+            "pg_prepared_xacts x "
+            "on n.transactionid = x.transaction where n.locktype = 'transactionid' and n.pid is null and n.granted "
+            f"and x.gid = '{gid(branch)}')"
         )
         locks = yield from self._execute_pooled(
             "select coalesce(h.relation::regclass::text, h.locktype), h.mode, count(*) from pg_locks h "
-            f"where h.locktype not in ('transactionid', 'virtualxid', 'advisory') and {mine} group by 1, 2 order by 1, 2",
+            f"where h.locktype not in ('transactionid', 'virtualxid', 'advisory') and {mine} group by 1, 2 order by "
+            "1, 2",
             "locks",
         )
         same = " and ".join(f"w.{column} is not distinct from h.{column}" for column in _LOCK_TAG)
         waiters = yield from self._execute_pooled(
             f"with recursive direct as (select distinct w.pid from pg_locks w join pg_locks h on {same} "
             f"where not w.granted and h.granted and {mine} and 0 = any(pg_blocking_pids(w.pid))), "
-            "blocked as (select pid from direct union select a.pid from pg_stat_activity a join blocked b on b.pid = any(pg_blocking_pids(a.pid))) "
-            "select a.pid, a.usename::text, coalesce(a.application_name, ''), extract(epoch from clock_timestamp() - a.query_start)::float8, "
-            f"coalesce(left(a.query, {STATEMENT_MAX}), ''), (select string_agg(distinct coalesce(w.relation::regclass::text, 'a row'), ', ') from pg_locks w "
-            "where w.pid = a.pid and not w.granted) from pg_stat_activity a join blocked using (pid) order by a.query_start",
+            "blocked as (select pid from direct union select a.pid from pg_stat_activity a join blocked b on b.pid = "
+            "any(pg_blocking_pids(a.pid))) "
+            "select a.pid, a.usename::text, coalesce(a.application_name, ''), extract(epoch from clock_timestamp() - "
+            "a.query_start)::float8, "
+            f"coalesce(left(a.query, {STATEMENT_MAX}), ''), (select string_agg(distinct "
+            "coalesce(w.relation::regclass::text, 'a row'), ', ') from pg_locks w "
+            "where w.pid = a.pid and not w.granted) from pg_stat_activity a join blocked using (pid) order by "
+            "a.query_start",
             "waiters",
         )
         return Blocking(
@@ -534,7 +550,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         The oldest prepared transaction keeps vacuum from removing newer dead rows.
         """
         result = yield from self._execute_pooled(
-            "select count(*), current_setting('max_prepared_transactions')::int, coalesce(max(age(transaction)), 0) from pg_prepared_xacts",
+            "select count(*), current_setting('max_prepared_transactions')::int, coalesce(max(age(transaction)), 0) "
+            "from pg_prepared_xacts",
             "measure",
         )
         ((used, slots, age),) = result.rows

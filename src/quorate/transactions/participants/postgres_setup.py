@@ -26,7 +26,8 @@ A clean restart keeps it. ``pg_postmaster_start_time`` would not do: it stays th
 PostgreSQL runs crash recovery.
 """
 _SERVER_INFO = (
-    "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), current_setting('server_version_num')::int, "
+    "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), "
+    "current_setting('server_version_num')::int, "
     "current_database()::text, current_user::text, (select rolsuper from pg_roles where rolname = current_user), "
     f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid()"
 )
@@ -117,16 +118,19 @@ class PostgresSetup:
         recovery = yield from self.check_server(found.server)
         if found.server != recovery.server:
             raise ConfigurationError(
-                f"{self._name}: the connection is to another server than recovery's, which would not find what is prepared on it"
+                f"{self._name}: the connection is to another server than recovery's, which would not find what is "
+                "prepared on it"
             )
         if found.database != recovery.database:
             raise ConfigurationError(
-                f"{self._name}: the connection is to the database {found.database}, and recovery's to {recovery.database}, "
+                f"{self._name}: the connection is to the database {found.database}, and recovery's to "
+                f"{recovery.database}, "
                 "but PostgreSQL can end a prepared transaction only from its own database"
             )
         if found.user != recovery.user and not recovery.superuser:
             raise ConfigurationError(
-                f"{self._name}: the connection's user is {found.user}, and recovery's is {recovery.user}: PostgreSQL lets only {found.user} or a superuser "
+                f"{self._name}: the connection's user is {found.user}, and recovery's is {recovery.user}: PostgreSQL "
+                f"lets only {found.user} or a superuser "
                 "end what it prepared; let recovery connect as one of them"
             )
         self._seen[session.connection] = found
@@ -151,7 +155,8 @@ class PostgresSetup:
         ((slots, standby, version, database, user, superuser, server, incarnation, backend),) = result.rows
         if int(version) < 130000:
             raise ConfigurationError(
-                f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, the first version with pg_xact_status"
+                f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, the first version with "
+                "pg_xact_status"
             )
         if standby in _YES:
             raise ConfigurationError(f"{self._name}: the server is a standby, which cannot prepare transactions")

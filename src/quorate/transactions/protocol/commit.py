@@ -278,7 +278,10 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
                 waiting = slots.acquire(f"{name}: wait for a slot", len(wanted))
                 yield from with_timeout(gtid.deadline - (yield from now()), waiting)
             except StepTimeoutError as error:
-                message = f"{name}: the server's slots for prepared transactions ({slots.most}) are in use, and none came free in time"
+                message = (
+                    f"{name}: the server's slots for prepared transactions ({slots.most}) are in use, and none came "
+                    "free in time"
+                )
                 yield from abort_transaction(gtid, parts, log, by, message, parts)
                 raise AbortedError(gtid.text, message) from error
         for part in wanted:

@@ -148,7 +148,8 @@ class Coordinated(DefaultDialect):
 
     def do_executemany(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         self._ensure_begun(context)
-        super().do_executemany(cursor, statement, parameters, context)  # type: ignore[no-untyped-call]  # see create_xid
+        # see create_xid
+        super().do_executemany(cursor, statement, parameters, context)  # type: ignore[no-untyped-call]
 
     def do_execute_no_params(self, cursor: Any, statement: Any, context: Any = None) -> None:
         self._ensure_begun(context)
@@ -279,6 +280,7 @@ def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) 
     fitting = [one for one in coordinator.engine.databases if one.kind == kind and one.database in ("", database)]
     if len(fitting) != 1:
         raise UsageError(
-            f"the participant of {url!r} cannot be determined; name it: bind(engine, …), one of {', '.join(sorted(known)) or 'none'}"
+            f"the participant of {url!r} cannot be determined; name it: bind(engine, …), one of "
+            f"{', '.join(sorted(known)) or 'none'}"
         )
     return fitting[0]

@@ -69,7 +69,8 @@ class EnlistedResources:
             self._connection(what.sync_connection, resource, None)
         else:
             raise UsageError(
-                f"{type(what).__qualname__} cannot be enlisted; expected an Engine, a Connection, a Session or a sessionmaker, "
+                f"{type(what).__qualname__} cannot be enlisted; expected an Engine, a Connection, a Session or a "
+                "sessionmaker, "
                 "or one of their async variants"
             )
         return what

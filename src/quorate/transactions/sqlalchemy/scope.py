@@ -287,7 +287,8 @@ class JoinedScope(TransactionScope):
         if not self.ending:
             self.rollback(enlistment)
             raise UsageError(
-                "what was enlisted is committed with the coordinator's transaction, at the end of its block, and not by itself"
+                "what was enlisted is committed with the coordinator's transaction, at the end of its block, and not "
+                "by itself"
             )
         following, self.next = self.next, None
         if following is not None:
