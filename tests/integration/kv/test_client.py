@@ -250,7 +250,7 @@ def test_a_transaction_that_always_loses_ends_at_its_deadline(cluster: KvCluster
             transaction.put("never", b"")
 
         # its time may also be up while a commit is under way, and what became of that one nobody has told it yet
-        why = r"^transaction: not answered within 0\.3 s \((it lost \d+ times\)|no answer\); it may be done or not)$"
+        why = r"^transaction: timed out after 0\.3 s \((\d+ attempts failed\)|no response\); the write may or may not have been applied)$"
         with pytest.raises(DeadlineExceededError, match=why):
             kv.transact(hopeless, timeout=0.3)
     assert kv.get("never") is None
@@ -341,7 +341,7 @@ def test_mistakes_are_told_in_a_sentence(cluster: KvCluster, kv: Client) -> None
         kv.get("")
     with pytest.raises(UsageError, match=r"^a value of 1048577 bytes, expected at most 1048576$"):
         kv.put("k", b"x" * ((1 << 20) + 1))
-    with pytest.raises(UsageError, match=r"'nowhere' is no address of a member, expected host:port"):
+    with pytest.raises(UsageError, match=r"'nowhere' is not a valid member address, expected host:port"):
         Client("nowhere")
     with (
         pytest.raises(DeadlineExceededError, match=r"^no member can be reached"),
@@ -367,7 +367,7 @@ def test_shards_are_found_and_commits_over_them_refused(tmp_path: Path) -> None:
             kv.commit([], [Write(DELETE_RANGE, b"a", b"")])
         assert kv.commit([], [Write(DELETE_RANGE, b"p", b"")]).versions == [2]
         kv.commit([], [put("p", b""), put("z", b"")])
-        with pytest.raises(RequestRejectedError, match="a watch is of one shard"):
+        with pytest.raises(RequestRejectedError, match="a watch must stay within one shard"):
             next(kv.watch(start="a", end="z"))
 
         def over(transaction: Transaction) -> None:

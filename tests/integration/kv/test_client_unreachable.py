@@ -19,7 +19,7 @@ def test_nobody_listens() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     said = refusal(f"127.0.0.1:{port}")
-    assert said == f"no member can be reached: not answered within 0.3 s (127.0.0.1:{port}: connection refused)"
+    assert said == f"no member can be reached: timed out after 0.3 s (127.0.0.1:{port}: connection refused)"
 
 
 def test_another_service_listens() -> None:

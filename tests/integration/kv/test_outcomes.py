@@ -29,7 +29,7 @@ def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_aga
     with cluster.client() as kv, cluster.client() as other:
         assert kv.put("k", b"before") == 1
         cutter.chance = 1.0
-        with pytest.raises(DeadlineExceededError, match="it may be done or not") as caught:
+        with pytest.raises(DeadlineExceededError, match="the write may or may not have been applied") as caught:
             kv.put("k", b"after", timeout=1.0)
         assert caught.value.maybe_done
         cutter.chance = 0.0

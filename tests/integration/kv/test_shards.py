@@ -252,7 +252,7 @@ def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_
     steps = Steps(kv, timeout=0.001, decided_here=False)
     steps.prepare("n")
     assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # it is there
-    with pytest.raises(LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision lies elsewhere"):
+    with pytest.raises(LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"):
         kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
     (held,) = kv.held(kv.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
@@ -414,7 +414,7 @@ def test_older_clients_go_on_where_no_intent_is_concerned(kv: Client, cluster: K
         assert (status, struct.unpack_from(">I", body, 8)) == (wire.DONE, (1,))
         write = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("na", b"y")]))
         assert raw.ask(wire.WRITE, wire.TWO_U32.pack(2, 0) + write)[0] == wire.DONE
-        told = rb"a transaction over shards is about to change what was asked for, which version 1 of the protocol cannot be told"
+        told = rb"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report"
         locked = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("n", b"y")]))
         for op, request in (
             (wire.GET, wire.GET_HEAD.pack(0, 0) + b"n"),
@@ -431,7 +431,7 @@ def test_older_clients_go_on_where_no_intent_is_concerned(kv: Client, cluster: K
 
 def test_a_version_that_is_not_spoken_is_refused(cluster: KvCluster) -> None:
     raw = Raw(cluster.client_address(1), 4)
-    assert raw.greeted == (wire.REFUSED, b"version 4 is not spoken here, expected one of 1, 2, 3")
+    assert raw.greeted == (wire.REFUSED, b"version 4 is not supported, expected one of 1, 2, 3")
     raw.close()
 
 

@@ -140,7 +140,7 @@ def test_which_of_several_it_is_has_to_be_said_if_the_servers_leave_it_open(
         with coordinator.transaction() as tx:
             tx.enlist(connection, "again")
     with bank.pg() as connection, Coordinator(decisions, [other()[0], gone, stock], sweep_every=None) as coordinator:
-        with pytest.raises(UsageError, match=r"none of the .* is the PostgreSQL .*; gone cannot be asked \(.*refused"):
+        with pytest.raises(UsageError, match=r"none of the .* is the PostgreSQL .*; gone cannot be queried \(.*refused"):
             coordinator.transaction().enlist(connection)
         connection.execute("begin")
         with pytest.raises(UsageError, match="in a transaction already"):
@@ -237,13 +237,13 @@ def test_what_has_no_connection_is_told_by_its_name(bank: Bank, decisions: Path)
             url = bank.postgres.url.replace("postgresql+psycopg", "postgresql")
             async with asyncpg.create_pool(url, min_size=1) as pool:
                 tx = coordinator.transaction()
-                with pytest.raises(UsageError, match=r"^asyncpg\.pool\.Pool is no connection that can be enlisted"):
+                with pytest.raises(UsageError, match=r"^asyncpg\.pool\.Pool is not a connection that can be enlisted"):
                     await tx.enlist(pool)
                 connection = await pool.acquire()
                 await pool.release(connection)
                 with pytest.raises(UsageError, match=r"^asyncpg\.pool\.\w+ has no connection any more"):
                     await tx.enlist(connection)
-                with pytest.raises(UsageError, match=r"^builtins\.int is no connection"):
+                with pytest.raises(UsageError, match=r"^builtins\.int is not a connection"):
                     await tx.enlist(7)
 
     asyncio.run(main())

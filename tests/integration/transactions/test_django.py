@@ -256,13 +256,13 @@ def test_what_cannot_be_enlisted(shop: tuple[Any, Any], coordinator: Coordinator
 
     async def main() -> None:
         async with AsyncCoordinator(decisions, [participant("stock")], sweep_every=None) as asynchronous:
-            with pytest.raises(UsageError, match="wait in their thread"):
+            with pytest.raises(UsageError, match="connections are blocking"):
                 await asynchronous.transaction().enlist(connections["stock"])
 
     asyncio.run(main())
     with ThreadPoolExecutor(1) as threads, pytest.raises(UsageError, match="not the one that Django uses for 'stock'"):
         threads.submit(coordinator.transaction().enlist, connections["stock"]).result()
-    with pytest.raises(UsageError, match=r"^QuerySet cannot be enlisted; of Django's a connection can"):
+    with pytest.raises(UsageError, match=r"^QuerySet cannot be enlisted; expected a Django connection"):
         coordinator.transaction().enlist(shop[0].objects.all())
 
 

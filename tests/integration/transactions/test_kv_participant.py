@@ -346,7 +346,7 @@ def test_a_store_of_its_own_with_decisions_in_a_file(kv: Client, cluster: KvClus
         store.put("n", b"no")
         with pytest.raises(AbortedError, match="conflict"):
             lost.commit()
-        with co.transaction() as one, pytest.raises(UsageError, match="in no store"):
+        with co.transaction() as one, pytest.raises(UsageError, match="not in a store"):
             one.kv.put("a", b"")
         with co.transaction() as one:
             one.enlist("inventory").put("a", b"one")
@@ -392,7 +392,7 @@ def test_recovery_finishes_what_lies_in_a_store_that_knows_no_decisions(
             store.put(key, expected)
         with pytest.raises(Died):
             tx.commit()
-        with pytest.raises(LockedError, match=f"{tx.gtid}, whose decision lies elsewhere"):
+        with pytest.raises(LockedError, match=f"{tx.gtid}, whose decision is stored elsewhere"):
             kv.put("a", b"mine", timeout=3.0)
         with Coordinator(tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None) as co:
             report = co.sweep()
@@ -491,7 +491,7 @@ def test_outcomes_are_kept_as_long_as_they_are_asked_for(kv: Client, cluster: Kv
 
 
 def test_it_is_said_what_is_wrong(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="'nowhere' is no address of a member"):
+    with pytest.raises(UsageError, match="'nowhere' is not a valid member address"):
         Coordinator(tmp_path / "log", [Kv("inventory", "nowhere")])
     with pytest.raises(UsageError, match="inventory: its client is of the other kind than the coordinator"):
         AsyncCoordinator(tmp_path / "log", [Kv("inventory", kv)])

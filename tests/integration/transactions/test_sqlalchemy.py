@@ -304,7 +304,7 @@ def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> N
     with pytest.raises(UsageError, match="sqlite cannot be bound"):
         coordinator.bind(sqlalchemy.create_engine("sqlite://"))
     elsewhere = sqlalchemy.create_engine(bank.postgres.url.removesuffix("/postgres") + "/template1")
-    with pytest.raises(UsageError, match="cannot be told; name it"):
+    with pytest.raises(UsageError, match="cannot be determined; name it"):
         coordinator.bind(elsewhere)
     with Session(elsewhere) as session:
 

@@ -364,7 +364,7 @@ def test_a_branch_that_cannot_be_asked_for_keeps_the_record_open(desk: Desk) -> 
     desk.bank.pg_run(f"rollback prepared '{gtid}/orders'")
     assert desk.run("resolve", gtid, "--commit")[0] == 1
     desk.write(mariadb_port=1)
-    assert "stock cannot be asked" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "x", status=1)
+    assert "stock cannot be queried" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "x", status=1)
     desk.write()
     assert desk.run("resolve", gtid, "--acknowledge", "--reason", "x")[0] == 0
 

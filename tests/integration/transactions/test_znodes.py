@@ -212,7 +212,7 @@ def test_no_path(coordinator: Coordinator, path: Any) -> None:
         tx.znodes.delete,
         lambda path: tx.znodes.check(path, 0),
     ):
-        with pytest.raises(UsageError, match="is no path of a znode, expected one like /app/leader"):
+        with pytest.raises(UsageError, match="is not a valid znode path, expected one like /app/leader"):
             use(path)
 
 
@@ -220,7 +220,7 @@ def test_what_cannot_be_asked(root: str, coordinator: Coordinator) -> None:
     tx = coordinator.transaction()
     with pytest.raises(UsageError, match="a znode's value is bytes, not str"):
         tx.znodes.set(root + "/stock", "text")  # type: ignore[arg-type]  # that is the point
-    with pytest.raises(UsageError, match="'1' is no version of a znode"):
+    with pytest.raises(UsageError, match="'1' is not a znode version"):
         tx.znodes.set(root + "/stock", b"", version="1")  # type: ignore[arg-type]  # that is the point
     tx.znodes.set(root + "/stock", b"1")
     uses: list[Callable[[], object]] = [
@@ -240,14 +240,14 @@ def test_what_cannot_be_asked(root: str, coordinator: Coordinator) -> None:
 
 
 def test_keys_do_not_ride_in_an_ensemble(coordinator: Coordinator) -> None:
-    with pytest.raises(UsageError, match=r"there is no tx\.kv, for the decisions of this coordinator lie in ZooKeeper: use tx\.znodes"):  # fmt: skip
+    with pytest.raises(UsageError, match=r"there is no tx\.kv, because this coordinator's decision log is in ZooKeeper: use tx\.znodes"):  # fmt: skip
         coordinator.transaction().kv  # noqa: B018
 
 
 def test_znodes_do_not_ride_elsewhere(tmp_path: Path) -> None:
     with Coordinator(tmp_path / "decisions", sweep_every=None) as coordinator:
         for attribute in ("kv", "znodes"):
-            why = rf"there is no tx\.{attribute}, for the decisions of this coordinator lie in no store"
+            why = rf"there is no tx\.{attribute}, because this coordinator's decision log is not in a store"
             with pytest.raises(UsageError, match=why):
                 getattr(coordinator.transaction(), attribute)
     with Coordinator("127.0.0.1:1", sweep_every=None) as coordinator:

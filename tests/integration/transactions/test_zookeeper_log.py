@@ -214,7 +214,7 @@ def test_what_is_asked_together_is_answered_in_one_session(ensemble: Ensemble, m
 
         with monkeypatch.context() as patch:
             patch.setattr(client, "get_async", get_async)
-            with pytest.raises(EnsembleError, match="the session changed while it was asked"):
+            with pytest.raises(EnsembleError, match="the session changed during the request"):
                 connection.request([get("/"), get("/")], 5.0)
         assert len(connection.request([get("/"), get("/")], 5.0)) == 2
 
@@ -257,12 +257,12 @@ def test_an_ensemble_that_is_not_there() -> None:
 )
 @pytest.mark.parametrize("kind", [Coordinator, BlockingCoordinator])
 def test_no_address(address: str, kind: Any) -> None:
-    with pytest.raises(UsageError, match=r"is no address \(.*\), expected zookeeper://host:port,host:port/chroot"):
+    with pytest.raises(UsageError, match=r"is not a valid address \(.*\), expected zookeeper://host:port,host:port/chroot"):
         kind(address)
 
 
 def test_no_root() -> None:
-    with pytest.raises(UsageError, match="'quorate' is no path of a znode, expected one like /app/leader"):
+    with pytest.raises(UsageError, match="'quorate' is not a valid znode path, expected one like /app/leader"):
         ZooKeeperLog("zookeeper://host:2181", root="quorate")
 
 

@@ -68,5 +68,5 @@ def test_what_is_no_record_is_told(value: bytes) -> None:
 def test_the_horizon() -> None:
     assert decisions.horizon_of(None) == (0, 0.0)
     assert decisions.horizon_of(item(b"12.5")) == (3, 12.5)
-    with pytest.raises(RemoteProtocolError, match="is no horizon"):
+    with pytest.raises(RemoteProtocolError, match="is not a valid horizon"):
         decisions.horizon_of(item(b"soon"))

@@ -350,7 +350,7 @@ def test_what_is_no_snapshot_is_refused() -> None:
         with pytest.raises(CorruptionError, match="a snapshot of the key-value store: offset"):
             restored(whole[:end])
     restorer = Restorer()
-    with pytest.raises(CorruptionError, match="something behind its end"):
+    with pytest.raises(CorruptionError, match="data after the end record"):
         restorer.feed(whole + whole)
 
 
@@ -374,7 +374,7 @@ def test_the_limits_of_a_command() -> None:
         (commit([], [Write(DELETE_RANGE, b"a", b"m"), Write(DELETE_RANGE, b"l", b"")]), "which overlap"),
         (commit([], [])[:-1], "that says it has"),
         (pack_command(99, b""), "unknown kind 99"),
-        (pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)), "the number 7, expected at least"),
+        (pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)), "session id of 7, expected at least"),
     ):
         with pytest.raises(RemoteProtocolError, match=message):
             validation.check(command)

@@ -197,10 +197,10 @@ def test_generators_and_impossible_settings_are_refused() -> None:
             yield 1
 
     for function in (generator, stream, functools.partial(stream), Generates()):
-        with pytest.raises(TypeError, match=r"^\S+ is a generator, which cannot be done again as a whole$"):
+        with pytest.raises(TypeError, match=r"^\S+ is a generator, which cannot be retried as a whole$"):
             retry(function)
     hidden = retry(lambda: stream())
-    with pytest.raises(TypeError, match="is a generator, which cannot be done again as a whole"):
+    with pytest.raises(TypeError, match="is a generator, which cannot be retried as a whole"):
         hidden()
     with pytest.raises(UsageError, match="expected at least 0 and 1"):
         Retry(attempts=0)

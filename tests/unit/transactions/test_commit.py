@@ -201,7 +201,7 @@ def test_what_cannot_be_written_down_is_told_all_the_same() -> None:
             case.log.down = True
 
     case.a.hook = strike
-    with pytest.raises(HeuristicOutcomeError, match="the decision log could not be told") as told:
+    with pytest.raises(HeuristicOutcomeError, match="the decision log could not be updated") as told:
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
     assert not told.value.recorded
 

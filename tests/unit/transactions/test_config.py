@@ -95,7 +95,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
     ("old", "new", "message"),
     [
         ('space = "shop"', "", "transactions.space is missing, expected a non-empty string"),
-        ('space = "shop"', 'space = "Shop!"', "transactions.space: 'Shop!' is no name of a space"),
+        ('space = "shop"', 'space = "Shop!"', "transactions.space: 'Shop!' is not a valid space name"),
         ('decisions = "./decisions"', "", "transactions.decisions is missing"),
         ('"./decisions"', '"db1"', 'transactions.decisions: expected "host:port"'),
         ('"./decisions"', '"zk://bob:secret@db1:2181"', "found 'zk://***@db1:2181'"),
@@ -105,7 +105,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
         ('space = "shop"', 'space = "shop"\ntimeout = true', "transactions.timeout: expected a number of seconds"),
         ('space = "shop"', 'space = "shop"\nacknowledge = "soon"', "transactions.acknowledge: expected one of applied, decided, found 'soon'"),
         ('name = "stock"', 'name = "orders"', "participants[1].name: there are two participants named 'orders'"),
-        ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is no name of a participant"),
+        ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is not a valid participant name"),
         ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, kv"),
         ('kind = "mariadb"', "", "participants[1].kind is missing, expected one of postgres, mariadb, kv"),
         ('conninfo = "host=db1', 'connifo = "host=db1', "participants[0].conninfo is missing, expected a non-empty string"),

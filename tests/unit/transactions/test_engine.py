@@ -185,7 +185,7 @@ def test_hooks_are_called_in_order_once_it_is_committed(pair: Pair, caplog: pyte
     assert pair.transact(hooked) == "committed"
     assert called == ["1 committed ['committed']", "2 committed ['committed']"]
     (told,) = [record for record in caplog.records if record.levelname == "ERROR"]
-    assert "is committed, and" in told.message
+    assert "is committed, but its on_commit hook" in told.message
     assert told.exc_info is not None
     assert told.exc_info[0] is ZeroDivisionError
     with pytest.raises(UsageError, match="is committed: nothing can be done in it any more"):

@@ -300,7 +300,7 @@ def test_zeros_where_something_was_flushed_are_an_error(path: Path) -> None:
 
 def test_something_else_is_no_log(path: Path) -> None:
     path.write_bytes(b"#!/bin/sh\nrm -rf /\n")
-    with pytest.raises(CorruptionError, match="no decision log"):
+    with pytest.raises(CorruptionError, match="not a decision log"):
         LocalLog(path)
     assert path.read_bytes().startswith(b"#!")
 

@@ -336,7 +336,7 @@ def test_a_participant_that_cannot_tidy_is_told_of(scene: Scene) -> None:
 
     views["a"].tidy = tidy  # type: ignore[method-assign]  # of this one
     report = scene.sweep(views)
-    assert report.unreachable == {"a": "what it kept of old transactions cannot be deleted: no room"}
+    assert report.unreachable == {"a": "its outcomes of old transactions cannot be deleted: no room"}
     assert scene.stores["b"].tidied == [0.0]
 
 
