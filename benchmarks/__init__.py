@@ -1,1 +1,1 @@
-"""Ours beside the originals, in the same run on the same machine."""
+"""Benchmarks that compare Quorate with the original systems, in the same run on the same machine."""

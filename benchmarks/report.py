@@ -1,4 +1,4 @@
-"""What all benchmarks report alike: the machine, and their section of docs/benchmarks.md with its plot."""
+"""Shared reporting: describes the machine, and writes tables and plots to the pages in docs/benchmarks/."""
 
 import argparse
 import os
@@ -9,13 +9,16 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
-DOCUMENT = Path(__file__).resolve().parents[1] / "docs" / "benchmarks.md"
+DOCS = Path(__file__).resolve().parents[1] / "docs"
+SVG_STYLE = {"svg.fonttype": "none", "svg.hashsalt": "quorate", "font.size": 8}
+"""Matplotlib settings that keep text as text and make the file reproducible."""
+SVG_METADATA = {"Date": None, "Creator": None}
 _COLUMNS = 3
 _MARKERS = "os^Dv"
 
 
 class Point(NamedTuple):
-    """One measurement. A line goes through the medians of the points that have the same ``x``."""
+    """One measurement. A line connects the medians of the points that have the same ``x``."""
 
     panel: str
     line: str
@@ -24,7 +27,7 @@ class Point(NamedTuple):
 
 
 class Plot(NamedTuple):
-    """``x`` and ``y``: the labels of the axes, with their units."""
+    """The points of a plot, and its axis labels ``x`` and ``y`` with their units."""
 
     x: str
     y: str
@@ -32,7 +35,11 @@ class Plot(NamedTuple):
 
 
 def machine(*programs: str) -> str:
-    """The machine and its load, in a sentence without its end. Call it before the first load. ``programs``: names with versions."""
+    """Describe the machine and its load, without a final period. Call this before the first measurement.
+
+    Args:
+        programs: The names and versions of the other programs under test.
+    """
     cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
     model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
     parts = [f"{os.cpu_count()} cores ({model})", f"Linux {platform.release()}", f"Python {platform.python_version()}"]
@@ -40,8 +47,8 @@ def machine(*programs: str) -> str:
 
 
 def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
-    """The command line, with ``--write``. A run that could not draw its plot is refused before it measures."""
-    parser.add_argument("--write", action="store_true", help="put the results into docs/benchmarks.md")
+    """Add ``--write`` and parse the command line. Fail before measuring if the plot could not be drawn."""
+    parser.add_argument("--write", action="store_true", help="write the results to the page in docs/benchmarks/")
     arguments = parser.parse_args()
     if arguments.write and find_spec("matplotlib") is None:
         parser.error("--write needs matplotlib for its plots: run `make bench-deps`")
@@ -49,17 +56,28 @@ def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
 
 
 def write(section: str, text: str, plot: Plot | None = None) -> None:
-    """Replace what stands between the section's markers. Raises ValueError if the document lacks them."""
-    start, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
-    before, _, rest = DOCUMENT.read_text().partition(start)
-    _, found, after = rest.partition(end)
-    if not found:
-        raise ValueError(f"{DOCUMENT}: expected the markers {start} and {end}")
+    """Replace the text between the markers of a section, and redraw its plot.
+
+    The first word of ``section`` names the page: "kafka load" is in docs/benchmarks/kafka.md.
+
+    Raises:
+        ValueError: The page does not contain the markers.
+    """
     if plot is not None and plot.points:
         image = f"images/benchmark-{section.replace(' ', '-')}.svg"
-        _draw(plot, DOCUMENT.parent / image)
-        text = f"![{plot.y} over {plot.x}]({image})\n\n{text}"
-    DOCUMENT.write_text(f"{before}{start}\n{text}\n{end}{after}")
+        _draw(plot, DOCS / image)
+        text = f"![{plot.y} over {plot.x}](../{image})\n\n{text}"
+    replace_section(DOCS / "benchmarks" / f"{section.split()[0]}.md", section, text)
+
+
+def replace_section(page: Path, section: str, text: str) -> None:
+    """Replace the text between the markers of a section. Raise ValueError if the page does not contain them."""
+    start, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
+    before, _, rest = page.read_text().partition(start)
+    _, found, after = rest.partition(end)
+    if not found:
+        raise ValueError(f"{page}: expected the markers {start} and {end}")
+    page.write_text(f"{before}{start}\n{text}\n{end}{after}")
 
 
 def _draw(plot: Plot, path: Path) -> None:
@@ -70,8 +88,7 @@ def _draw(plot: Plot, path: Path) -> None:
     lines = list(dict.fromkeys(point.line for point in plot.points))
     rows = -(-len(panels) // _COLUMNS)
     columns = -(-len(panels) // rows)
-    # text stays text, and the same figures give the same file
-    with rc_context({"svg.fonttype": "none", "svg.hashsalt": "quorate", "font.size": 8}):
+    with rc_context(SVG_STYLE):
         figure = Figure(figsize=(1 + 3 * columns, 0.8 + 2.2 * rows), layout="constrained")
         drawn: dict[str, Any] = {}
         for number, panel in enumerate(panels, 1):
@@ -80,11 +97,11 @@ def _draw(plot: Plot, path: Path) -> None:
         figure.supxlabel(plot.x)
         figure.supylabel(plot.y)
         figure.legend(list(drawn.values()), list(drawn), loc="outside upper center", ncols=len(drawn), frameon=False)
-        figure.savefig(path, metadata={"Date": None, "Creator": None})
+        figure.savefig(path, metadata=SVG_METADATA)
 
 
 def _panel(axes: Any, lines: list[str], points: list[Point]) -> dict[str, Any]:
-    """Medians as lines, and the range of the rounds as bands. Returns the lines that were drawn, by name."""
+    """Draw the medians as lines and the range of the rounds as bands. Return the lines by name."""
     drawn = {}
     for number, line in enumerate(lines):
         xs = sorted({point.x for point in points if point.line == line})

@@ -1,7 +1,8 @@
-"""How long a test waits for a cluster: ``python -m benchmarks.testclusters``.
+"""Measure how long a test waits for a cluster: ``python -m benchmarks.testclusters``.
 
-``ready`` is from the call of ``Cluster(…).start()`` until all members serve, ``reset`` one ``cluster.reset()`` of a cluster that holds some data. ``processor`` is what the cluster took
-of it from its start to its end: that hardly depends on what else the machine does.
+``ready`` is the time from ``Cluster(...).start()`` until all members serve requests. ``reset`` is the time of one
+``cluster.reset()`` with some data in the cluster. ``CPU`` is the cluster's total CPU time, which hardly depends on the
+machine's load.
 """
 
 import argparse
@@ -18,7 +19,7 @@ from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
 _RECORDS = 20
-"""Znodes, keys or instances that a reset finds."""
+"""The number of znodes, keys or instances that a reset must remove."""
 
 
 def _fill(cluster: Cluster, service: str) -> None:
@@ -44,19 +45,19 @@ def _fill(cluster: Cluster, service: str) -> None:
                 master.set(str(number), b"")
 
 
-def _took(work: Callable[[], object]) -> float:
-    began = time.perf_counter()
+def _elapsed_ms(work: Callable[[], object]) -> float:
+    started = time.perf_counter()
     work()
-    return 1000 * (time.perf_counter() - began)
+    return 1000 * (time.perf_counter() - started)
 
 
-def _processor() -> float:
-    """Milliseconds that processes which have ended took."""
+def _children_cpu_ms() -> float:
+    """Return the CPU time of the terminated child processes in milliseconds."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return 1000 * (used.ru_utime + used.ru_stime)
 
 
-def _shown(times: list[float]) -> str:
+def _format(times: list[float]) -> str:
     return f"{statistics.median(times):,.0f} ({min(times):,.0f} to {max(times):,.0f})"
 
 
@@ -65,25 +66,26 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     rounds = parser.parse_args().rounds
     print(
-        f"Median of {rounds} rounds (range), in milliseconds\n\n| | members | ready | reset | processor |\n| --- | --- | --- | --- | --- |"
+        f"Median of {rounds} rounds (range), in milliseconds\n\n"
+        "| | members | ready | reset | CPU |\n| --- | --- | --- | --- | --- |"
     )
     for service in ("zookeeper", "kv", "kafka", "registry", "sentinel"):
         for members in (1, 3):
-            ready, reset, processor = [], [], []
+            ready, reset, cpu = [], [], []
             for _ in range(rounds):
                 choice = {service: members}
-                before = _processor()
-                cluster = Cluster(**choice)  # type: ignore[arg-type]  # the names are its arguments
+                before = _children_cpu_ms()
+                cluster = Cluster(**choice)  # type: ignore[arg-type]  # each service name is a keyword argument
                 try:
-                    ready.append(_took(cluster.start))
+                    ready.append(_elapsed_ms(cluster.start))
                     _fill(cluster, service)
                     cluster.reset()
                     _fill(cluster, service)
-                    reset.append(_took(cluster.reset))
+                    reset.append(_elapsed_ms(cluster.reset))
                 finally:
                     cluster.close()
-                processor.append(_processor() - before)
-            print(f"| `{service}` | {members} | {_shown(ready)} | {_shown(reset)} | {_shown(processor)} |", flush=True)
+                cpu.append(_children_cpu_ms() - before)
+            print(f"| `{service}` | {members} | {_format(ready)} | {_format(reset)} | {_format(cpu)} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
-"""What TLS costs a server: ``python -m benchmarks.tls``, some two minutes.
+"""Measure the server's CPU cost of TLS: ``python -m benchmarks.tls``. A run takes about two minutes.
 
-The same requests go to the same kind of server in plain text and with TLS 1.3, in turn. What counts is the server's processor time for one request; the clients keep one request
-open on each of 16 connections. ``--write`` puts the table into docs/benchmarks.md. Ends every process it started, also when interrupted.
+The same requests go to each server alternately in plaintext and over TLS 1.3. The result is the server's CPU time per
+request. The client keeps one request in flight on each of 16 connections.
+
+``--write`` updates docs/benchmarks/tls.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse
@@ -32,48 +34,54 @@ from quorate.kv.protocol import commands, wire
 from quorate.sentinel.protocol.resp import command
 from quorate.zookeeper.protocol.constants import Op
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 HOST = "127.0.0.1"
 CONNECTIONS = 16
-AHEAD = 50
-"""Requests of each connection that are encrypted before they are sent."""
+PRE_ENCRYPTED = 50
+"""The number of requests per connection that are encrypted in advance."""
 SMALL, LARGE = bytes(100), bytes(100_000)
 SILENCE_SECONDS = 0.2
-"""After an answer that ends here."""
+"""A response is considered complete after this long without more data."""
 HTTP = "GET /v1/kv/{}?raw HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 class Port(NamedTuple):
-    """``plain`` and ``secure``: the numbers of the two ports, and the processes behind them. ``greeting``: what a connection begins with."""
+    """A service's plaintext and TLS ports, and the requests to measure on them.
+
+    ``plain`` and ``secure`` are (port, server process id). ``handshake`` is the first message on a connection.
+    """
 
     name: str
     plain: tuple[int, int]
     secure: tuple[int, int]
-    greeting: bytes
+    handshake: bytes
     requests: dict[str, bytes]
 
 
-class Line:
-    """One connection, on which all answers to a request have one length. What it sends is encrypted before, and what it receives is only counted: so the clients take
-    the same time with TLS and without it, and the server finds as many requests at once."""
+class Connection:
+    """A client connection that expects every response to a request to have the same length.
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None, greeting: bytes) -> None:
-        self._socket = socket.create_connection((HOST, port), PATIENCE)
+    It encrypts requests in advance and only counts the bytes of responses. The client therefore takes the same time
+    with and without TLS, and the server sees the same number of concurrent requests.
+    """
+
+    def __init__(self, port: int, tls: ssl.SSLContext | None, handshake: bytes) -> None:
+        self._socket = socket.create_connection((HOST, port), TIMEOUT)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._tls: ssl.SSLObject | None = None
         self._out = ssl.MemoryBIO()
         if tls is not None:
             received = ssl.MemoryBIO()
             self._tls = tls.wrap_bio(received, self._out, server_hostname=HOST)
-            while not self._greeted(self._tls):
+            while not self._try_handshake(self._tls):
                 self.send(self._out.read())
                 received.write(self._socket.recv(1 << 16))
             self.send(self._out.read())
-        if greeting:
-            self.send(self.encrypted(greeting))
+        if handshake:
+            self.send(self.encrypt(handshake))
             self._socket.recv(1 << 16)
 
-    def _greeted(self, tls: ssl.SSLObject) -> bool:
+    def _try_handshake(self, tls: ssl.SSLObject) -> bool:
         try:
             tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -81,8 +89,8 @@ class Line:
         return True
 
     def measure(self, request: bytes) -> int:
-        """The length of its answer on the wire."""
-        self.send(self.encrypted(request))
+        """Send a request and return the length of its response on the wire."""
+        self.send(self.encrypt(request))
         size = len(self._socket.recv(1 << 20))
         self._socket.settimeout(SILENCE_SECONDS)
         try:
@@ -91,18 +99,18 @@ class Line:
         except TimeoutError:
             return size
         finally:
-            self._socket.settimeout(PATIENCE)
-        raise SystemExit(f"the server hung up after {request[:80]!r}")
+            self._socket.settimeout(TIMEOUT)
+        raise SystemExit(f"the server closed the connection after {request[:80]!r}")
 
     def drain(self) -> None:
-        """What has come is of no interest, such as the tickets that follow a handshake."""
+        """Discard pending data, such as the session tickets that follow a TLS handshake."""
         self._socket.setblocking(False)
         with suppress(BlockingIOError):
             while self._socket.recv(1 << 20):
                 pass
-        self._socket.settimeout(PATIENCE)
+        self._socket.settimeout(TIMEOUT)
 
-    def encrypted(self, request: bytes) -> bytes:
+    def encrypt(self, request: bytes) -> bytes:
         if self._tls is None:
             return request
         self._tls.write(request)
@@ -111,39 +119,42 @@ class Line:
     def send(self, data: bytes) -> None:
         self._socket.sendall(data)
 
-    def take(self, size: int) -> None:
+    def receive(self, size: int) -> None:
         while size > 0:
             received = len(self._socket.recv(size))
             if not received:
-                raise SystemExit("the server hung up")
+                raise SystemExit("the server closed the connection")
             size -= received
 
     def close(self) -> None:
         self._socket.close()
 
 
-def cost(port: tuple[int, int], tls: ssl.SSLContext | None, greeting: bytes, request: bytes, seconds: float) -> float:
-    """The server's processor time for one request, in microseconds."""
+def cost(port: tuple[int, int], tls: ssl.SSLContext | None, handshake: bytes, request: bytes, seconds: float) -> float:
+    """Return the server's CPU time per request in microseconds."""
     number, pid = port
     with ExitStack() as opened:
-        lines = [opened.enter_context(closing(Line(number, tls, greeting))) for _ in range(CONNECTIONS)]
-        for line in lines:
-            line.send(line.encrypted(request))
+        connections = [opened.enter_context(closing(Connection(number, tls, handshake))) for _ in range(CONNECTIONS)]
+        for connection in connections:
+            connection.send(connection.encrypt(request))
         time.sleep(SILENCE_SECONDS)
-        for line in lines:
-            line.drain()
-        size = lines[0].measure(request)
+        for connection in connections:
+            connection.drain()
+        size = connections[0].measure(request)
         process = psutil.Process(pid)
         before, count, end = sum(process.cpu_times()[:2]), 0, time.monotonic() + seconds
         while time.monotonic() < end:
-            ahead = [[line.encrypted(request) for line in lines] for _ in range(AHEAD)]
-            for requests in ahead:
-                for line, data in zip(lines, requests, strict=True):
-                    line.send(data)
-                # The last answer first: the client sleeps once in a round. Else a slower server pays for waking it at each answer.
-                for line in reversed(lines):
-                    line.take(size)
-            count += CONNECTIONS * AHEAD
+            encrypted_rounds = [
+                [connection.encrypt(request) for connection in connections] for _ in range(PRE_ENCRYPTED)
+            ]
+            for requests in encrypted_rounds:
+                for connection, data in zip(connections, requests, strict=True):
+                    connection.send(data)
+                # Read the last response first, so that the client sleeps once per round. Otherwise a slower server
+                # would pay for waking the client on every response.
+                for connection in reversed(connections):
+                    connection.receive(size)
+            count += CONNECTIONS * PRE_ENCRYPTED
         return (sum(process.cpu_times()[:2]) - before) / count * 1e6
 
 
@@ -159,7 +170,8 @@ def servers(folder: Path) -> Iterator[list[Port]]:
     a, b, c, d, e, f, g, h, i, j, k, m, n = ports[:13]
     node = f'id = 1\npeer = "{HOST}:{{}}"\nclient = "{HOST}:{{}}"\nhttp = "{HOST}:{{}}"\n'
     files = {
-        "zookeeper": f"""dataDir={folder}/zookeeper.data\nclientPort={a}\nsecureClientPort={b}\nadmin.enableServer=false\nmaxClientCnxns=0
+        "zookeeper": f"""dataDir={folder}/zookeeper.data\nclientPort={a}\nsecureClientPort={b}
+            admin.enableServer=false\nmaxClientCnxns=0
             ssl.keyStore.location={folder}/both.pem\nssl.trustStore.location={folder}/ca.pem\nssl.clientAuth=none\n""",
         "plain": f'[node]\nid = 1\ndata_dir = "plain.data"\n[kv]\n[[kv.members]]\n{node.format(c, d, e)}',
         "secure": f'[node]\nid = 1\ndata_dir = "secure.data"\n[kv]\n[[kv.members]]\n{node.format(f, g, h)}'
@@ -167,7 +179,8 @@ def servers(folder: Path) -> Iterator[list[Port]]:
         "sentinel": f"""bind {HOST}\nport {i}\ntls-port {j}\ntls-auth-clients no\nsentinel monitor m {HOST} 1 1
             tls-cert-file {folder}/node.pem\ntls-key-file {folder}/node.key\ntls-ca-cert-file {folder}/ca.pem\n""",
         "kafka": f"""process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@{HOST}:{k}
-            listeners=PLAIN://{HOST}:{m},SECURE://{HOST}:{n},CONTROLLER://{HOST}:{k}\ncontroller.listener.names=CONTROLLER\ninter.broker.listener.name=PLAIN
+            listeners=PLAIN://{HOST}:{m},SECURE://{HOST}:{n},CONTROLLER://{HOST}:{k}
+            controller.listener.names=CONTROLLER\ninter.broker.listener.name=PLAIN
             listener.security.protocol.map=PLAIN:PLAINTEXT,SECURE:SSL,CONTROLLER:PLAINTEXT\nlog.dirs={folder}/kafka.data
             ssl.keystore.type=PEM\nssl.keystore.location={folder}/both.pem\n""",
     }
@@ -180,11 +193,11 @@ def servers(folder: Path) -> Iterator[list[Port]]:
             running[name] = ServerProcess(command_line, folder / f"{name}.log")
             running[name].start()
         for number in (a, b, d, e, g, h, i, j, m, n):
-            wait_until(lambda number=number: _listens(number), PATIENCE, f"port {number} listens")  # type: ignore[misc]  # a bound default
+            wait_until(lambda number=number: _is_listening(number), TIMEOUT, f"port {number} listens")  # type: ignore[misc]
         pids = {name: server.pid for name, server in running.items()}
         yield [
-            Port("ZooKeeper", (a, pids["zookeeper"]), (b, pids["zookeeper"]), ZOOKEEPER_GREETING, ZOOKEEPER),
-            Port("the store", (d, pids["plain"]), (g, pids["secure"]), STORE_GREETING, STORE),
+            Port("ZooKeeper", (a, pids["zookeeper"]), (b, pids["zookeeper"]), ZOOKEEPER_HANDSHAKE, ZOOKEEPER),
+            Port("key-value store", (d, pids["plain"]), (g, pids["secure"]), STORE_HANDSHAKE, STORE),
             Port("HTTP", (e, pids["plain"]), (h, pids["secure"]), b"", WEB),
             Port("sentinel", (i, pids["sentinel"]), (j, pids["sentinel"]), b"", SENTINEL),
             Port("Kafka", (m, pids["kafka"]), (n, pids["kafka"]), b"", KAFKA),
@@ -194,7 +207,7 @@ def servers(folder: Path) -> Iterator[list[Port]]:
             server.stop()
 
 
-def _listens(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     with socket.socket() as sock:
         return sock.connect_ex((HOST, port)) == 0
 
@@ -224,20 +237,20 @@ def _fetch(topic: str) -> bytes:
     return encode_request(Api.FETCH, 11, 1, "tls", fields)
 
 
-ZOOKEEPER_GREETING = pack_buffer(struct.pack(">iqiq", 0, 0, 40_000, 0) + pack_buffer(bytes(16)))
+ZOOKEEPER_HANDSHAKE = pack_buffer(struct.pack(">iqiq", 0, 0, 40_000, 0) + pack_buffer(bytes(16)))
 ZOOKEEPER = {
     "read": _zookeeper(Op.GET_DATA, path_watch_body("/small")),
     "read of 100 kB": _zookeeper(Op.GET_DATA, path_watch_body("/large")),
     "write": _zookeeper(Op.SET_DATA, set_body("/written", SMALL)),
 }
-STORE_GREETING = _store(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,)))
+STORE_HANDSHAKE = _store(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,)))
 STORE = {
     "read": _store(wire.GET, wire.GET_HEAD.pack(0, 0) + b"small"),
     "read of 100 kB": _store(wire.GET, wire.GET_HEAD.pack(0, 0) + b"large"),
     "write": _put(b"written", SMALL),
 }
 WEB = {"read": HTTP.format("small").encode(), "read of 100 kB": HTTP.format("large").encode()}
-SENTINEL = {"who is master": command("sentinel", "get-master-addr-by-name", "m")}
+SENTINEL = {"get-master-addr-by-name": command("sentinel", "get-master-addr-by-name", "m")}
 KAFKA = {
     "metadata": encode_request(Api.METADATA, 9, 1, "tls", {"topics": [{"name": "small"}]}),
     "fetch": _fetch("small"),
@@ -246,27 +259,29 @@ KAFKA = {
 
 
 def fill(ports: Sequence[Port]) -> None:
-    """What is read."""
+    """Create the data that the read requests fetch."""
     zookeeper, store, _, _, kafka = ports
-    with closing(Line(zookeeper.plain[0], None, zookeeper.greeting)) as line:
+    with closing(Connection(zookeeper.plain[0], None, zookeeper.handshake)) as connection:
         for path, data in (("/small", SMALL), ("/large", LARGE), ("/written", SMALL)):
-            line.measure(_zookeeper(Op.CREATE, create_body(path, data)))
+            connection.measure(_zookeeper(Op.CREATE, create_body(path, data)))
     for number, _pid in (store.plain, store.secure):
-        with closing(Line(number, None if number == store.plain[0] else _trusting(), store.greeting)) as line:
+        with closing(
+            Connection(number, None if number == store.plain[0] else _unverified_context(), store.handshake)
+        ) as connection:
             for key, value in ((b"small", SMALL), (b"large", LARGE)):
-                line.measure(_put(key, value))
+                connection.measure(_put(key, value))
     address = f"{HOST}:{kafka.plain[0]}"
     admin = KafkaAdminClient(bootstrap_servers=address)
     admin.create_topics([NewTopic("small", 1, 1), NewTopic("large", 1, 1)])
     admin.close()
     producer = KafkaProducer(bootstrap_servers=address, acks="all")
     for topic, value in (("small", SMALL), ("large", LARGE)):
-        producer.send(topic, value).get(PATIENCE)
+        producer.send(topic, value).get(TIMEOUT)
     producer.close()
 
 
-def _trusting() -> ssl.SSLContext:
-    """Of a client to whom it is all the same who the server is."""
+def _unverified_context() -> ssl.SSLContext:
+    """Return a client context that does not verify the server's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -276,26 +291,26 @@ def _trusting() -> ssl.SSLContext:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.tls", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1.0, help="for each request, in each round")
-    parser.add_argument("--only", default="", help="the ports whose names have this in them")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration per request type and round")
+    parser.add_argument("--only", default="", help="measure only the ports whose names contain this text")
     arguments = report.parse(parser)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     machine = f"{report.machine(ssl.OPENSSL_VERSION)}; medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
-    lines = ["| port | request | plain, µs | TLS, µs | ratio |", "| --- | --- | ---: | ---: | ---: |"]
+    lines = ["| port | request | plaintext, µs | TLS, µs | ratio |", "| --- | --- | ---: | ---: | ---: |"]
     with tempfile.TemporaryDirectory(prefix="quorate-tls-") as folder, servers(Path(folder)) as ports:
         fill(ports)
         for port in ports:
             for name, request in port.requests.items() if arguments.only in port.name else ():
-                found = [
+                rounds = [
                     (
-                        cost(port.plain, None, port.greeting, request, arguments.seconds),
-                        cost(port.secure, _trusting(), port.greeting, request, arguments.seconds),
+                        cost(port.plain, None, port.handshake, request, arguments.seconds),
+                        cost(port.secure, _unverified_context(), port.handshake, request, arguments.seconds),
                     )
                     for _ in range(arguments.rounds)
                 ]
-                plain, secure = (statistics.median(costs) for costs in zip(*found, strict=True))
-                ratio = statistics.median(with_tls / without for without, with_tls in found)
+                plain, secure = (statistics.median(costs) for costs in zip(*rounds, strict=True))
+                ratio = statistics.median(with_tls / without for without, with_tls in rounds)
                 lines.append(f"| {port.name} | {name} | {plain:.0f} | {secure:.0f} | {ratio:.2f} |")
                 print(lines[-1], file=sys.stderr, flush=True)
     text = "\n".join([*lines, "", machine])

@@ -1,4 +1,4 @@
-"""``python -m benchmarks.kafka`` is ``python -m benchmarks.kafka.run``."""
+"""The entry point of ``python -m benchmarks.kafka``."""
 
 import sys
 

@@ -1,10 +1,10 @@
-"""Our Kafka beside Apache Kafka 4.4.0: three brokers each, every topic with three replicas, on this machine, in one run.
+"""Compare Quorate with Apache Kafka 4.4.0 on this machine, with three brokers and three replicas per topic.
 
-    python -m benchmarks.kafka                                  # everything, at most 30 minutes on a quiet machine
-    python -m benchmarks.kafka --quick                          # a first look, some minutes
-    python -m benchmarks.kafka --parts start,failover --write   # put the tables of these parts into docs/benchmarks.md
+    python -m benchmarks.kafka                                  # all parts: at most 30 minutes on an idle machine
+    python -m benchmarks.kafka --quick                          # a short run of a few minutes
+    python -m benchmarks.kafka --parts start,failover --write   # update these tables in docs/benchmarks/kafka.md
 
-Samples go to build/kafka-benchmarks.json. Ends every process it started, also when interrupted.
+The samples are saved in build/kafka-benchmarks.json. All child processes are stopped on exit or interrupt.
 """
 
 import argparse
@@ -21,60 +21,62 @@ from pathlib import Path
 from tests.support.kafka import APACHE, OURS, why_no_apache
 
 from benchmarks import report
-from benchmarks.kafka.parts import KINDS, PARTS, Options, Sample, Subject
+from benchmarks.kafka.parts import KINDS, PARTS, ClusterUnderTest, Options, Sample
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "build" / "kafka-benchmarks.json"
 
 Rows = dict[str, dict[str, list[dict[str, float]]]]
-"""Figures by case and kind."""
+"""The figures, by case and implementation."""
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.kafka", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--parts", default=",".join(PARTS), help="any of %(default)s")
-    parser.add_argument("--rounds", type=int, default=3, help="of each kind and case")
-    parser.add_argument("--seconds", type=float, default=2.0, help="that a load writes for")
-    parser.add_argument("--warm-up", type=float, default=240, help="seconds of loads for Java's compiler")
-    parser.add_argument("--minutes", type=float, default=20, help="after which no second or third round begins")
-    parser.add_argument("--sizes", default="100,1024,10240", help="of records, in bytes")
-    parser.add_argument("--partitions", default="1,12", help="of a load's topic")
-    parser.add_argument("--kinds", default=",".join(KINDS), help="to measure one alone")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per implementation and case")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each produce load")
+    parser.add_argument("--warm-up", type=float, default=240, help="seconds of load for the JIT compiler")
+    parser.add_argument("--minutes", type=float, default=20, help="time after which no further round starts")
+    parser.add_argument("--sizes", default="100,1024,10240", help="record sizes in bytes")
+    parser.add_argument("--partitions", default="1,12", help="partition counts of the topics")
+    parser.add_argument("--kinds", default=",".join(KINDS), help="implementations to measure: any of %(default)s")
     parser.add_argument("--quick", action="store_true", help="one round, half a second, three partitions")
     arguments = report.parse(parser)
-    wanted = arguments.parts.split(",")
-    if unknown := [name for name in wanted if name not in PARTS]:
+    selected = arguments.parts.split(",")
+    if unknown := [name for name in selected if name not in PARTS]:
         parser.error(f"unknown part {unknown[0]}: expected any of {', '.join(PARTS)}")
     if reason := why_no_apache():
         raise SystemExit(reason)
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.partitions, arguments.warm_up = 1, 0.5, "3", 0
-    for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background job ignores SIGINT unless told otherwise
+    for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts background jobs with SIGINT ignored.
         signal.signal(number, signal.default_int_handler)
     sizes, partitions = (_numbers(text) for text in (arguments.sizes, arguments.partitions))
-    last_begins = time.monotonic() + 60 * arguments.minutes
-    options = Options(arguments.rounds, arguments.seconds, arguments.warm_up, last_begins, sizes, partitions)
+    deadline = time.monotonic() + 60 * arguments.minutes
+    options = Options(arguments.rounds, arguments.seconds, arguments.warm_up, deadline, sizes, partitions)
     machine = report.machine("Apache Kafka 4.4.0 with the Java options of its start script")
-    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load"
-    # only the loads warm Apache Kafka up
-    machine += f", after {options.warm_up:g} s of warm-up." if wanted[0] == "load" else ", without a warm-up."
+    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s per load"
+    # Only the load part warms up Apache Kafka.
+    machine += f", after {options.warm_up:g} s of warm-up." if selected[0] == "load" else ", without a warm-up."
     samples: dict[str, list[Sample]] = {}
     with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder, ExitStack() as stack:
-        subjects = {kind: stack.enter_context(Subject(kind, Path(folder))) for kind in arguments.kinds.split(",")}
-        for part in wanted:
-            began = time.monotonic()
-            found = samples[part] = []
-            for sample in PARTS[part](subjects, options):
-                shown = {name: round(value, 3) for name, value in sample.figures.items()}
-                print(f"# {sample.part} {sample.case} {sample.kind} {shown}", file=sys.stderr, flush=True)
-                found.append(sample)
-            print(f"# {part}: {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
+        targets = {
+            kind: stack.enter_context(ClusterUnderTest(kind, Path(folder))) for kind in arguments.kinds.split(",")
+        }
+        for part in selected:
+            started = time.monotonic()
+            part_samples = samples[part] = []
+            for sample in PARTS[part](targets, options):
+                rounded = {name: round(value, 3) for name, value in sample.figures.items()}
+                print(f"# {sample.part} {sample.case} {sample.kind} {rounded}", file=sys.stderr, flush=True)
+                part_samples.append(sample)
+            print(f"# {part}: {time.monotonic() - started:.0f} s", file=sys.stderr, flush=True)
             RESULTS.parent.mkdir(exist_ok=True)
             RESULTS.write_text(json.dumps(samples, indent=1))
-            text = f"{_tables(found)}\n\n{machine}"
+            text = f"{_tables(part_samples)}\n\n{machine}"
             print(f"{text}\n", flush=True)
             if arguments.write:
-                report.write(f"kafka {part}", text, _plot(found, options))
+                report.write(f"kafka {part}", text, _plot(part_samples, options))
     return 0
 
 
@@ -85,14 +87,14 @@ def _numbers(text: str) -> Sequence[int]:
 def _plot(samples: list[Sample], options: Options) -> report.Plot:
     points = []
     for sample in samples:
-        if sample.plotted is not None:
-            panel, size = sample.plotted
+        if sample.plot_key is not None:
+            panel, size = sample.plot_key
             points.append(report.Point(panel, sample.kind, size, sample.figures["per_second"] * size / 1e6))
     return report.Plot(f"bytes of a record ({max(options.partitions)} partitions, acks=all)", "MB per second", points)
 
 
 def _tables(samples: list[Sample]) -> str:
-    """Each cell: ours / Apache Kafka's."""
+    """Return the Markdown tables. A cell with two figures shows Quorate / Apache Kafka."""
     loads: Rows = {}
     others: Rows = {}
     for sample in samples:
@@ -103,14 +105,14 @@ def _tables(samples: list[Sample]) -> str:
                 others.setdefault(name, {}).setdefault(sample.kind, []).append({"value": value})
     lines = []
     if others:
-        lines += ["| | ours | Apache Kafka | ratio |", "| --- | ---: | ---: | ---: |"]
+        lines += ["| | Quorate | Apache Kafka | ratio |", "| --- | ---: | ---: | ---: |"]
         for case, kinds in others.items():
             ours, theirs = (_median(kinds.get(kind, []), "value") for kind in (OURS, APACHE))
-            lines.append(f"| {case} | {_shown(ours)} | {_shown(theirs)} | {_ratio(ours, theirs)} |")
+            lines.append(f"| {case} | {_format(ours)} | {_format(theirs)} | {_ratio(ours, theirs)} |")
         lines.append("")
     if loads:
         lines += [
-            "| load | records/s | records per CPU second | ratio | CPU s per GB | median ms | 99th ms |",
+            "| load | records/s | records per CPU second | ratio | CPU s per GB | median ms | p99 ms |",
             "| --- | ---: | ---: | ---: | ---: | ---: | ---: |",
         ]
         for case, kinds in loads.items():
@@ -119,7 +121,7 @@ def _tables(samples: list[Sample]) -> str:
                 ours, theirs = (
                     _median(kinds.get(kind, []), name.replace("ratio", "per_cpu")) for kind in (OURS, APACHE)
                 )
-                cells.append(_ratio(ours, theirs) if name == "ratio" else f"{_shown(ours)} / {_shown(theirs)}")
+                cells.append(_ratio(ours, theirs) if name == "ratio" else f"{_format(ours)} / {_format(theirs)}")
             lines.append(f"| {' | '.join('' if cell in ('- / -', '-') else cell for cell in cells)} |")
     return "\n".join(lines).strip()
 
@@ -129,7 +131,7 @@ def _median(runs: list[dict[str, float]], name: str) -> float | None:
     return statistics.median(values) if values else None
 
 
-def _shown(value: float | None) -> str:
+def _format(value: float | None) -> str:
     if value is None:
         return "-"
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"

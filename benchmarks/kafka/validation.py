@@ -1,8 +1,7 @@
-"""CPU time of one broker per produced record, with each value of ``quorate.produce.validation``.
+"""Measure one broker's CPU time per produced record, for each value of ``quorate.produce.validation``.
 
-python -m benchmarks.kafka.validation
-
-The client sends prepared batches over one connection, five requests at a time, with acks=1.
+Run ``python -m benchmarks.kafka.validation``. The client sends prebuilt batches over one connection with acks=1 and
+five requests in flight.
 """
 
 import tempfile
@@ -20,8 +19,18 @@ from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.protocol.compression import LZ4, NAMES, NONE
 
 MODES = ("headers", "records")
-LOADS = ((1, 100, NONE), (10, 100, NONE), (150, 100, NONE), (5000, 100, NONE), (15, 1024, NONE), (500, 1024, NONE), (50, 10_240, NONE), (150, 100, LZ4), (500, 1024, LZ4))  # fmt: skip
-"""Records in a batch, bytes in a record, codec."""
+LOADS = (
+    (1, 100, NONE),
+    (10, 100, NONE),
+    (150, 100, NONE),
+    (5000, 100, NONE),
+    (15, 1024, NONE),
+    (500, 1024, NONE),
+    (50, 10_240, NONE),
+    (150, 100, LZ4),
+    (500, 1024, LZ4),
+)
+"""The loads, as (records per batch, bytes per record, codec)."""
 ROUNDS = 9
 PIPELINE = 5
 
@@ -39,7 +48,7 @@ def cpu_ns(pid: int) -> int:
 
 
 def cost(pid: int, wire: Wire, frame: bytes) -> float:
-    """Nanoseconds of CPU time for one request."""
+    """Return the CPU time per request in nanoseconds."""
     bursts = max(2, min(200, 2_000_000 // len(frame)))
     before = cpu_ns(pid)
     for _ in range(bursts):
@@ -55,8 +64,8 @@ def start(stack: ExitStack, mode: str) -> tuple[int, Wire]:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     node = stack.enter_context(Cluster(OURS, folder, 1, {"quorate.produce.validation": mode})).node(1)
     wire = stack.enter_context(Wire(node.host, node.port))
-    wanted = {"topics": [{"name": "t"}], "allow_auto_topic_creation": True}
-    wait_until(lambda: not wire.request("Metadata", 9, **wanted)["topics"][0]["error_code"], 30, "the topic exists")
+    request = {"topics": [{"name": "t"}], "allow_auto_topic_creation": True}
+    wait_until(lambda: not wire.request("Metadata", 9, **request)["topics"][0]["error_code"], 30, "the topic exists")
     return node.process.pid, wire
 
 

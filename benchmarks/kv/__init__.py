@@ -1,1 +1,1 @@
-"""The key-value store beside etcd: ``python -m benchmarks.kv``."""
+"""The benchmark of the key-value store against etcd: ``python -m benchmarks.kv``."""

@@ -1,4 +1,4 @@
-"""``python -m benchmarks.kv`` is ``python -m benchmarks.kv.run``."""
+"""The entry point of ``python -m benchmarks.kv``."""
 
 import sys
 

@@ -1,7 +1,8 @@
-"""Instructions of three members for one put, counted by valgrind: ``python -m benchmarks.kv.instructions``.
+"""Count with valgrind the instructions that three members execute per put.
 
-The members run in one process, over a network and disks in memory, so that a busy machine changes nothing. The figure has everything but system calls and the
-event loop, and a little that is the clients'. ``--package build/compiled`` counts those of the compiled store.
+The members run in one process with an in-memory network and disks, so the machine's load does not affect the result.
+The count excludes system calls and the event loop, and includes a small amount of client work.
+``--package build/compiled`` measures the compiled build.
 """
 
 import argparse
@@ -28,8 +29,8 @@ from quorate.kv.server.service import KvService
 
 ROOT = Path(__file__).resolve().parents[2]
 CONNECTIONS = 4
-TURN_NS = 50_000
-"""So long a turn of the loop takes, by the members' clocks."""
+ITERATION_NS = 50_000
+"""The virtual duration of one event loop iteration."""
 LEASE_MS = 3_600_000
 
 
@@ -41,8 +42,8 @@ class Timer:
         self.callback = None
 
 
-class World:
-    """One loop for all. Implements runtime.environment.Environment."""
+class EventLoop:
+    """The event loop that all members share. Implements ``common.environment.Environment``."""
 
     def __init__(self) -> None:
         self.random = Random(1)
@@ -52,11 +53,11 @@ class World:
         self._timers: list[tuple[int, int, Timer]] = []
         self._count = 0
 
-    def turn(self) -> None:
-        """Whatever is ready; if nothing is, the next timer."""
+    def run_once(self) -> None:
+        """Run all ready callbacks, or the next timer if there are none."""
         if self.ready:
             ready, self.ready = self.ready, deque()
-            self._time += TURN_NS
+            self._time += ITERATION_NS
             for callback in ready:
                 callback()
             return
@@ -95,24 +96,24 @@ class World:
 
 
 class Connection:
-    """One end. Implements runtime.environment.Connection."""
+    """One end of an in-memory connection. Implements ``common.environment.Connection``."""
 
     peer = local = ("127.0.0.1", 1)
     certificate = b""
     other: "Connection"
 
-    def __init__(self, world: World, handler: Handler) -> None:
+    def __init__(self, loop: EventLoop, handler: Handler) -> None:
         self.handler = handler
-        self._world = world
+        self._loop = loop
         self._inbox: list[bytes] = []
 
     def write(self, data: bytes) -> None:
         other = self.other
         if not other._inbox:
-            self._world.ready.append(other._arrive)
+            self._loop.ready.append(other._deliver)
         other._inbox.append(data)
 
-    def _arrive(self) -> None:
+    def _deliver(self) -> None:
         data, self._inbox = b"".join(self._inbox), []
         self.handler.received(data)
 
@@ -120,12 +121,12 @@ class Connection:
         return 0
 
     def pause_reading(self) -> None:
-        """Whatever was sent arrives."""
+        """Do nothing: there is no flow control."""
 
     resume_reading = pause_reading
 
     def abort(self) -> None:
-        raise SystemExit("a connection broke")
+        raise SystemExit("a connection was closed unexpectedly")
 
     close = abort
 
@@ -133,24 +134,27 @@ class Connection:
         raise NotImplementedError
 
 
-class Memory:
-    """A disk that was never written to before. Implements storage.disk.Disk as far as a member needs it that makes no snapshot."""
+class MemoryDisk:
+    """An empty disk. Implements the part of ``common.disk.Disk`` that a member without snapshots needs."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, loop: EventLoop) -> None:
+        self._loop = loop
 
     def list(self, folder: str) -> list[str]:
         return []
 
     def make_folder(self, folder: str) -> None:
-        """There are no folders."""
+        """Do nothing: this disk has no directories."""
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
-        self._world.call_soon(lambda: done(None))
+        self._loop.call_soon(lambda: done(None))
 
 
 class Clients:
-    """Those of one connection: each puts again when it is answered. Implements runtime.environment.Handler."""
+    """The clients that share one connection. Each sends its next put when it receives a response.
+
+    Implements ``common.environment.Handler``.
+    """
 
     def __init__(self, count: int) -> None:
         self.done = 0
@@ -180,7 +184,7 @@ class Clients:
         self._connection.write(b"".join(requests))
 
     def writing_paused(self) -> None:
-        """That never happens here."""
+        """Do nothing: writes are never paused."""
 
     writing_resumed = writing_paused
 
@@ -193,49 +197,51 @@ def _request(client: int, command: bytes) -> bytes:
 
 
 def put(count: int, clients: int) -> None:
-    """Runs under valgrind: has it count ``count`` puts, and prints how many they were."""
-    world = World()
+    """Run about ``count`` puts with valgrind's instrumentation on, and print the exact number."""
+    loop = EventLoop()
     members = [PaxosMember(sid, {PEER: f"127.0.0.1:{sid}"}) for sid in (1, 2, 3)]
-    fronts: dict[int, KvServer] = {}
+    servers: dict[int, KvServer] = {}
     hosts: dict[int, Host] = {}
     for sid in (1, 2, 3):
-        front = fronts[sid] = KvServer(world, dict)
+        server = servers[sid] = KvServer(loop, dict)
 
-        def service(env: Environment, replica: LogReplica, flush: Callable[[], None] = front.flush) -> KvService:
+        def service(env: Environment, replica: LogReplica, flush: Callable[[], None] = server.flush) -> KvService:
             return KvService(env, replica, b"", b"", 0, flush)
 
         settings = HostSettings(sid, members, ("127.0.0.1", sid))
-        disk: Any = Memory(world)
-        hosts[sid] = Host(world, disk, disk, settings, service, sys.exit)
-        carried: Any = hosts[sid].groups[1].service
-        front.serve([carried])
+        disk: Any = MemoryDisk(loop)
+        hosts[sid] = Host(loop, disk, disk, settings, service, sys.exit)
+        kv_service: Any = hosts[sid].groups[1].service
+        server.serve([kv_service])
         hosts[sid].start()
-    while not (leading := [sid for sid, host in hosts.items() if host.groups[1].leading]):
-        world.turn()
-    world.listen("", 0, fronts[leading[0]].accept)
+    while not (leaders := [sid for sid, host in hosts.items() if host.groups[1].leading]):
+        loop.run_once()
+    loop.listen("", 0, servers[leaders[0]].accept)
     connections = [Clients(clients // CONNECTIONS) for _ in range(CONNECTIONS)]
     for connection in connections:
-        world.connect("", 0, connection, 0)
+        loop.connect("", 0, connection, 0)
 
-    def until(wanted: int) -> int:
-        while (done := sum([connection.done for connection in connections])) < wanted:
-            world.turn()
+    def until(target: int) -> int:
+        while (done := sum([connection.done for connection in connections])) < target:
+            loop.run_once()
         return done
 
     before = until(count)
-    _count("on")
+    _instrument("on")
     done = until(before + count) - before
-    _count("off")
+    _instrument("off")
     print("puts", done, flush=True)
 
 
-def _count(state: str) -> None:
+def _instrument(state: str) -> None:
     subprocess.run(["callgrind_control", "-i", state, str(os.getpid())], check=True, stdout=subprocess.DEVNULL)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.kv.instructions", description=__doc__)
-    parser.add_argument("--package", type=Path, default=ROOT / "src", help="%(default)s")
+    parser.add_argument(
+        "--package", type=Path, default=ROOT / "src", help="directory of the package (default: %(default)s)"
+    )
     parser.add_argument("--clients", type=int, default=64)
     parser.add_argument("--puts", type=int, default=2000)
     parser.add_argument("--counted", action="store_true", help=argparse.SUPPRESS)
@@ -253,7 +259,7 @@ def main() -> None:
     puts, counted = re.search(r"^puts (\d+)", done.stdout, re.M), re.search(r"Collected : (\d+)", done.stderr)
     if puts is None or counted is None:
         raise SystemExit(done.stderr)
-    print(f"{int(counted[1]) / int(puts[1]):,.0f} instructions for a put; by function: callgrind_annotate {out}")
+    print(f"{int(counted[1]) / int(puts[1]):,.0f} instructions per put; by function: callgrind_annotate {out}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Load for our store through its own client; the twin of etcdload/main.go, with the same words and the same answer."""
+"""A load generator that uses Quorate's Python client. Its options and output match goload/main.go."""
 
 import argparse
 import asyncio
@@ -13,8 +13,8 @@ from quorate.kv.client.aio import Client
 from quorate.kv.client.transaction import AsyncTransaction
 
 
-class Tally:
-    """What one client did while it counted."""
+class ClientStats:
+    """One client's results during the measurement."""
 
     def __init__(self) -> None:
         self.done = 0
@@ -26,46 +26,46 @@ class Load:
         self.arguments = arguments
         self.value = b"v" * arguments.value
         self.counting = False
-        self.over = False
+        self.stopped = False
 
     async def run(self) -> dict[str, object]:
         arguments = self.arguments
         clients = [
             Client(arguments.endpoints, timeout=30) for _ in range(min(arguments.connections, arguments.clients))
         ]
-        await asyncio.gather(*[clients[0].put(name(key), self.value) for key in range(arguments.keys)])
-        tallies = [Tally() for _ in range(arguments.clients)]
+        await asyncio.gather(*[clients[0].put(key_name(key), self.value) for key in range(arguments.keys)])
+        all_stats = [ClientStats() for _ in range(arguments.clients)]
         workers = [
-            asyncio.create_task(self.work(clients[number % len(clients)], tally, random.Random(number)))
-            for number, tally in enumerate(tallies)
+            asyncio.create_task(self.work(clients[number % len(clients)], stats, random.Random(number)))
+            for number, stats in enumerate(all_stats)
         ]
         await asyncio.sleep(arguments.warm)
         before = sum(client.metrics.attempts for client in clients)
         print("counting", file=sys.stderr, flush=True)
-        began = time.perf_counter()
+        started = time.perf_counter()
         self.counting = True
         await asyncio.sleep(arguments.seconds)
         self.counting = False
-        seconds = time.perf_counter() - began
+        seconds = time.perf_counter() - started
         print("counted", file=sys.stderr, flush=True)
         attempts = sum(client.metrics.attempts for client in clients) - before
-        self.over = True
+        self.stopped = True
         await asyncio.gather(*workers)
         for client in clients:
             await client.close()
-        latencies = sorted(latency for tally in tallies for latency in tally.latencies)
-        done = sum(tally.done for tally in tallies)
+        latencies = sorted(latency for stats in all_stats for latency in stats.latencies)
+        done = sum(stats.done for stats in all_stats)
         return {
             "operations": done,
             "attempts": attempts or done,
             "seconds": seconds,
             "p50_ms": latencies[len(latencies) // 2] * 1000 if latencies else 0.0,
             "p99_ms": latencies[len(latencies) * 99 // 100] * 1000 if latencies else 0.0,
-            "per_client": [tally.done for tally in tallies],
+            "per_client": [stats.done for stats in all_stats],
             "errors": 0,
         }
 
-    async def work(self, client: Client, tally: Tally, chance: random.Random) -> None:
+    async def work(self, client: Client, stats: ClientStats, rng: random.Random) -> None:
         arguments, value = self.arguments, self.value
         now = time.perf_counter
 
@@ -73,12 +73,12 @@ class Load:
             await transaction.get(key)
             await transaction.put(key, value)
 
-        while not self.over:
-            key = name(int(chance.random() * arguments.keys))
+        while not self.stopped:
+            key = key_name(int(rng.random() * arguments.keys))
             kind = arguments.work
             if kind == "mixed":
-                kind = "put" if chance.random() < 0.5 else "get"
-            began = now()
+                kind = "put" if rng.random() < 0.5 else "get"
+            started = now()
             if kind == "put":
                 await client.put(key, value)
             elif kind == "get":
@@ -86,11 +86,11 @@ class Load:
             else:
                 await client.transact(swap)
             if self.counting:
-                tally.done += 1
-                tally.latencies.append(now() - began)
+                stats.done += 1
+                stats.latencies.append(now() - started)
 
 
-def name(key: int) -> str:
+def key_name(key: int) -> str:
     return f"bench/{key:06}"
 
 

@@ -1,8 +1,11 @@
-"""Our key-value store, pure and compiled, beside etcd: three members each, on this machine, in one run, every write synced.
+"""Compare the key-value store, pure Python and compiled, with etcd. Each has three members and syncs every write.
 
-All are driven by one program in Go (goload/): etcd through its own client, ours in its own protocol; one process, one operation open for each client.
-Compare-and-set of ours, with its queued turns, goes through our Python client (load.py). Both the generator and etcd are built from the Go modules that
-goload/go.mod pins; ``make build/compiled COMPILED=1`` builds the compiled store. ``--write`` puts the table into docs/benchmarks.md. Ends every process it started, also when interrupted.
+One Go program (goload/) generates the load, with one operation in flight per client. It uses etcd's client for etcd and
+the native protocol for Quorate. Quorate's compare-and-set uses the Python client (load.py), which queues contending
+transactions. The generator and etcd are built from the modules pinned in goload/go.mod.
+``make build/compiled COMPILED=1`` builds the compiled store.
+
+``--write`` updates docs/benchmarks/kv.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse
@@ -31,10 +34,10 @@ GO_LOAD = ROOT / "build" / "goload"
 ETCD = ROOT / "build" / "etcd"
 PACKAGES = {"pure": ROOT / "src", "compiled": ROOT / "build" / "compiled"}
 THEIRS = "etcd"
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 Load = tuple[str, int, int]
-"""Work, clients, keys."""
+"""A load, as (workload, clients, keys)."""
 LOADS: list[Load] = [
     *[("put", clients, 1000) for clients in (1, 8, 64, 256)],
     *[("get", clients, 1000) for clients in (1, 64)],
@@ -42,11 +45,11 @@ LOADS: list[Load] = [
     *[("cas", 8, keys) for keys in (1, 1000)],
 ]
 Samples = dict[Load, dict[str, list[dict[str, Any]]]]
-"""Of each load, by store."""
+"""The samples, by load and store."""
 
 
 class Etcd:
-    """Three members."""
+    """An etcd cluster of three members."""
 
     def __init__(self, program: Path, folder: Path) -> None:
         ports = free_ports(6)
@@ -67,17 +70,17 @@ class Etcd:
                         stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                     )
                 )  # fmt: skip
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not self._healthy():
             if time.monotonic() > deadline:
                 self.close()
-                raise SystemExit("etcd does not start")
+                raise SystemExit("etcd did not become healthy before the timeout")
             time.sleep(0.1)
 
     def _healthy(self) -> bool:
         try:
-            with urllib.request.urlopen(f"http://{self.addresses[0]}/health", timeout=2) as answer:
-                return bool(json.load(answer)["health"] == "true")
+            with urllib.request.urlopen(f"http://{self.addresses[0]}/health", timeout=2) as response:
+                return bool(json.load(response)["health"] == "true")
         except (OSError, ValueError):
             return False
 
@@ -93,15 +96,15 @@ class Etcd:
 
 
 def cpu_seconds(pids: list[int]) -> float:
-    """Used by these processes so far, user and system."""
+    """Return the total user and system CPU time of the processes."""
     return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
 
 
-def drive(command: list[str], addresses: list[str], pids: list[int], load: Load, seconds: float) -> dict[str, Any]:
+def run_load(command: list[str], addresses: list[str], pids: list[int], load: Load, seconds: float) -> dict[str, Any]:
     work, clients, keys = load
-    words = ["-endpoints", ",".join(addresses), "-work", work, "-clients", str(clients), "-keys", str(keys)]
+    options = ["-endpoints", ",".join(addresses), "-work", work, "-clients", str(clients), "-keys", str(keys)]
     process = subprocess.Popen(
-        [*command, *words, "-seconds", str(seconds)],
+        [*command, *options, "-seconds", str(seconds)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -121,33 +124,33 @@ def drive(command: list[str], addresses: list[str], pids: list[int], load: Load,
         if process.poll() is None:
             process.kill()
             process.wait()
-    found: dict[str, Any] = json.loads(out)
-    done = max(found["operations"], 1)
-    counts = found.pop("per_client")
+    result: dict[str, Any] = json.loads(out)
+    done = max(result["operations"], 1)
+    counts = result.pop("per_client")
     return {
-        "per_second": found["operations"] / found["seconds"],
-        "p50_ms": found["p50_ms"],
-        "p99_ms": found["p99_ms"],
+        "per_second": result["operations"] / result["seconds"],
+        "p50_ms": result["p50_ms"],
+        "p99_ms": result["p99_ms"],
         "cpu_us": (marks[1] - marks[0]) / done * 1e6,
-        "attempts": found["attempts"] / done,
+        "attempts": result["attempts"] / done,
         "jain": sum(counts) ** 2 / (len(counts) * sum(count * count for count in counts) or 1),
         "slowest": min(counts) * len(counts) / done,
-        "errors": found["errors"],
+        "errors": result["errors"],
     }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.kv", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.0, help="counted seconds of each measurement")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
     parser.add_argument("--stores", default=",".join([*PACKAGES, THEIRS]), help="any of %(default)s")
     parser.add_argument("--loads", default="put,get,mixed,cas", help="any of %(default)s")
-    parser.add_argument("--clients", type=int, default=0, help="only loads with so many")
-    parser.add_argument("--etcd", type=Path, default=ETCD, help="the program to compare with; if not given it is built")
+    parser.add_argument("--clients", type=int, default=0, help="run only the loads with this number of clients")
+    parser.add_argument("--etcd", type=Path, default=ETCD, help="the etcd executable (default: build it)")
     arguments = report.parse(parser)
     stores = arguments.stores.split(",")
     if "compiled" in stores and not list(PACKAGES["compiled"].glob("quorate/kv/**/*.so")):
-        parser.error(f"{PACKAGES['compiled']} holds no compiled store: run `make build/compiled COMPILED=1`")
+        parser.error(f"{PACKAGES['compiled']} contains no compiled store: run `make build/compiled COMPILED=1`")
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     RESULTS.parent.mkdir(exist_ok=True)
@@ -163,24 +166,24 @@ def main() -> int:
     with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, ExitStack() as stack:
         clusters: dict[str, Etcd | KvCluster] = {}
         for store in stores:
-            where = Path(folder) / store
-            where.mkdir()
+            directory = Path(folder) / store
+            directory.mkdir()
             if store == THEIRS:
-                clusters[store] = Etcd(arguments.etcd, where)
+                clusters[store] = Etcd(arguments.etcd, directory)
             else:
-                clusters[store] = KvCluster(where, prefix=["env", f"PYTHONPATH={PACKAGES[store]}"])
+                clusters[store] = KvCluster(directory, prefix=["env", f"PYTHONPATH={PACKAGES[store]}"])
             stack.callback(clusters[store].close)
         for round_ in range(arguments.rounds):
-            for load, found in samples.items():
-                # in turn, so that what else the machine does hits all of them
+            for load, result in samples.items():
+                # Alternate the order, so that background load affects all stores equally.
                 for store in stores if round_ % 2 == 0 else reversed(stores):
                     figures = _measure(store, clusters[store], load, arguments.seconds)
-                    found[store].append(figures)
-                    shown = {name: round(value, 3) for name, value in figures.items()}
-                    print(f"# {store} {load} {shown}", file=sys.stderr, flush=True)
+                    result[store].append(figures)
+                    rounded = {name: round(value, 3) for name, value in figures.items()}
+                    print(f"# {store} {load} {rounded}", file=sys.stderr, flush=True)
     measured = f"medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
-    text = f"{machine}; {measured}\n\nEach cell: {' / '.join(stores)}. {_EXPLAINED}\n\n{_table(samples)}"
-    RESULTS.write_text(json.dumps([[*load, found] for load, found in samples.items()], indent=1))
+    text = f"{machine}; {measured}\n\nEach cell: {' / '.join(stores)}. {_LEGEND}\n\n{_table(samples)}"
+    RESULTS.write_text(json.dumps([[*load, result] for load, result in samples.items()], indent=1))
     print(text)
     if arguments.write:
         report.write("kv", text, _plot(samples))
@@ -196,23 +199,24 @@ def _measure(store: str, cluster: Etcd | KvCluster, load: Load, seconds: float) 
     if store != THEIRS and load[0] == "cas":
         command = [sys.executable, "-m", "benchmarks.kv.load"]
     pids = cluster.pids if isinstance(cluster, Etcd) else [process.pid for process in cluster.processes.values()]
-    return drive(command, cluster.addresses, pids, load, seconds)
+    return run_load(command, cluster.addresses, pids, load, seconds)
 
 
-_EXPLAINED = (
-    "CPU is that of all three members for one operation; `× etcd` compares operations for each CPU-second. For `cas`, attempts for each success, and Jain's"
-    " index of fairness over the clients with the slowest client's share of an equal one."
+_LEGEND = (
+    "CPU is the total of all three members per operation.\n"
+    "`× etcd` compares operations per CPU-second. For `cas`, `attempts` is the number of attempts per success.\n"
+    "`fairness` is Jain's index over the clients, followed by the slowest client's throughput relative to the mean."
 )
 
 
 def _table(samples: Samples) -> str:
     lines = [
-        "| load | clients | keys | per second | median ms | 99th ms | CPU µs | × etcd | attempts | fairness |",
+        "| load | clients | keys | per second | median ms | p99 ms | CPU µs | × etcd | attempts | fairness |",
         "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |",
     ]
     for (work, clients, keys), stores in samples.items():
         medians = {
-            store: {name: statistics.median(found[name] for found in runs) for name in runs[0]}
+            store: {name: statistics.median(result[name] for result in runs) for name in runs[0]}
             for store, runs in stores.items()
         }
 
@@ -220,19 +224,19 @@ def _table(samples: Samples) -> str:
             return " / ".join(map(show, medians.values()))
 
         theirs = medians.get(THEIRS, {"cpu_us": 0.0})["cpu_us"]
-        ours = [found["cpu_us"] for store, found in medians.items() if store != THEIRS]
+        ours = [result["cpu_us"] for store, result in medians.items() if store != THEIRS]
         contended = work == "cas"
         columns = [
             work,
             str(clients),
             str(keys),
-            cell(lambda found: f"{found['per_second']:,.0f}"),
-            cell(lambda found: f"{found['p50_ms']:.2f}"),
-            cell(lambda found: f"{found['p99_ms']:.2f}"),
-            cell(lambda found: f"{found['cpu_us']:.0f}"),
+            cell(lambda result: f"{result['per_second']:,.0f}"),
+            cell(lambda result: f"{result['p50_ms']:.2f}"),
+            cell(lambda result: f"{result['p99_ms']:.2f}"),
+            cell(lambda result: f"{result['cpu_us']:.0f}"),
             " / ".join([f"{theirs / cost:.1f}" for cost in ours]) if theirs else "",
-            cell(lambda found: f"{found['attempts']:.2f}") if contended else "",
-            cell(lambda found: f"{found['jain']:.2f} ({found['slowest']:.2f})") if contended else "",
+            cell(lambda result: f"{result['attempts']:.2f}") if contended else "",
+            cell(lambda result: f"{result['jain']:.2f} ({result['slowest']:.2f})") if contended else "",
         ]
         lines.append(f"| {' | '.join(columns)} |")
     return "\n".join(lines)
@@ -240,18 +244,18 @@ def _table(samples: Samples) -> str:
 
 def _plot(samples: Samples) -> report.Plot:
     points = [
-        report.Point(work, store if store == THEIRS else f"ours, {store}", clients, found["per_second"])
+        report.Point(work, store if store == THEIRS else f"Quorate, {store}", clients, result["per_second"])
         for (work, clients, _), stores in samples.items()
         if work in ("put", "get")
         for store, runs in stores.items()
-        for found in runs
+        for result in runs
     ]
     return report.Plot("clients", "operations per second", points)
 
 
 def _version(etcd: Path) -> str:
-    said = subprocess.run([str(etcd), "--version"], capture_output=True, text=True, check=True).stdout
-    return f"etcd {said.splitlines()[0].split()[-1]}"
+    output = subprocess.run([str(etcd), "--version"], capture_output=True, text=True, check=True).stdout
+    return f"etcd {output.splitlines()[0].split()[-1]}"
 
 
 if __name__ == "__main__":

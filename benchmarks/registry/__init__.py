@@ -1,1 +1,1 @@
-"""The key-value store beside etcd: ``python -m benchmarks.kv``."""
+"""The benchmark of the service registry against Consul and Eureka: ``python -m benchmarks.registry``."""

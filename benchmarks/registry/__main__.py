@@ -1,4 +1,4 @@
-"""``python -m benchmarks.registry`` is ``python -m benchmarks.registry.run``."""
+"""The entry point of ``python -m benchmarks.registry``."""
 
 import sys
 

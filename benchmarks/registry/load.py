@@ -1,10 +1,11 @@
-"""HTTP clients for the registries, in a process of its own. Prints what it found as JSON.
+"""An HTTP load generator for the registries. It runs in its own process and prints its results as JSON.
 
-At each mark it writes a word to standard error and waits for a line: the caller looks at the servers' CPU time and memory then.
+At each mark it writes a word to standard error and waits for a line on standard input. The caller samples the servers'
+CPU time and memory at that point. There are two modes:
 
-``calls``: each client sends one request after the other, for some seconds or until all numbers were used once. ``{n}`` in target and body is the number,
-``{s}`` that of its hundred.
-``watches``: as many blocking queries wait for one service, and after each change for the next one.
+- ``calls``: each client sends requests one after another, for a given duration or request count. In the target and the
+  body, ``{n}`` is the request number and ``{s}`` is that number divided by 100.
+- ``watches``: each client holds a blocking query on the same service, and renews it after each change.
 """
 
 import argparse
@@ -18,7 +19,7 @@ from typing import cast
 import uvloop
 
 _BATCH = 200
-"""Connections that are opened at once."""
+"""The number of connections that are opened concurrently."""
 
 
 def mark(word: str) -> None:
@@ -27,17 +28,17 @@ def mark(word: str) -> None:
 
 
 class Client(asyncio.Protocol):
-    """One connection with one request open at a time. ``answered`` gets the whole answer."""
+    """One connection with one request in flight. ``on_response`` receives the complete response."""
 
     def __init__(self) -> None:
-        self.answered: Callable[[bytes], None] = lambda _: None
+        self.on_response: Callable[[bytes], None] = lambda _: None
         self._transport: asyncio.Transport | None = None
         self._parts: list[bytes] = []
-        self._left = -1
-        """Bytes of the answer that are to come; -1 before its head, -2 for a body in chunks."""
+        self._remaining = -1
+        """The bytes of the response still to come: -1 before the headers, -2 for a chunked body."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's are not derived from asyncio's
+        # uvloop's transports are not subclasses of asyncio's.
         self._transport = cast(asyncio.Transport, transport)
 
     def send(self, request: bytes) -> None:
@@ -46,7 +47,7 @@ class Client(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._parts.append(data)
-        if self._left == -1:
+        if self._remaining == -1:
             data = b"".join(self._parts)
             self._parts = [data]
             head, separator, rest = data.partition(b"\r\n\r\n")
@@ -55,44 +56,44 @@ class Client(asyncio.Protocol):
             lower = head.lower()
             at = lower.find(b"content-length:")
             if at >= 0:
-                self._left = int(lower[at + 15 :].split(b"\r\n", 1)[0]) - len(rest)
+                self._remaining = int(lower[at + 15 :].split(b"\r\n", 1)[0]) - len(rest)
             else:
-                self._left = -2 if b"transfer-encoding: chunked" in lower else 0
-        elif self._left > 0:
-            self._left -= len(data)
-        if self._left == 0 or (self._left == -2 and b"".join(self._parts[-2:]).endswith(b"\r\n0\r\n\r\n")):
-            whole, self._parts, self._left = b"".join(self._parts), [], -1
-            if whole[9:10] != b"2":
-                raise SystemExit(f"refused: {whole[:300]!r}")
-            self.answered(whole)
+                self._remaining = -2 if b"transfer-encoding: chunked" in lower else 0
+        elif self._remaining > 0:
+            self._remaining -= len(data)
+        if self._remaining == 0 or (self._remaining == -2 and b"".join(self._parts[-2:]).endswith(b"\r\n0\r\n\r\n")):
+            response, self._parts, self._remaining = b"".join(self._parts), [], -1
+            if response[9:10] != b"2":
+                raise SystemExit(f"expected a 2xx response, got {response[:300]!r}")
+            self.on_response(response)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self.answered is not _ignore:
-            raise SystemExit("a server hung up")
+        if self.on_response is not _ignore:
+            raise SystemExit("the server closed the connection")
 
 
 def _ignore(_: bytes) -> None:
-    """At the end."""
+    """Discard responses that arrive after the measurement."""
 
 
-async def connected(address: str, count: int) -> list[Client]:
+async def connect(address: str, count: int) -> list[Client]:
     loop = asyncio.get_running_loop()
     host, _, port = address.rpartition(":")
     clients: list[Client] = []
     while len(clients) < count:
         wanted = min(_BATCH, count - len(clients))
-        made = await asyncio.gather(*[loop.create_connection(Client, host, int(port)) for _ in range(wanted)])
-        clients += [client for _, client in made]
+        opened = await asyncio.gather(*[loop.create_connection(Client, host, int(port)) for _ in range(wanted)])
+        clients += [client for _, client in opened]
     return clients
 
 
-def encoded(method: str, target: str, body: str) -> Callable[[int], bytes]:
-    def filled(text: str, number: int) -> str:
+def request_builder(method: str, target: str, body: str) -> Callable[[int], bytes]:
+    def substitute(text: str, number: int) -> str:
         return text.replace("{n}", str(number)).replace("{s}", str(number // 100))
 
     def request(number: int) -> bytes:
-        content = filled(body, number).encode()
-        head = f"{method} {filled(target, number)} HTTP/1.1\r\nHost: localhost\r\nAccept: application/json\r\n"
+        content = substitute(body, number).encode()
+        head = f"{method} {substitute(target, number)} HTTP/1.1\r\nHost: localhost\r\nAccept: application/json\r\n"
         if content:
             head += f"Content-Type: application/json\r\nContent-Length: {len(content)}\r\n"
         return head.encode() + b"\r\n" + content
@@ -101,53 +102,53 @@ def encoded(method: str, target: str, body: str) -> Callable[[int], bytes]:
 
 
 async def calls(arguments: argparse.Namespace) -> dict[str, object]:
-    request = encoded(arguments.method, arguments.target, arguments.body)
-    clients = await connected(arguments.address, arguments.clients)
+    request = request_builder(arguments.method, arguments.target, arguments.body)
+    clients = await connect(arguments.address, arguments.clients)
     fixed = request(0) if "{n}" not in arguments.target + arguments.body else b""
-    done, given, open_ = 0, 0, 0
+    done, issued, in_flight = 0, 0, 0
     latencies: list[float] = []
-    over = asyncio.Event()
+    finished = asyncio.Event()
     counting = arguments.count > 0
     now = time.perf_counter
 
-    def go(client: Client) -> None:
-        nonlocal given, open_
-        if over.is_set() or (arguments.count and given >= arguments.count):
-            if not open_:
-                over.set()
+    def send_next(client: Client) -> None:
+        nonlocal issued, in_flight
+        if finished.is_set() or (arguments.count and issued >= arguments.count):
+            if not in_flight:
+                finished.set()
             return
-        number = given % arguments.keys if arguments.keys else given
-        given += 1
-        open_ += 1
-        began = now()
+        number = issued % arguments.keys if arguments.keys else issued
+        issued += 1
+        in_flight += 1
+        started = now()
 
-        def answered(_: bytes) -> None:
-            nonlocal done, open_
-            open_ -= 1
+        def on_response(_: bytes) -> None:
+            nonlocal done, in_flight
+            in_flight -= 1
             if counting:
                 done += 1
-                latencies.append(now() - began)
-            go(client)
+                latencies.append(now() - started)
+            send_next(client)
 
-        client.answered = answered
+        client.on_response = on_response
         client.send(fixed or request(number))
 
     if counting:
         mark("counting")
-    began = now()
+    started = now()
     for client in clients:
-        go(client)
+        send_next(client)
     if not counting:
         await asyncio.sleep(arguments.warm)
         mark("counting")
-        began, counting = now(), True
+        started, counting = now(), True
         await asyncio.sleep(arguments.seconds)
-        over.set()
-    await over.wait()
-    seconds = now() - began
+        finished.set()
+    await finished.wait()
+    seconds = now() - started
     mark("counted")
     for client in clients:
-        client.answered = _ignore
+        client.on_response = _ignore
     latencies.sort()
     return {
         "done": done,
@@ -157,55 +158,55 @@ async def calls(arguments: argparse.Namespace) -> dict[str, object]:
     }
 
 
-def index_of(answer: bytes) -> int:
-    lower = answer[:2000].lower()
+def index_of(response: bytes) -> int:
+    lower = response[:2000].lower()
     return int(lower[lower.index(b"x-consul-index:") + 15 :].split(b"\r\n", 1)[0])
 
 
 async def watches(arguments: argparse.Namespace) -> dict[str, object]:
-    """``method``, ``target`` and ``body`` make the change."""
-    change = encoded(arguments.method, arguments.target, arguments.body)
-    (writer,) = await connected(arguments.address, 1)
+    """Measure how fast a change reaches all watchers. ``method``, ``target`` and ``body`` define the change."""
+    change = request_builder(arguments.method, arguments.target, arguments.body)
+    (writer,) = await connect(arguments.address, 1)
     mark("ready")
-    clients = await connected(arguments.address, arguments.clients)
+    clients = await connect(arguments.address, arguments.clients)
     last: list[float] = []
     median: list[float] = []
     for number in range(arguments.changes + 1):
         while True:
-            answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-            writer.answered = answer.set_result
-            writer.send(encoded("GET", arguments.watched, "")(0))
-            index = index_of(await answer)
+            response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+            writer.on_response = response.set_result
+            writer.send(request_builder("GET", arguments.watched, "")(0))
+            index = index_of(await response)
             times: list[float] = []
-            everybody = asyncio.Event()
+            all_notified = asyncio.Event()
 
-            def told(_: bytes, times: list[float] = times, everybody: asyncio.Event = everybody) -> None:
+            def on_change(_: bytes, times: list[float] = times, all_notified: asyncio.Event = all_notified) -> None:
                 times.append(time.perf_counter())
                 if len(times) == len(clients):
-                    everybody.set()
+                    all_notified.set()
 
             for client in clients:
-                client.answered = told
-                client.send(encoded("GET", f"{arguments.watched}&index={index}&wait=600s", "")(0))
+                client.on_response = on_change
+                client.send(request_builder("GET", f"{arguments.watched}&index={index}&wait=600s", "")(0))
             await asyncio.sleep(arguments.warm)
             if not times:
                 break
-            # Consul's agent may tell of the last change in two steps
-            await asyncio.wait_for(everybody.wait(), 60)
+            # Consul's agent may report the previous change in two steps.
+            await asyncio.wait_for(all_notified.wait(), 60)
         if number == 0:
-            # the first is for the servers' memory, and to warm up
+            # The first round is for warm-up and for measuring the servers' memory.
             mark("waiting")
         written: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        writer.answered = written.set_result
-        began = time.perf_counter()
+        writer.on_response = written.set_result
+        started = time.perf_counter()
         writer.send(change(number))
-        await asyncio.wait_for(everybody.wait(), 60)
+        await asyncio.wait_for(all_notified.wait(), 60)
         await written
         if number:
-            last.append((times[-1] - began) * 1000)
-            median.append((times[len(times) // 2] - began) * 1000)
+            last.append((times[-1] - started) * 1000)
+            median.append((times[len(times) // 2] - started) * 1000)
     for client in (*clients, writer):
-        client.answered = _ignore
+        client.on_response = _ignore
     return {"last_ms": sorted(last)[len(last) // 2], "median_ms": sorted(median)[len(median) // 2], "all_ms": last}
 
 
@@ -217,11 +218,11 @@ def main() -> None:
     parser.add_argument("--method", default="GET")
     parser.add_argument("--target", required=True)
     parser.add_argument("--body", default="")
-    parser.add_argument("--keys", type=int, default=0, help="numbers go round so many")
-    parser.add_argument("--count", type=int, default=0, help="requests, instead of seconds")
+    parser.add_argument("--keys", type=int, default=0, help="request numbers wrap around at this value")
+    parser.add_argument("--count", type=int, default=0, help="send this many requests instead of running for --seconds")
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--warm", type=float, default=1)
-    parser.add_argument("--watched", default="", help="a path with a query")
+    parser.add_argument("--watched", default="", help="the path to watch, with a query string")
     parser.add_argument("--changes", type=int, default=3)
     arguments = parser.parse_args()
     uvloop.install()

@@ -1,4 +1,4 @@
-"""The registries that are compared: ours on an ensemble of one server, real Consul, a real Eureka server."""
+"""Starts the registries under test: Quorate on a one-server ensemble, Consul, and a Eureka server."""
 
 import resource
 from collections.abc import Callable
@@ -10,27 +10,27 @@ from tests.support.consul import Consul
 from tests.support.eureka import Eureka
 from tests.support.registrynodes import RegistryNodes
 
-OURS: Final = "ours"
+OURS: Final = "quorate"
 CONSUL: Final = "consul"
 EUREKA: Final = "eureka"
-_SPARE: Final = 50
-"""Descriptors that Consul wants beside its clients'."""
+_RESERVED_FDS: Final = 50
+"""The file descriptors that Consul needs in addition to its client connections."""
 
 
 class Server(NamedTuple):
     address: str
     pids: dict[str, int]
-    """Its processes, by what they are."""
+    """The process ids, by role."""
     close: Callable[[], None]
 
     def cpu(self) -> float:
-        """Seconds of all its processes so far, user and system."""
+        """Return the total user and system CPU seconds of all processes."""
         return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in self.pids.values())
 
-    def memory(self, of: str = "") -> int:
-        """Resident bytes."""
-        found: int = sum(psutil.Process(pid).memory_info().rss for name, pid in self.pids.items() if of in (name, ""))
-        return found
+    def memory(self, role: str = "") -> int:
+        """Return the resident memory in bytes."""
+        total: int = sum(psutil.Process(pid).memory_info().rss for name, pid in self.pids.items() if role in (name, ""))
+        return total
 
 
 def start(kind: str, folder: Path) -> Server:
@@ -41,11 +41,11 @@ def start(kind: str, folder: Path) -> Server:
         pids = {"registry": nodes.nodes[0].process.pid, "ensemble": nodes.ensemble.members[0].process.pid}
         return Server(nodes.http[0], pids, nodes.close)
     if kind == CONSUL:
-        clients = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _SPARE
+        clients = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS
         consul = Consul(folder / "consul", settings={"limits": {"http_max_conns_per_client": clients}})
         consul.__enter__()
         return Server(consul.http, {CONSUL: consul.pid}, consul.close)
-    # else it hangs up after 100 requests
+    # By default Tomcat closes a connection after 100 requests.
     eureka = Eureka(folder, ["--server.tomcat.max-keep-alive-requests=-1"], java_options=())
     eureka.__enter__()
     return Server(eureka.address, {EUREKA: eureka.pid}, eureka.close)

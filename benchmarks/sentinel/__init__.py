@@ -1,1 +1,1 @@
-"""Our sentinels beside Redis's own: how long a failover takes, what it loses, and what a sentinel needs."""
+"""The benchmark against Redis Sentinel: failover time, lost writes, and resource usage."""

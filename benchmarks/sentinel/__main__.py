@@ -1,4 +1,4 @@
-"""``python -m benchmarks.sentinel`` is ``python -m benchmarks.sentinel.run``."""
+"""The entry point of ``python -m benchmarks.sentinel``."""
 
 import sys
 

@@ -1,6 +1,7 @@
-"""Memory and CPU of one sentinel that watches many masters.
+"""Measures the memory and CPU usage of one sentinel that monitors many masters.
 
-The masters are real Redis servers, each at a loopback address of its own (127.1.0.0/16), as idle as they can be. They have no replicas, and the sentinel has no others to talk to.
+The masters are idle Redis servers, each on its own loopback address in 127.1.0.0/16. There are no replicas and no other
+sentinels.
 """
 
 import subprocess
@@ -15,18 +16,18 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.redis import TIMEOUT_S, SentinelNode, client, program
 
 SECONDS = 20.0
-SETTLED_WITHIN = 2 * TIMEOUT_S
+SETTLE_TIMEOUT = 2 * TIMEOUT_S
 
 
-class Need(NamedTuple):
+class Usage(NamedTuple):
     megabytes: float
-    """Resident."""
+    """The resident memory."""
     cpu: float
-    """Per cent of one core."""
+    """The CPU usage in percent of one core."""
 
 
 class Masters:
-    """``count`` servers while the block lasts."""
+    """A context manager that runs ``count`` Redis servers."""
 
     def __init__(self, folder: Path, count: int) -> None:
         (self.port,) = free_ports(1)
@@ -47,7 +48,7 @@ class Masters:
     def __enter__(self) -> "Masters":
         for host in self.hosts:
             with client(host, self.port) as one:
-                wait_until(lambda server=one: _answers(server), TIMEOUT_S, f"{host} answers")  # type: ignore[misc]
+                wait_until(lambda server=one: _responds(server), TIMEOUT_S, f"{host} responds")  # type: ignore[misc]
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -57,30 +58,30 @@ class Masters:
             process.wait()
 
 
-def _answers(server: object) -> bool:
+def _responds(server: object) -> bool:
     try:
         return bool(server.ping())  # type: ignore[attr-defined]
     except OSError:
         return False
-    except Exception as error:  # redis-py's own ConnectionError is no OSError
+    except Exception as error:  # redis-py's ConnectionError is not an OSError.
         if type(error).__module__.startswith("redis"):
             return False
         raise
 
 
-def measure(kinds: Sequence[str], counts: Sequence[int], folder: Path) -> dict[int, dict[str, Need]]:
-    found: dict[int, dict[str, Need]] = {}
+def measure(kinds: Sequence[str], counts: Sequence[int], folder: Path) -> dict[int, dict[str, Usage]]:
+    results: dict[int, dict[str, Usage]] = {}
     for count in counts:
-        place = folder / f"masters-{count}"
-        place.mkdir()
-        with Masters(place, count) as masters:
+        directory = folder / f"masters-{count}"
+        directory.mkdir()
+        with Masters(directory, count) as masters:
             for kind in kinds:
-                found.setdefault(count, {})[kind] = _need(kind, masters, place)
-                print(f"# {kind} {count} masters {found[count][kind]}", file=sys.stderr, flush=True)
-    return found
+                results.setdefault(count, {})[kind] = _measure_usage(kind, masters, directory)
+                print(f"# {kind} {count} masters {results[count][kind]}", file=sys.stderr, flush=True)
+    return results
 
 
-def _need(kind: str, masters: Masters, folder: Path) -> Need:
+def _measure_usage(kind: str, masters: Masters, folder: Path) -> Usage:
     lines = [f"sentinel monitor m{index} {host} {masters.port} 2" for index, host in enumerate(masters.hosts)]
     sentinel = SentinelNode(folder / kind, kind, lines)
     sentinel.start()
@@ -92,24 +93,24 @@ def _need(kind: str, masters: Masters, folder: Path) -> Need:
             ]
             return flags == ["master"] * len(masters.hosts)
 
-        wait_until(settled, SETTLED_WITHIN, "the sentinel is connected to all masters")
+        wait_until(settled, SETTLE_TIMEOUT, "the sentinel is connected to all masters")
         time.sleep(SECONDS / 4)
         process = psutil.Process(sentinel.process.pid)
-        before, began = sum(process.cpu_times()[:2]), time.monotonic()
+        before, started = sum(process.cpu_times()[:2]), time.monotonic()
         time.sleep(SECONDS)
         used = sum(process.cpu_times()[:2]) - before
-        return Need(process.memory_info().rss / 1e6, 100 * used / (time.monotonic() - began))
+        return Usage(process.memory_info().rss / 1e6, 100 * used / (time.monotonic() - started))
     finally:
         sentinel.kill()
 
 
-def table(found: dict[int, dict[str, Need]]) -> str:
-    kinds = list(next(iter(found.values())))
+def table(results: dict[int, dict[str, Usage]]) -> str:
+    kinds = list(next(iter(results.values())))
     lines = [
-        f"| masters | {' | '.join(f'{kind}: memory | CPU' for kind in kinds)} |",
+        f"| masters | {' | '.join(f'{kind}: memory | {kind}: CPU' for kind in kinds)} |",
         f"| ---: |{' ---: |' * 2 * len(kinds)}",
     ]
-    for count, needs in found.items():
-        cells = [f"{needs[kind].megabytes:.0f} MB | {needs[kind].cpu:.1f} %" for kind in kinds]
+    for count, usages in results.items():
+        cells = [f"{usages[kind].megabytes:.0f} MB | {usages[kind].cpu:.1f} %" for kind in kinds]
         lines.append(f"| {count} | {' | '.join(cells)} |")
     return "\n".join(lines)

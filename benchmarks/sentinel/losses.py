@@ -1,4 +1,7 @@
-"""Which acknowledged writes a fault costs: the cases of tests/faults/chaos, for every kind of sentinel, with plain writes and with WAIT 1."""
+"""Counts the acknowledged writes that each fault loses.
+
+It runs the cases of tests/faults/chaos for each sentinel implementation, with plain writes and with WAIT 1.
+"""
 
 import statistics
 import sys
@@ -10,37 +13,37 @@ from tests.support.namespaces import Network
 from tests.support.redis import OURS, REDIS
 
 KINDS = (REDIS, OURS, STRICT)
-TITLES = {REDIS: "redis-sentinel", OURS: "ours", STRICT: "ours, strict"}
+TITLES = {REDIS: "redis-sentinel", OURS: "Quorate", STRICT: "Quorate, strict"}
 WAITS = (0, 1)
 
 Results = dict[tuple[str, str, int], list[Result]]
 
 
 def measure(rounds: int, folder: Path, cases: Sequence[str] = ()) -> Results:
-    found: Results = {}
+    all_results: Results = {}
     for number in range(rounds):
         for case in cases or CASES:
             for wait in WAITS:
                 for kind in KINDS:
-                    place = folder / f"{number}-{case.replace(' ', '-')}-{wait}-{kind}"
+                    directory = folder / f"{number}-{case.replace(' ', '-')}-{wait}-{kind}"
                     with Network(SERVERS + SENTINELS) as network:
-                        result = run(case, kind, wait, place, network)
-                    found.setdefault((case, kind, wait), []).append(result)
+                        result = run(case, kind, wait, directory, network)
+                    all_results.setdefault((case, kind, wait), []).append(result)
                     print(f"# {result}", file=sys.stderr, flush=True)
-    return found
+    return all_results
 
 
-def table(found: Results) -> str:
+def table(all_results: Results) -> str:
     titles = [f"{TITLES[kind]}{', WAIT 1' if wait else ''}" for wait in WAITS for kind in KINDS]
     lines = [f"| | {' | '.join(titles)} |", f"| --- |{' ---: |' * len(titles)}"]
-    for case in dict.fromkeys(case for case, _, _ in found):
+    for case in dict.fromkeys(case for case, _, _ in all_results):
         cells = []
         for wait in WAITS:
             for kind in KINDS:
-                results = found[case, kind, wait]
+                results = all_results[case, kind, wait]
                 lost = [result.lost for result in results]
                 acknowledged = statistics.median(result.acknowledged for result in results)
-                shown = f"{min(lost):,} to {max(lost):,}" if min(lost) != max(lost) else f"{lost[0]:,}"
-                cells.append(f"**0** of {acknowledged:,.0f}" if not any(lost) else f"{shown} of {acknowledged:,.0f}")
+                text = f"{min(lost):,} to {max(lost):,}" if min(lost) != max(lost) else f"{lost[0]:,}"
+                cells.append(f"**0** of {acknowledged:,.0f}" if not any(lost) else f"{text} of {acknowledged:,.0f}")
         lines.append(f"| {case} | {' | '.join(cells)} |")
     return "\n".join(lines)

@@ -1,10 +1,10 @@
-"""Our sentinels beside Redis's own, in turn, on this machine.
+"""Compare Quorate's sentinels with Redis Sentinel on this machine.
 
     python -m benchmarks.sentinel failover --rounds 10
     python -m benchmarks.sentinel footprint
     python -m benchmarks.sentinel losses        (needs root, for network namespaces)
 
-``--write`` puts the table into docs/benchmarks.md. Ends every process it started, also when interrupted.
+``--write`` updates docs/benchmarks/sentinel.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse
@@ -25,9 +25,13 @@ MASTERS = (1, 100, 1000)
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sentinel", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("what", choices=("failover", "footprint", "losses"))
-    parser.add_argument("--rounds", type=int, default=0, help="of each kind and setting (default: 10, losses 3)")
-    parser.add_argument("--down-after", type=int, nargs="+", default=DOWN_AFTER_MS, help="milliseconds")
-    parser.add_argument("--masters", type=int, nargs="+", default=MASTERS, help="how many, for footprint")
+    parser.add_argument(
+        "--rounds", type=int, default=0, help="rounds per implementation and setting (default: 10; 3 for losses)"
+    )
+    parser.add_argument(
+        "--down-after", type=int, nargs="+", default=DOWN_AFTER_MS, help="values of down-after-milliseconds"
+    )
+    parser.add_argument("--masters", type=int, nargs="+", default=MASTERS, help="master counts, for footprint")
     arguments = report.parse(parser)
     if reason := why_no(REDIS):
         raise SystemExit(reason)
@@ -48,33 +52,33 @@ def main() -> int:
 
 
 def _failover(rounds: int, down_after_ms: list[int], folder: Path) -> tuple[str, report.Plot]:
-    """Two batches of each kind, in turn, so that both have the same of what else the machine does."""
-    found: dict[int, dict[str, list[failover.Round]]] = {}
+    """Run two alternating batches per implementation, so that background load affects both equally."""
+    results: dict[int, dict[str, list[failover.Round]]] = {}
     for milliseconds in down_after_ms:
-        kinds = found[milliseconds] = {kind: [] for kind in KINDS}
+        kinds = results[milliseconds] = {kind: [] for kind in KINDS}
         for batch, count in enumerate((rounds - rounds // 2, rounds // 2)):
             for kind in KINDS:
                 if count:
-                    place = folder / f"{milliseconds}-{batch}-{kind}"
-                    failover.measure(kind, milliseconds, count, place, kinds[kind])
+                    directory = folder / f"{milliseconds}-{batch}-{kind}"
+                    failover.measure(kind, milliseconds, count, directory, kinds[kind])
     points = [
         report.Point("from kill -9 to the next write", kind, milliseconds, one.written * 1000)
-        for milliseconds, kinds in found.items()
+        for milliseconds, kinds in results.items()
         for kind, measured in kinds.items()
         for one in measured
     ]
-    return failover.table(found), report.Plot("down-after-milliseconds", "milliseconds", points)
+    return failover.table(results), report.Plot("down-after-milliseconds", "milliseconds", points)
 
 
 def _footprint(masters: list[int], folder: Path) -> tuple[str, report.Plot]:
-    found = footprint.measure(KINDS, masters, folder)
+    results = footprint.measure(KINDS, masters, folder)
     points = [
         report.Point(panel, kind, count, value)
-        for count, needs in found.items()
-        for kind, need in needs.items()
-        for panel, value in (("memory, MB", need.megabytes), ("CPU, % of a core", need.cpu))
+        for count, usages in results.items()
+        for kind, usage in usages.items()
+        for panel, value in (("memory, MB", usage.megabytes), ("CPU, % of a core", usage.cpu))
     ]
-    return footprint.table(found), report.Plot("masters", "cost of one sentinel", points)
+    return footprint.table(results), report.Plot("masters", "cost of one sentinel", points)
 
 
 if __name__ == "__main__":

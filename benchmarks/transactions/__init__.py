@@ -1,1 +1,1 @@
-"""Two-phase commit over PostgreSQL and MariaDB, ours beside written by hand: ``python -m benchmarks.transactions``."""
+"""The benchmark of Quorate against manual two-phase commit: ``python -m benchmarks.transactions``."""

@@ -1,4 +1,4 @@
-"""``python -m benchmarks.transactions`` is ``python -m benchmarks.transactions.run``."""
+"""The entry point of ``python -m benchmarks.transactions``."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""What is measured, for programs with an event loop: as ``modes``, with psycopg's asynchronous connections and aiomysql's."""
+"""The asyncio variants of ``modes``, using psycopg's asynchronous connections and aiomysql."""
 
 import itertools
 import os
@@ -8,45 +8,45 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # it has no types
 import psycopg
 
-from benchmarks.transactions.modes import MY_UPDATE, PG_UPDATE, Places
+from benchmarks.transactions.modes import MY_UPDATE, PG_UPDATE, Endpoints
 from quorate.transactions import Coordinator, MariaDB, Postgres
 
-Once = Callable[[int], Awaitable[None]]
+RunTransaction = Callable[[int], Awaitable[None]]
 
 
 class Mode:
-    def __init__(self, places: Places) -> None:
-        self.places = places
+    def __init__(self, endpoints: Endpoints) -> None:
+        self.endpoints = endpoints
 
     async def start(self) -> None:
         return
 
-    async def open(self) -> Once:
+    async def open(self) -> RunTransaction:
         raise NotImplementedError
 
     async def close(self) -> None:
         raise NotImplementedError
 
 
-class ByHand(Mode):
-    def __init__(self, places: Places) -> None:
-        super().__init__(places)
+class Manual(Mode):
+    def __init__(self, endpoints: Endpoints) -> None:
+        super().__init__(endpoints)
         self._pg: list[Any] = []
         self._my: list[Any] = []
         self._numbers = itertools.count()
-        self._names = f"hand.aio.{os.getpid()}"
+        self._xid_prefix = f"hand.aio.{os.getpid()}"
 
-    async def open(self) -> Once:
-        pg = await psycopg.AsyncConnection.connect(self.places.conninfo, autocommit=True)
-        parameters = dict(self.places.mariadb)
+    async def open(self) -> RunTransaction:
+        pg = await psycopg.AsyncConnection.connect(self.endpoints.conninfo, autocommit=True)
+        parameters = dict(self.endpoints.mariadb)
         parameters["db"] = parameters.pop("database")
         connection = await aiomysql.connect(autocommit=True, **parameters)
         my = await connection.cursor()
         self._pg.append(pg)
         self._my.append(connection)
 
-        async def once(row: int) -> None:
-            name = f"{self._names}.{next(self._numbers)}"
+        async def transact(row: int) -> None:
+            name = f"{self._xid_prefix}.{next(self._numbers)}"
             await pg.execute("begin")
             await pg.execute(PG_UPDATE, (row,))
             await my.execute(f"xa start '{name}'")
@@ -57,7 +57,7 @@ class ByHand(Mode):
             await pg.execute(f"commit prepared '{name}'".encode())
             await my.execute(f"xa commit '{name}'")
 
-        return once
+        return transact
 
     async def close(self) -> None:
         for pg in self._pg:
@@ -66,23 +66,23 @@ class ByHand(Mode):
             connection.close()
 
 
-class Ours(Mode):
+class Quorate(Mode):
     replicated = False
     acknowledge = "applied"
 
     async def start(self) -> None:
-        decisions: Any = ",".join(self.places.kv) if self.replicated else self.places.folder / "decisions"
-        self._pg = Postgres("orders", self.places.conninfo)
-        self._my = MariaDB("stock", **self.places.mariadb)
+        decisions: Any = ",".join(self.endpoints.kv) if self.replicated else self.endpoints.folder / "decisions"
+        self._pg = Postgres("orders", self.endpoints.conninfo)
+        self._my = MariaDB("stock", **self.endpoints.mariadb)
         self._coordinator = Coordinator(
             decisions, [self._pg, self._my], space="bench", timeout=30, acknowledge=self.acknowledge
         )
         self._coordinator.start()
 
-    async def open(self) -> Once:
+    async def open(self) -> RunTransaction:
         coordinator, orders, stock = self._coordinator, self._pg, self._my
 
-        async def once(row: int) -> None:
+        async def transact(row: int) -> None:
             async with coordinator.transaction() as tx:
                 connection = await tx.enlist(orders)
                 await connection.execute(PG_UPDATE, (row,))
@@ -90,23 +90,23 @@ class Ours(Mode):
                 async with connection.cursor() as cursor:
                     await cursor.execute(MY_UPDATE, (row,))
 
-        return once
+        return transact
 
     async def close(self) -> None:
         await self._coordinator.close()
 
 
-class OursReplicated(Ours):
+class QuorateReplicated(Quorate):
     replicated = True
 
 
-class OursEarly(Ours):
+class QuorateEarly(Quorate):
     acknowledge = "decided"
 
 
 MODES: dict[str, type[Mode]] = {
-    "aio-hand": ByHand,
-    "aio-local": Ours,
-    "aio-early": OursEarly,
-    "aio-replicated": OursReplicated,
+    "aio-hand": Manual,
+    "aio-local": Quorate,
+    "aio-early": QuorateEarly,
+    "aio-replicated": QuorateReplicated,
 }

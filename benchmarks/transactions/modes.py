@@ -1,7 +1,8 @@
-"""What is measured, for programs that block: each mode opens a worker's connections, and then does one transaction at a time on them: one row of
-one table in each database is changed.
+"""The blocking modes under test.
 
-Those written by hand are as short as they can be: statements by the drivers' own calls, connections and cursors kept, no checks of what was answered.
+Each mode opens a worker's connections and runs one transaction at a time on them. A transaction updates one row in each
+database. The manual modes are minimal: they call the drivers directly, reuse connections and cursors, and do not check
+results.
 """
 
 import itertools
@@ -21,12 +22,12 @@ from quorate.transactions.sync import Coordinator
 PG_UPDATE = "update accounts set balance = balance + 1 where id = %s"
 MY_UPDATE = "update accounts set balance = balance + 1 where id = %s"
 
-Once = Callable[[int], None]
-"""One transaction, on that row."""
+RunTransaction = Callable[[int], None]
+"""A function that runs one transaction on the given row."""
 
 
-class Places:
-    """Where everything is, as a worker's process is told. ``folder``: for log files, the same for all processes."""
+class Endpoints:
+    """The server addresses that a worker process receives. All processes share ``folder`` for their log files."""
 
     def __init__(self, conninfo: str, mariadb: dict[str, Any], kv: Sequence[str], folder: str) -> None:
         self.conninfo = conninfo
@@ -38,20 +39,20 @@ class Places:
         return json.dumps([self.conninfo, self.mariadb, self.kv, str(self.folder)])
 
 
-def unpack(text: str) -> Places:
-    return Places(*json.loads(text))
+def unpack(text: str) -> Endpoints:
+    return Endpoints(*json.loads(text))
 
 
 class Mode:
-    """``open`` is called once for each worker, from its thread."""
+    """The base class of the modes. Each worker calls ``open`` once, from its own thread."""
 
-    def __init__(self, places: Places) -> None:
-        self.places = places
+    def __init__(self, endpoints: Endpoints) -> None:
+        self.endpoints = endpoints
         self._opened: list[Any] = []
         self._numbers = itertools.count()
-        self._names = f"hand.{os.getpid()}"
+        self._xid_prefix = f"hand.{os.getpid()}"
 
-    def open(self) -> Once:
+    def open(self) -> RunTransaction:
         raise NotImplementedError
 
     def close(self) -> None:
@@ -59,36 +60,36 @@ class Mode:
             connection.close()
 
     def pg(self) -> "psycopg.Connection[tuple[Any, ...]]":
-        connection = psycopg.connect(self.places.conninfo, autocommit=True)
+        connection = psycopg.connect(self.endpoints.conninfo, autocommit=True)
         self._opened.append(connection)
         return connection
 
     def my(self) -> Any:
-        """A cursor."""
-        connection = pymysql.connect(**self.places.mariadb, autocommit=True)
+        """Open a MariaDB connection and return a cursor."""
+        connection = pymysql.connect(**self.endpoints.mariadb, autocommit=True)
         self._opened.append(connection)
         return connection.cursor()
 
 
 class PostgresAlone(Mode):
-    def open(self) -> Once:
+    def open(self) -> RunTransaction:
         pg = self.pg()
 
-        def once(row: int) -> None:
+        def transact(row: int) -> None:
             pg.execute("begin")
             pg.execute(PG_UPDATE, (row,))
             pg.execute("commit")
 
-        return once
+        return transact
 
 
 class DualWrite(Mode):
-    """Two transactions, one after the other: who dies in between has lost one."""
+    """Two independent transactions. A crash between the commits loses the second one."""
 
-    def open(self) -> Once:
+    def open(self) -> RunTransaction:
         pg, my = self.pg(), self.my()
 
-        def once(row: int) -> None:
+        def transact(row: int) -> None:
             pg.execute("begin")
             pg.execute(PG_UPDATE, (row,))
             my.execute("begin")
@@ -96,17 +97,17 @@ class DualWrite(Mode):
             pg.execute("commit")
             my.execute("commit")
 
-        return once
+        return transact
 
 
-class ByHand(Mode):
-    """Two-phase commit, step by step. Without a record of the decision nobody can finish what a dead coordinator began."""
+class Manual(Mode):
+    """Manual two-phase commit. It does not log the decision, so it cannot recover from a coordinator crash."""
 
-    def open(self) -> Once:
+    def open(self) -> RunTransaction:
         pg, my = self.pg(), self.my()
 
-        def once(row: int) -> None:
-            name = f"{self._names}.{next(self._numbers)}"
+        def transact(row: int) -> None:
+            name = f"{self._xid_prefix}.{next(self._numbers)}"
             pg.execute("begin")
             pg.execute(PG_UPDATE, (row,))
             my.execute(f"xa start '{name}'")
@@ -118,18 +119,21 @@ class ByHand(Mode):
             pg.execute(f"commit prepared '{name}'".encode())
             my.execute(f"xa commit '{name}'")
 
-        return once
+        return transact
 
     def decide(self, name: str) -> None:
         return
 
 
-class ByHandWithLog(ByHand):
-    """With a line in a file, flushed: each transaction by itself, for to share a flush is already more than one writes by hand."""
+class ManualWithLog(Manual):
+    """Manual two-phase commit that logs the decision.
 
-    def __init__(self, places: Places) -> None:
-        super().__init__(places)
-        self._file = os.open(places.folder / f"hand-{os.getpid()}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    Each transaction flushes its own line, because a hand-written coordinator would not implement group commit.
+    """
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        super().__init__(endpoints)
+        self._file = os.open(endpoints.folder / f"hand-{os.getpid()}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         self._lock = threading.Lock()
 
     def decide(self, name: str) -> None:
@@ -141,56 +145,56 @@ class ByHandWithLog(ByHand):
         os.close(self._file)
 
 
-class Ours(Mode):
-    """As a user has it: one coordinator for the process, that opens the connections itself and keeps them."""
+class Quorate(Mode):
+    """Quorate as an application uses it: one coordinator per process, which opens and pools the connections."""
 
     replicated = False
     acknowledge = "applied"
 
-    def __init__(self, places: Places) -> None:
-        super().__init__(places)
-        decisions: Any = ",".join(places.kv) if self.replicated else places.folder / "decisions"
-        self._pg = Postgres("orders", places.conninfo)
-        self._my = MariaDB("stock", **places.mariadb)
+    def __init__(self, endpoints: Endpoints) -> None:
+        super().__init__(endpoints)
+        decisions: Any = ",".join(endpoints.kv) if self.replicated else endpoints.folder / "decisions"
+        self._pg = Postgres("orders", endpoints.conninfo)
+        self._my = MariaDB("stock", **endpoints.mariadb)
         self._coordinator = Coordinator(
             decisions, [self._pg, self._my], space="bench", timeout=30, acknowledge=self.acknowledge
         )
         self._coordinator.start()
 
-    def open(self) -> Once:
+    def open(self) -> RunTransaction:
         coordinator, orders, stock = self._coordinator, self._pg, self._my
 
-        def once(row: int) -> None:
+        def transact(row: int) -> None:
             with coordinator.transaction() as tx:
                 tx.enlist(orders).execute(PG_UPDATE, (row,))
                 with tx.enlist(stock).cursor() as cursor:
                     cursor.execute(MY_UPDATE, (row,))
 
-        return once
+        return transact
 
     def close(self) -> None:
         self._coordinator.close()
 
 
-class OursReplicated(Ours):
+class QuorateReplicated(Quorate):
     replicated = True
 
 
-class OursEarly(Ours):
+class QuorateEarly(Quorate):
     acknowledge = "decided"
 
 
-class OursReplicatedEarly(OursReplicated):
+class QuorateReplicatedEarly(QuorateReplicated):
     acknowledge = "decided"
 
 
 MODES: dict[str, type[Mode]] = {
     "alone": PostgresAlone,
     "dual": DualWrite,
-    "hand": ByHand,
-    "hand-log": ByHandWithLog,
-    "local": Ours,
-    "early": OursEarly,
-    "replicated": OursReplicated,
-    "replicated-early": OursReplicatedEarly,
+    "hand": Manual,
+    "hand-log": ManualWithLog,
+    "local": Quorate,
+    "early": QuorateEarly,
+    "replicated": QuorateReplicated,
+    "replicated-early": QuorateReplicatedEarly,
 }

@@ -1,8 +1,10 @@
-"""Two-phase commit over PostgreSQL and MariaDB: ours beside written by hand, in one run.
+"""Compare Quorate with manual two-phase commit over PostgreSQL and MariaDB.
 
-A slice is one mode with so many workers for a second or less; a round is every slice once, in an order of its own, so that what else the machine does hits
-all alike. Ratios are of slices of the same round, and what is shown is their median. Then all flushes are slowed by some
-milliseconds: that shows how many stand one after the other. ``--write`` puts the tables into docs/benchmarks.md. Ends every process it started, also when interrupted.
+A slice runs one mode with a given number of workers for up to a second. A round runs every slice once, in random order,
+so that background load affects all modes equally. Ratios compare slices of the same round, and the tables show their
+median. The second part delays every flush by a few milliseconds, which shows how many flushes are sequential.
+
+``--write`` updates docs/benchmarks/transactions.md. All child processes are stopped on exit or interrupt.
 """
 
 import argparse
@@ -13,68 +15,68 @@ import time
 
 from benchmarks import report
 from benchmarks.transactions import tables
-from benchmarks.transactions.servers import Numbers, Servers, drive, make_folder, remove_folders
+from benchmarks.transactions.servers import Numbers, Servers, make_folder, remove_folders, run_slice
 from benchmarks.transactions.slowsync import SlowSync
-from benchmarks.transactions.tables import ASYNC, SLOWED, SPREAD, THREADS, Load, Samples
-from benchmarks.transactions.worker import WARM_TOGETHER
+from benchmarks.transactions.tables import ASYNC, MULTI_PROCESS, SLOWED, THREADS, Load, Samples
+from benchmarks.transactions.worker import WARM_UP_TOTAL
 
 COUNTED = 40
-"""Transactions whose flushes are counted, of each mode."""
+"""The number of transactions per mode whose flushes are counted."""
 SETTLE_SECONDS = 1.2
-"""After which PostgreSQL's processes have told what they counted."""
+"""The time that PostgreSQL's processes need to report their statistics."""
 
 
 def loads(arguments: argparse.Namespace, workers: list[int], slowed: bool) -> list[Load]:
-    found: list[Load] = []
+    result: list[Load] = []
     for count in workers:
         if slowed:
-            found += [(mode, count, 1) for mode in SLOWED]
+            result += [(mode, count, 1) for mode in SLOWED]
             continue
-        found += [(mode, count, 1) for mode in (*THREADS, *ASYNC)]
+        result += [(mode, count, 1) for mode in (*THREADS, *ASYNC)]
         if arguments.processes > 1 and count >= arguments.processes:
-            found += [(mode, count, arguments.processes) for mode in SPREAD]
+            result += [(mode, count, arguments.processes) for mode in MULTI_PROCESS]
     if arguments.modes:
-        found = [load for load in found if load[0] in arguments.modes]
-    return found
+        result = [load for load in result if load[0] in arguments.modes]
+    return result
 
 
 def measure(servers: Servers, wanted: list[Load], rounds: int, seconds: float) -> Samples:
     samples: Samples = {load: [] for load in wanted}
     for number in range(rounds):
-        # a row of the table is compared with others of as many workers, so those run close to one another
+        # Modes are compared at the same worker count, so run those close together in time.
         groups: dict[tuple[int, int], list[Load]] = {}
         for load in wanted:
             groups.setdefault(load[1:], []).append(load)
-        chance = random.Random(number)
+        rng = random.Random(number)
         for group in groups.values():
-            chance.shuffle(group)
+            rng.shuffle(group)
             for mode, workers, processes in group:
-                found = drive(servers, mode, workers, processes, seconds)
-                samples[mode, workers, processes].append(found)
-                shown = " ".join(f"{name} {value:.3g}" for name, value in found.items())
-                print(f"# round {number}: {mode} {workers}/{processes}: {shown}", file=sys.stderr, flush=True)
-        servers.tidy()
+                result = run_slice(servers, mode, workers, processes, seconds)
+                samples[mode, workers, processes].append(result)
+                formatted = " ".join(f"{name} {value:.3g}" for name, value in result.items())
+                print(f"# round {number}: {mode} {workers}/{processes}: {formatted}", file=sys.stderr, flush=True)
+        servers.clean_up()
     servers.check()
     return samples
 
 
 def count(servers: Servers, modes: list[str]) -> dict[str, Numbers]:
-    """Flushes for each transaction of one worker."""
-    found: dict[str, Numbers] = {}
+    """Return the flushes per transaction of each mode, with one worker."""
+    result: dict[str, Numbers] = {}
     for mode in modes:
         before = servers.flushes()
-        drive(servers, mode, 1, 1, 0.0, COUNTED)
+        run_slice(servers, mode, 1, 1, 0.0, COUNTED)
         time.sleep(SETTLE_SECONDS)
         after = servers.flushes()
-        found[mode] = {name: (after[name] - before[name]) / (COUNTED + WARM_TOGETHER) for name in after}
-    return found
+        result[mode] = {name: (after[name] - before[name]) / (COUNTED + WARM_UP_TOTAL) for name in after}
+    return result
 
 
 def _counts(text: str) -> list[int]:
-    found = [int(count) for count in text.split(",") if count]
-    if any(not 1 <= count <= 256 for count in found):
+    result = [int(count) for count in text.split(",") if count]
+    if any(not 1 <= count <= 256 for count in result):
         raise ValueError(text)
-    return found
+    return result
 
 
 def main() -> int:
@@ -83,33 +85,35 @@ def main() -> int:
         "--workers",
         type=_counts,
         default=[1, 8],
-        help="counts of workers, 1,8 if not said; empty: only the second part",
+        help="worker counts (default: 1,8); an empty value skips the first part",
     )
-    parser.add_argument("--seconds", type=float, default=0.7, help="of a slice")
+    parser.add_argument("--seconds", type=float, default=0.7, help="duration of a slice")
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument(
-        "--slow-ms", type=float, default=4.0, help="for each flush, in the second part; 0: no second part"
+        "--slow-ms", type=float, default=4.0, help="delay per flush in the second part; 0 skips that part"
     )
     parser.add_argument(
         "--slow-workers",
         type=_counts,
         default=[1, 8],
-        help="counts of workers in the second part, 1,8 if not said; empty: no second part",
+        help="worker counts in the second part (default: 1,8); an empty value skips that part",
     )
-    parser.add_argument("--processes", type=int, default=4, help="that workers are also spread over; 0: they are not")
-    parser.add_argument("--think-ms", type=float, default=0.0, help="between a worker's transactions")
-    parser.add_argument("--binlog", action="store_true", help="MariaDB writes a binary log, and syncs it")
-    parser.add_argument("--modes", default="", help=f"only these of {', '.join((*THREADS, *ASYNC))}")
-    parser.add_argument("--markdown", action="store_true", help="print the tables as docs/benchmarks.md has them")
+    parser.add_argument(
+        "--processes", type=int, default=4, help="also spread the workers over this many processes; 0 disables this"
+    )
+    parser.add_argument("--think-ms", type=float, default=0.0, help="pause between a worker's transactions")
+    parser.add_argument("--binlog", action="store_true", help="enable MariaDB's binary log with sync_binlog=1")
+    parser.add_argument("--modes", default="", help=f"modes to run: any of {', '.join((*THREADS, *ASYNC))}")
+    parser.add_argument("--markdown", action="store_true", help="print the tables as Markdown")
     arguments = report.parse(parser)
     arguments.modes = [mode for mode in arguments.modes.split(",") if mode]
     unknown = [mode for mode in arguments.modes if mode not in (*THREADS, *ASYNC)]
     if unknown:
-        parser.error(f"there is no mode {unknown[0]!r}")
+        parser.error(f"unknown mode {unknown[0]!r}: expected any of {', '.join((*THREADS, *ASYNC))}")
     workers, slow_workers = arguments.workers, arguments.slow_workers
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
-    began = time.monotonic()
+    started = time.monotonic()
     points: list[report.Point] = []
     try:
         text = [tables.machine(arguments)]
@@ -134,11 +138,11 @@ def main() -> int:
             points += tables.points(f"every flush {arguments.slow_ms:g} ms slower", slowed)
     finally:
         remove_folders()
-    print(f"# {time.monotonic() - began:.0f} s", file=sys.stderr)
-    shown = "\n\n".join(text)
-    print(shown if arguments.markdown else tables.plain(shown))
+    print(f"# {time.monotonic() - started:.0f} s", file=sys.stderr)
+    formatted = "\n\n".join(text)
+    print(formatted if arguments.markdown else tables.plain(formatted))
     if arguments.write:
-        report.write("transactions", shown, report.Plot("workers", "transactions per second", points))
+        report.write("transactions", formatted, report.Plot("workers", "transactions per second", points))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The databases and the store of one part of a run, what they count, and the processes that carry workers."""
+"""The databases, the key-value store and the worker processes for one part of a run, and their counters."""
 
 import json
 import os
@@ -17,7 +17,7 @@ import pymysql
 from tests.support.databases import MariaDB, Postgres
 from tests.support.kvcluster import KvCluster
 
-from benchmarks.transactions.modes import Places
+from benchmarks.transactions.modes import Endpoints
 from benchmarks.transactions.slowsync import SlowSync
 from benchmarks.transactions.worker import ROWS
 from quorate import transactions
@@ -31,8 +31,13 @@ Numbers = dict[str, float]
 
 
 class Servers:
-    """One of each, and three members of the store. ``slow``: preloaded into all. ``binlog``: MariaDB writes and syncs one. ``think``: seconds between a worker's
-    transactions."""
+    """One PostgreSQL server, one MariaDB server, and three members of the key-value store.
+
+    Args:
+        slow: The library to preload into all processes, if any.
+        binlog: Whether MariaDB writes and syncs a binary log.
+        think: The pause between a worker's transactions, in seconds.
+    """
 
     def __init__(self, folder: Path, workers: int, slow: SlowSync | None, binlog: bool, think: float) -> None:
         self.folder = folder
@@ -41,7 +46,7 @@ class Servers:
         self._stack = ExitStack()
         self._clients: list[Client] = []
         try:
-            # unslowed they are as they are out of the box, but for the number of connections
+            # Without slow flushes, the databases use their defaults except for these limits.
             postgres = {"max_connections": _CONNECTIONS, "max_prepared_transactions": _CONNECTIONS}
             mariadb = {"max-connections": _CONNECTIONS}
             if slow is not None:
@@ -60,7 +65,7 @@ class Servers:
                 self.store = KvCluster(folder / "kv")
                 self._stack.callback(self.store.close)
             (folder / "log").mkdir()
-            self.places = Places(
+            self.endpoints = Endpoints(
                 self.postgres.conninfo, self.mariadb.parameters, self.store.addresses, str(folder / "log")
             )
             self._fill(workers * ROWS)
@@ -95,7 +100,8 @@ class Servers:
 
     @contextmanager
     def _my(self) -> Iterator[Any]:
-        connection = pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload]  # a dict of several types
+        # mixed value types
+        connection = pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload]
         try:
             with connection.cursor() as cursor:
                 yield cursor
@@ -103,14 +109,16 @@ class Servers:
             connection.close()
 
     def clients(self, count: int) -> "Sequence[Client]":
-        """Processes for workers, the same each time."""
+        """Return ``count`` worker processes, reusing those already started."""
         while len(self._clients) < count:
             with self._preloaded("log"):
-                self._clients.append(Client(self.places))
+                self._clients.append(Client(self.endpoints))
         return self._clients[:count]
 
     def flushes(self) -> Numbers:
-        """So far: as the preloaded library saw them, and by PostgreSQL's own count. MariaDB 10.11 has none of its log's."""
+        """Return the flush counts of the preloaded library and of PostgreSQL. MariaDB 10.11 does not count log
+        flushes.
+        """
         assert self.slow is not None
         with psycopg.connect(self.postgres.conninfo) as pg:
             row = pg.execute("select wal_sync from pg_stat_wal").fetchone()
@@ -118,7 +126,7 @@ class Servers:
         return {"wal_sync": row[0], **{name: self.slow.count(name) for name in PRELOADED}}
 
     def cpu(self) -> float:
-        """Seconds that the servers used, their live processes and those that have ended."""
+        """Return the servers' CPU seconds, including child processes that have exited."""
         used = 0.0
         for process in (self.postgres.process, self.mariadb.process, *self.store.processes.values()):
             assert process is not None
@@ -131,53 +139,53 @@ class Servers:
                     continue
         return used
 
-    def tidy(self) -> None:
-        """End what a round has left to recovery, and forget what is finished."""
-        for decisions in (self.places.folder / "decisions", ",".join(self.places.kv)):
+    def clean_up(self) -> None:
+        """Resolve the transactions that a round left to recovery, and delete the records of finished ones."""
+        for decisions in (self.endpoints.folder / "decisions", ",".join(self.endpoints.kv)):
             participants = [
                 transactions.Postgres("orders", self.postgres.conninfo),
-                transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]  # a dict of several types
+                transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]  # mixed value types
             ]
             with Coordinator(decisions, participants, space="bench", sweep_every=None, keep=0.0) as coordinator:
                 coordinator.sweep()
 
     def check(self) -> None:
-        """Nothing is left prepared."""
+        """Exit with an error if any transaction is still prepared."""
         with psycopg.connect(self.postgres.conninfo) as pg:
             left = [str(name) for (name,) in pg.execute("select gid from pg_prepared_xacts")]
         with self._my() as my:
             my.execute("xa recover")
             left += [str(row[3]) for row in my.fetchall()]
         if left:
-            raise SystemExit(f"left prepared: {', '.join(left)}")
+            raise SystemExit(f"transactions are still prepared:{', '.join(left)}")
 
 
 class Client:
-    """See ``worker``."""
+    """A handle to a worker process. The ``worker`` module describes the protocol."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, endpoints: Endpoints) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "benchmarks.transactions.worker", places.pack()],
+            [sys.executable, "-m", "benchmarks.transactions.worker", endpoints.pack()],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             cwd=ROOT,
         )
 
-    def say(self, line: str) -> None:
+    def send(self, line: str) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(f"{line}\n")
         self._process.stdin.flush()
 
-    def hear(self) -> str:
+    def receive(self) -> str:
         assert self._process.stdout is not None
         line = self._process.stdout.readline().strip()
         if not line:
-            raise SystemExit("a worker's process has ended")
+            raise SystemExit("a worker process exited unexpectedly")
         return line
 
     def begin(self, mode: str, workers: int, first: int, seconds: float, transactions: int, think: float) -> None:
-        told = {
+        request = {
             "mode": mode,
             "workers": workers,
             "first": first,
@@ -185,11 +193,11 @@ class Client:
             "transactions": transactions,
             "think": think,
         }
-        self.say(json.dumps(told))
+        self.send(json.dumps(request))
 
     def result(self) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(self.hear())
-        return found
+        result: dict[str, Any] = json.loads(self.receive())
+        return result
 
     def close(self) -> None:
         assert self._process.stdin is not None
@@ -201,8 +209,10 @@ class Client:
             self._process.wait()
 
 
-def drive(servers: Servers, mode: str, workers: int, processes: int, seconds: float, transactions: int = 0) -> Numbers:
-    """One slice: ``workers`` in all, spread over ``processes``."""
+def run_slice(
+    servers: Servers, mode: str, workers: int, processes: int, seconds: float, transactions: int = 0
+) -> Numbers:
+    """Run one slice, with ``workers`` workers spread over ``processes`` processes."""
     clients = servers.clients(processes)
     share = [workers // processes + (index < workers % processes) for index in range(processes)]
     first = 0
@@ -210,31 +220,31 @@ def drive(servers: Servers, mode: str, workers: int, processes: int, seconds: fl
         client.begin(mode, part, first * ROWS, seconds, transactions, servers.think)
         first += part
     for client in clients:
-        client.hear()
+        client.receive()
     before = servers.cpu()
     for client in clients:
-        client.say("go")
+        client.send("go")
     results = [client.result() for client in clients]
     used = servers.cpu() - before
     for client in clients:
-        client.say("end")
+        client.send("end")
     for client in clients:
-        client.hear()
-    latencies = sorted(latency for found in results for latency in found["latencies_us"])
+        client.receive()
+    latencies = sorted(latency for result in results for latency in result["latencies_us"])
     done = max(len(latencies), 1)
     return {
         "transactions": len(latencies),
         "p50_ms": latencies[len(latencies) // 2] / 1000,
         "p99_ms": latencies[len(latencies) * 99 // 100] / 1000,
         "mean_ms": sum(latencies) / done / 1000,
-        "per_second": sum(len(found["latencies_us"]) / found["seconds"] for found in results),
-        "client_cpu_ms": sum(found["cpu"] for found in results) / done * 1000,
+        "per_second": sum(len(result["latencies_us"]) / result["seconds"] for result in results),
+        "client_cpu_ms": sum(result["cpu"] for result in results) / done * 1000,
         "server_cpu_ms": used / done * 1000,
     }
 
 
 def make_folder(name: str) -> Path:
-    """Below build/, where nothing else is kept."""
+    """Create an empty directory under build/."""
     folder = ROOT / "build" / f"transactions-{os.getpid()}" / name
     folder.mkdir(parents=True)
     return folder

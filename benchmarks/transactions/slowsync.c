@@ -1,11 +1,12 @@
-/* Preloaded into a process: makes every flush slower by so many microseconds, and counts it.
+/* A preloaded library that counts every flush of a process and delays it.
  *
- * SLOWSYNC names a file of two 64-bit numbers that whoever measures reads and writes while we run: flushes so far, and microseconds for
- * each. Without it nothing happens.
+ * SLOWSYNC names a file with two 64-bit numbers: the flush count, and the delay per flush in microseconds. The
+ * benchmark reads and writes them while the process runs. If SLOWSYNC is not set, the library does nothing.
  *
- * Flushes are fsync, fdatasync, sync_file_range, syncfs and msync(MS_SYNC). Writes to files that were opened with O_SYNC or O_DSYNC are not
- * seen: PostgreSQL is to be run with wal_sync_method=fdatasync, MariaDB with innodb_flush_method=fsync, and who measures checks that the
- * count goes up. io_setup(2) fails, so that our own store syncs by fdatasync in a thread and not in the kernel, where nobody could slow it.
+ * A flush is fsync, fdatasync, sync_file_range, syncfs or msync(MS_SYNC). Writes to files opened with O_SYNC or O_DSYNC
+ * are not intercepted, so run PostgreSQL with wal_sync_method=fdatasync and MariaDB with innodb_flush_method=fsync, and
+ * check that the count increases. io_setup(2) is made to fail, so that Quorate's store calls fdatasync in a thread
+ * instead of using kernel AIO, which this library cannot delay.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -83,7 +84,7 @@ int sync_file_range(int fd, off64_t offset, off64_t size, unsigned int flags)
     static int (*genuine)(int, off64_t, off64_t, unsigned int);
     if (genuine == NULL)
         genuine = (int (*)(int, off64_t, off64_t, unsigned int))next("sync_file_range");
-    /* to begin the writing is no flush: nobody waits */
+    /* Only starting writeback is not a flush, because the caller does not wait. */
     if (flags & (SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WAIT_AFTER))
         flush_begins();
     return genuine(fd, offset, size, flags);

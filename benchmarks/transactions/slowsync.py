@@ -1,4 +1,4 @@
-"""Flushes that are counted, and slower by as much as one likes, in processes that are started with this in their environment (slowsync.c)."""
+"""Counts and delays the flushes of child processes by preloading slowsync.c."""
 
 import mmap
 import os
@@ -13,7 +13,7 @@ _BOTH = struct.Struct("=QQ")
 
 
 class SlowSync:
-    """Builds the library in ``folder``, which every account can enter; each name has a count of its own."""
+    """Builds the library in ``folder``, which it makes accessible to all users. Each name has its own counter."""
 
     def __init__(self, folder: Path) -> None:
         folder.chmod(0o755)
@@ -35,7 +35,7 @@ class SlowSync:
 
     @contextmanager
     def inherited(self, name: str) -> Iterator[None]:
-        """Processes that are started meanwhile have it."""
+        """Preload the library into the processes that start inside this block."""
         added = self.environment(name)
         before = {key: os.environ.get(key) for key in added}
         os.environ.update(added)

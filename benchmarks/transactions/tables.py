@@ -1,4 +1,4 @@
-"""What is shown of a run."""
+"""Formats the results of a run as tables and plot points."""
 
 import argparse
 import statistics
@@ -11,34 +11,34 @@ from benchmarks import report
 from benchmarks.transactions.servers import Numbers
 
 Load = tuple[str, int, int]
-"""Mode, workers, the processes that carry them."""
+"""A load, as (mode, workers, processes)."""
 Samples = dict[Load, list[Numbers]]
-"""One for each round."""
+"""The samples of each load, one per round."""
 
 
 THREADS = ("alone", "dual", "hand", "hand-log", "local", "early", "replicated", "replicated-early")
 ASYNC = ("aio-hand", "aio-local", "aio-early", "aio-replicated")
-SPREAD = ("hand", "hand-log", "local", "early", "replicated")
+MULTI_PROCESS = ("hand", "hand-log", "local", "early", "replicated")
 SLOWED = (*THREADS, "aio-hand", "aio-local")
 
-LATENCY_MOST = 1.4
-"""The aim with one worker: ours by the same written by hand, without a log."""
-THROUGHPUT_LEAST = 0.8
-"""The aim with eight."""
+LATENCY_TARGET = 1.4
+"""The target with one worker: Quorate's latency relative to manual two-phase commit without a log."""
+THROUGHPUT_TARGET = 0.8
+"""The target with eight workers: Quorate's throughput relative to the same baseline."""
 
 NAMES = {
     "alone": "PostgreSQL alone",
-    "dual": "both, not atomic",
-    "hand": "by hand, unsafe",
-    "hand-log": "by hand, with a log",
-    "local": "**ours**, local log",
-    "early": "**ours**, local log, early",
-    "replicated": "**ours**, replicated log",
-    "replicated-early": "**ours**, replicated log, early",
-    "aio-hand": "asyncio: by hand, unsafe",
-    "aio-local": "asyncio: **ours**, local log",
-    "aio-early": "asyncio: **ours**, local log, early",
-    "aio-replicated": "asyncio: **ours**, replicated log",
+    "dual": "dual write, not atomic",
+    "hand": "manual, unsafe",
+    "hand-log": "manual, with a log",
+    "local": "**Quorate**, local log",
+    "early": "**Quorate**, local log, early",
+    "replicated": "**Quorate**, replicated log",
+    "replicated-early": "**Quorate**, replicated log, early",
+    "aio-hand": "asyncio: manual, unsafe",
+    "aio-local": "asyncio: **Quorate**, local log",
+    "aio-early": "asyncio: **Quorate**, local log, early",
+    "aio-replicated": "asyncio: **Quorate**, replicated log",
 }
 _SEQUENCES = {
     "alone": ["commit"],
@@ -47,31 +47,34 @@ _SEQUENCES = {
     "hand-log": ["PG prepare", "MariaDB prepare", "log", "PG commit", "MariaDB commit"],
     "local": ["both prepare", "log", "both commit"],
     "early": ["both prepare", "log"],
-    "replicated": ["both prepare", "majority of the log", "both commit"],
-    "replicated-early": ["both prepare", "majority of the log"],
+    "replicated": ["both prepare", "log quorum", "both commit"],
+    "replicated-early": ["both prepare", "log quorum"],
 }
-"""What waits for what, as the flow of ``transactions.protocol.commit`` and the functions in ``modes`` have it: each step is one flush, of MariaDB with a binary log two."""
+"""The sequential steps of each mode, according to ``transactions.protocol.commit`` and ``modes``.
+
+Each step is one flush. With a binary log, a MariaDB step is two.
+"""
 
 
 def baseline(mode: str) -> str:
     return "aio-hand" if mode.startswith("aio-") else "hand"
 
 
-def _median(found: Sequence[Numbers], name: str) -> float:
-    return statistics.median(numbers[name] for numbers in found)
+def _median(result: Sequence[Numbers], name: str) -> float:
+    return statistics.median(numbers[name] for numbers in result)
 
 
 def ratio(samples: Samples, load: Load, name: str, other: str) -> float | None:
-    """The median of the rounds' ratios."""
+    """Return the median of the per-round ratios."""
     base = samples.get((other, *load[1:]))
     if not base:
         return None
     return statistics.median(
-        mine[name] / theirs[name] for mine, theirs in zip(samples[load], base, strict=True) if theirs[name]
+        ours[name] / theirs[name] for ours, theirs in zip(samples[load], base, strict=True) if theirs[name]
     )
 
 
-def _shown(value: float | None, digits: int = 2) -> str:
+def _format(value: float | None, digits: int = 2) -> str:
     return "" if value is None else f"{value:.{digits}f}"
 
 
@@ -81,14 +84,14 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def speed(samples: Samples) -> list[str]:
-    found: list[str] = []
+    result: list[str] = []
     for workers, processes in dict.fromkeys(load[1:] for load in samples):
         where = "one process" if processes == 1 else f"{processes} processes"
-        found.append(f"**{workers} worker{'s' if workers > 1 else ''}, {where}**")
+        result.append(f"**{workers} worker{'s' if workers > 1 else ''}, {where}**")
         group = {load: numbers for load, numbers in samples.items() if load[1:] == (workers, processes)}
-        found.append(_speed(group))
-    told = aims(samples)
-    return [*found, told] if told else found
+        result.append(_speed(group))
+    lines = targets(samples)
+    return [*result, lines] if lines else result
 
 
 def _speed(samples: Samples) -> str:
@@ -98,40 +101,40 @@ def _speed(samples: Samples) -> str:
         rows.append(
             [
                 NAMES[load[0]],
-                _shown(_median(numbers, "p50_ms")),
-                _shown(_median(numbers, "p99_ms"), 1),
-                _shown(ratio(samples, load, "p50_ms", base)),
+                _format(_median(numbers, "p50_ms")),
+                _format(_median(numbers, "p99_ms"), 1),
+                _format(ratio(samples, load, "p50_ms", base)),
                 f"{_median(numbers, 'per_second'):,.0f}",
-                _shown(ratio(samples, load, "per_second", base)),
-                _shown(_median(numbers, "client_cpu_ms")),
-                _shown(_median(numbers, "server_cpu_ms")),
+                _format(ratio(samples, load, "per_second", base)),
+                _format(_median(numbers, "client_cpu_ms")),
+                _format(_median(numbers, "server_cpu_ms")),
             ]
         )
-    head = ["", "p50 ms", "p99 ms", "p50 ÷ by hand", "per second", "÷ by hand", "client CPU ms", "servers' CPU ms"]
+    head = ["", "p50 ms", "p99 ms", "p50 ÷ manual", "per second", "÷ manual", "client CPU ms", "server CPU ms"]
     return table(head, rows)
 
 
-def aims(samples: Samples) -> str:
-    """Whether they are reached, beside the same by hand."""
-    told = []
+def targets(samples: Samples) -> str:
+    """List the targets relative to manual two-phase commit, and whether each is met."""
+    lines = []
     for load in samples:
         mode, workers, processes = load
         if mode not in ("local", "replicated", "aio-local", "aio-replicated"):
             continue
         if workers == 1:
-            found = ratio(samples, load, "p50_ms", baseline(mode))
-            reached = found is not None and found <= LATENCY_MOST
-            what, where = f"latency {_shown(found)} ×, aim at most {LATENCY_MOST}", "1 worker"
+            result = ratio(samples, load, "p50_ms", baseline(mode))
+            reached = result is not None and result <= LATENCY_TARGET
+            what, where = f"latency {_format(result)} ×, target at most {LATENCY_TARGET}", "1 worker"
         elif workers == 8:
-            found = ratio(samples, load, "per_second", baseline(mode))
-            reached = found is not None and found >= THROUGHPUT_LEAST
-            what, where = f"throughput {_shown(found)} ×, aim at least {THROUGHPUT_LEAST}", "8 workers"
+            result = ratio(samples, load, "per_second", baseline(mode))
+            reached = result is not None and result >= THROUGHPUT_TARGET
+            what, where = f"throughput {_format(result)} ×, target at least {THROUGHPUT_TARGET}", "8 workers"
             where += f", {processes} processes" if processes > 1 else ""
         else:
             continue
-        if found is not None:
-            told.append(f"- {'reached' if reached else '**missed**'}: {NAMES[mode].replace('*', '')}, {where}: {what}")
-    return "\n".join(["Aims, against the same by hand:", "", *told]) if told else ""
+        if result is not None:
+            lines.append(f"- {'met' if reached else '**missed**'}: {NAMES[mode].replace('*', '')}, {where}: {what}")
+    return "\n".join(["Targets, relative to manual two-phase commit:", "", *lines]) if lines else ""
 
 
 def slowed(samples: Samples, counted: dict[str, Numbers], ms: float, binlog: bool) -> list[str]:
@@ -142,19 +145,20 @@ def slowed(samples: Samples, counted: dict[str, Numbers], ms: float, binlog: boo
         rows.append(
             [
                 NAMES[mode],
-                _shown(numbers["postgres"], 1),
-                _shown(numbers["wal_sync"], 1),
-                _shown(numbers["mariadb"], 1),
-                _shown(numbers["log"], 1),
-                _shown(numbers["store"], 1),
+                _format(numbers["postgres"], 1),
+                _format(numbers["wal_sync"], 1),
+                _format(numbers["mariadb"], 1),
+                _format(numbers["log"], 1),
+                _format(numbers["store"], 1),
                 f"{_depth(steps, binlog)}",
-                "" if alone is None else _shown(_median(alone, "p50_ms") / ms, 1),
+                "" if alone is None else _format(_median(alone, "p50_ms") / ms, 1),
                 " → ".join(steps),
             ]
         )
-    found = [
-        "**Flushes of one transaction, counted, one worker** (as the preloaded library saw them, so with some of the background; `wal_sync`: PostgreSQL's own"
-        f" count), and how many stand one after the other: by the flow, and as the latency divided by {ms:g} ms shows when each takes so much longer",
+    result = [
+        "**Flushes per transaction, one worker.** The preloaded library counts them, including some background\n"
+        "flushes. `wal_sync` is PostgreSQL's own count. `in sequence` is the number of sequential flushes in the\n"
+        f"protocol. The next column estimates that number from the latency when every flush takes {ms:g} ms longer.",
         table(
             [
                 "",
@@ -171,11 +175,11 @@ def slowed(samples: Samples, counted: dict[str, Numbers], ms: float, binlog: boo
         ),
     ]
     for workers, processes in dict.fromkeys(load[1:] for load in samples):
-        found.append(f"**Every flush {ms:g} ms slower, {workers} worker{'s' if workers > 1 else ''}**")
+        result.append(f"**Every flush {ms:g} ms slower, {workers} worker{'s' if workers > 1 else ''}**")
         group = {load: numbers for load, numbers in samples.items() if load[1:] == (workers, processes)}
         head = ["", "p50 ms", "p99 ms", "p50 ÷ unsafe", "p50 ÷ with a log", "per second", "÷ unsafe", "÷ with a log"]
-        found.append(table(head, [_slow_row(group, load) for load in group]))
-    return found
+        result.append(table(head, [_slow_row(group, load) for load in group]))
+    return result
 
 
 def _depth(steps: Sequence[str], binlog: bool) -> int:
@@ -186,20 +190,20 @@ def _slow_row(samples: Samples, load: Load) -> list[str]:
     numbers = samples[load]
     return [
         NAMES[load[0]],
-        _shown(_median(numbers, "p50_ms")),
-        _shown(_median(numbers, "p99_ms"), 1),
-        _shown(ratio(samples, load, "p50_ms", "hand")),
-        _shown(ratio(samples, load, "p50_ms", "hand-log")),
+        _format(_median(numbers, "p50_ms")),
+        _format(_median(numbers, "p99_ms"), 1),
+        _format(ratio(samples, load, "p50_ms", "hand")),
+        _format(ratio(samples, load, "p50_ms", "hand-log")),
         f"{_median(numbers, 'per_second'):,.0f}",
-        _shown(ratio(samples, load, "per_second", "hand")),
-        _shown(ratio(samples, load, "per_second", "hand-log")),
+        _format(ratio(samples, load, "per_second", "hand")),
+        _format(ratio(samples, load, "per_second", "hand-log")),
     ]
 
 
 def machine(arguments: argparse.Namespace) -> str:
     def version(find: Callable[[str], str], program: str) -> str:
-        said = subprocess.run([find(program), "--version"], capture_output=True, text=True).stdout.split()
-        return next((word for word in said if word[0].isdigit()), "unknown")
+        output = subprocess.run([find(program), "--version"], capture_output=True, text=True).stdout.split()
+        return next((word for word in output if word[0].isdigit()), "unknown")
 
     postgres = f"PostgreSQL {version(Postgres.program, 'postgres')}"
     binlog = "on, synced" if arguments.binlog else "off"
@@ -208,7 +212,7 @@ def machine(arguments: argparse.Namespace) -> str:
 
 
 def points(panel: str, samples: Samples) -> list[report.Point]:
-    """Throughput of the threads of one process, for the plot."""
+    """Return the plot points: the throughput of the threaded modes in one process."""
     return [
         report.Point(panel, NAMES[mode].replace("**", ""), workers, numbers["per_second"])
         for (mode, workers, processes), rounds in samples.items()
@@ -218,8 +222,8 @@ def points(panel: str, samples: Samples) -> list[report.Point]:
 
 
 def plain(text: str) -> str:
-    """For a terminal: columns below one another."""
-    found: list[str] = []
+    """Convert Markdown tables to aligned columns for a terminal."""
+    result: list[str] = []
     block: list[list[str]] = []
     for line in [*text.replace("**", "").split("\n"), ""]:
         if line.startswith("| "):
@@ -230,12 +234,12 @@ def plain(text: str) -> str:
         if block:
             widths = [max(len(row[column]) for row in block) for column in range(len(block[0]))]
             for row in block:
-                found.append(
+                result.append(
                     "  ".join(
                         cell.ljust(width) if not column else cell.rjust(width)
                         for column, (cell, width) in enumerate(zip(row, widths, strict=True))
                     ).rstrip()
                 )
             block = []
-        found.append(line)
-    return "\n".join(found)
+        result.append(line)
+    return "\n".join(result)

@@ -1,13 +1,16 @@
-"""A process that carries workers: ``python -m benchmarks.transactions.worker PLACES``. It is told one slice after the other on standard input, a line of
-JSON each, and answers on standard output:
+"""A process that runs workers: ``python -m benchmarks.transactions.worker ENDPOINTS``.
 
-    {"mode": …, "workers": …, "first": …, "seconds": …, "transactions": …, "think": …}
-                                                                           workers of that mode, whose rows begin there, for so long, or so many each
-    ready                                                                  all are connected and have done their first transactions
-    go                                                                     begin, and
-    {"latencies_us": […], "seconds": …, "cpu": …}                          what came of it; connections are still open
-    end                                                                    close them
-    ended
+It reads lines from standard input (>) and responds on standard output (<). For each slice:
+
+    > {"mode": …, "workers": …, "first": …, "seconds": …, "transactions": …, "think": …}
+    < ready                                             the workers are connected and warmed up
+    > go                                                start the measurement
+    < {"latencies_us": […], "seconds": …, "cpu": …}     the result; the connections are still open
+    > end                                               close the connections
+    < ended
+
+``first`` is the first row of the workers. Each worker runs ``transactions`` transactions, or for ``seconds`` if that is
+0.
 """
 
 import asyncio
@@ -23,10 +26,11 @@ import uvloop
 from benchmarks.transactions import aiomodes, modes
 
 ROWS = 64
-"""Of each worker: with an early acknowledgement the last one's row may be locked still when the next transaction begins."""
-WARM = 8
-"""Transactions of each worker before it counts, and of all together: connections are opened and checked first."""
-WARM_TOGETHER = 48
+"""Rows per worker. With early acknowledgement, the previous transaction's row may still be locked."""
+WARM_UP_PER_WORKER = 8
+"""The minimum number of warm-up transactions per worker. They open and check the connections."""
+WARM_UP_TOTAL = 48
+"""The number of warm-up transactions that all workers share."""
 
 
 def cpu() -> float:
@@ -35,73 +39,73 @@ def cpu() -> float:
 
 
 class Slice:
-    def __init__(self, places: modes.Places, told: dict[str, Any]) -> None:
-        self.mode = str(told["mode"])
-        self.workers = int(told["workers"])
-        self.first = int(told["first"])
-        self.seconds = float(told["seconds"])
-        self.transactions = int(told["transactions"])
-        self.think = float(told["think"])
-        """Seconds between a worker's transactions."""
-        self.places = places
+    def __init__(self, endpoints: modes.Endpoints, request: dict[str, Any]) -> None:
+        self.mode = str(request["mode"])
+        self.workers = int(request["workers"])
+        self.first = int(request["first"])
+        self.seconds = float(request["seconds"])
+        self.transactions = int(request["transactions"])
+        self.think = float(request["think"])
+        """The pause between a worker's transactions, in seconds."""
+        self.endpoints = endpoints
         self.latencies: list[list[int]] = [[] for _ in range(self.workers)]
-        self.over = 0.0
+        self.deadline = 0.0
 
     def rows(self, worker: int) -> list[int]:
         return [self.first + worker * ROWS + index for index in range(ROWS)]
 
     def warm(self, worker: int) -> list[int]:
-        """Rows of the transactions that do not count."""
-        count = max(WARM, WARM_TOGETHER // self.workers)
+        """Return the rows for the warm-up transactions."""
+        count = max(WARM_UP_PER_WORKER, WARM_UP_TOTAL // self.workers)
         return self.rows(worker)[:count]
 
     def more(self, done: int) -> bool:
-        return done < self.transactions if self.transactions else time.perf_counter() < self.over
+        return done < self.transactions if self.transactions else time.perf_counter() < self.deadline
 
-    def result(self, began: float, used: float) -> dict[str, Any]:
+    def result(self, started: float, used: float) -> dict[str, Any]:
         return {
             "latencies_us": [latency for worker in self.latencies for latency in worker],
-            "seconds": time.perf_counter() - began,
+            "seconds": time.perf_counter() - started,
             "cpu": cpu() - used,
         }
 
-    def begins(self) -> tuple[float, float]:
-        began = time.perf_counter()
-        self.over = began + self.seconds
-        return began, cpu()
+    def start(self) -> tuple[float, float]:
+        started = time.perf_counter()
+        self.deadline = started + self.seconds
+        return started, cpu()
 
 
-def hear(word: str) -> None:
+def receive(word: str) -> None:
     line = sys.stdin.readline().strip()
     if line != word:
-        raise SystemExit(f"heard {line!r} instead of {word!r}")
+        raise SystemExit(f"received {line!r}, expected {word!r}")
 
 
-def say(what: str) -> None:
-    print(what, flush=True)
+def send(line: str) -> None:
+    print(line, flush=True)
 
 
-def in_threads(slice_: Slice) -> None:
-    mode = modes.MODES[slice_.mode](slice_.places)
+def run_threads(slice_: Slice) -> None:
+    mode = modes.MODES[slice_.mode](slice_.endpoints)
     ready = threading.Barrier(slice_.workers + 1)
     go = threading.Event()
     failed: list[BaseException] = []
 
     def work(worker: int) -> None:
         try:
-            once = mode.open()
+            transact = mode.open()
             rows = slice_.rows(worker)
             for row in slice_.warm(worker):
-                once(row)
+                transact(row)
             ready.wait()
             go.wait()
             latencies = slice_.latencies[worker]
             now = time.perf_counter_ns
             done = 0
             while slice_.more(done):
-                began = now()
-                once(rows[done % ROWS])
-                latencies.append((now() - began) // 1000)
+                started = now()
+                transact(rows[done % ROWS])
+                latencies.append((now() - started) // 1000)
                 done += 1
                 if slice_.think:
                     time.sleep(slice_.think)
@@ -114,60 +118,60 @@ def in_threads(slice_: Slice) -> None:
     for thread in threads:
         thread.start()
     ready.wait()
-    say("ready")
-    hear("go")
-    began, used = slice_.begins()
+    send("ready")
+    receive("go")
+    started, used = slice_.start()
     go.set()
     for thread in threads:
         thread.join()
     if failed:
         raise failed[0]
-    say(json.dumps(slice_.result(began, used)))
-    hear("end")
+    send(json.dumps(slice_.result(started, used)))
+    receive("end")
     mode.close()
-    say("ended")
+    send("ended")
 
 
-async def on_a_loop(slice_: Slice) -> None:
-    mode = aiomodes.MODES[slice_.mode](slice_.places)
+async def run_asyncio(slice_: Slice) -> None:
+    mode = aiomodes.MODES[slice_.mode](slice_.endpoints)
     await mode.start()
-    ones = [await mode.open() for _ in range(slice_.workers)]
+    transactions = [await mode.open() for _ in range(slice_.workers)]
 
     async def warm(worker: int) -> None:
         for row in slice_.warm(worker):
-            await ones[worker](row)
+            await transactions[worker](row)
 
     async def work(worker: int) -> None:
-        once, rows, latencies = ones[worker], slice_.rows(worker), slice_.latencies[worker]
+        transact, rows, latencies = transactions[worker], slice_.rows(worker), slice_.latencies[worker]
         now = time.perf_counter_ns
         done = 0
         while slice_.more(done):
-            began = now()
-            await once(rows[done % ROWS])
-            latencies.append((now() - began) // 1000)
+            started = now()
+            await transact(rows[done % ROWS])
+            latencies.append((now() - started) // 1000)
             done += 1
             if slice_.think:
                 await asyncio.sleep(slice_.think)
 
     await asyncio.gather(*[warm(worker) for worker in range(slice_.workers)])
-    say("ready")
-    hear("go")
-    began, used = slice_.begins()
+    send("ready")
+    receive("go")
+    started, used = slice_.start()
     await asyncio.gather(*[work(worker) for worker in range(slice_.workers)])
-    say(json.dumps(slice_.result(began, used)))
-    hear("end")
+    send(json.dumps(slice_.result(started, used)))
+    receive("end")
     await mode.close()
-    say("ended")
+    send("ended")
 
 
 def main() -> None:
-    places = modes.unpack(sys.argv[1])
+    endpoints = modes.unpack(sys.argv[1])
     for line in sys.stdin:
-        slice_ = Slice(places, json.loads(line))
+        slice_ = Slice(endpoints, json.loads(line))
         if slice_.mode in modes.MODES:
-            in_threads(slice_)
+            run_threads(slice_)
         else:
-            uvloop.run(on_a_loop(slice_))
+            uvloop.run(run_asyncio(slice_))
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""Quorate beside Apache ZooKeeper: ``python -m benchmarks.zookeeper --help``."""
+"""The benchmark against Apache ZooKeeper: ``python -m benchmarks.zookeeper --help``."""

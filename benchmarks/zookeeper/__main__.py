@@ -1,4 +1,4 @@
-"""``python -m benchmarks.zookeeper`` is ``python -m benchmarks.zookeeper.run``."""
+"""The entry point of ``python -m benchmarks.zookeeper``."""
 
 import sys
 

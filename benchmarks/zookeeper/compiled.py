@@ -1,7 +1,8 @@
-"""The compiled build beside another package and beside Apache ZooKeeper: CPU time of the servers for each operation, in short turns, as a table.
+"""Compare the server CPU time per operation of the compiled build, another Quorate build, and Apache ZooKeeper.
 
-``make build/compiled COMPILED=1`` builds and installs the compiled one for it. ``--beside`` takes another folder that holds the
-package, such as ``src`` of an older revision, or what was built from it. ``--write`` puts the table into docs/benchmarks.md.
+The servers alternate in short rounds. ``make build/compiled COMPILED=1`` builds and installs the compiled build.
+``--beside`` names the directory of the other build, such as ``src`` of an older revision. ``--write`` updates
+docs/benchmarks/zookeeper.md.
 """
 
 import argparse
@@ -18,31 +19,40 @@ from benchmarks import report
 from benchmarks.zookeeper import generator, parts
 
 WARM_UP_SECONDS = 10.0
-"""Of each workload, for Java's compiler."""
+"""The JIT warm-up time of each workload."""
 
 Costs = dict[str, list[float]]
-"""Microseconds of the servers' CPU time for one operation: by server, of each round."""
+"""The server CPU time per operation in microseconds: for each server, one value per round."""
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.zookeeper.compiled", description=__doc__)
-    parser.add_argument("--folder", type=Path, default=generator.ROOT / "build" / "compiled", help="%(default)s")
-    parser.add_argument("--beside", type=Path, default=generator.ROOT / "src", help="%(default)s")
-    parser.add_argument("--name", default="pure", help="of the package beside it, in the table; %(default)s")
-    parser.add_argument("--members", default="1,3", help="of each ensemble; %(default)s")
-    parser.add_argument("--connections", default="16,64", help="%(default)s")
     parser.add_argument(
-        "--workloads", default=",".join(parts.WORKLOADS), help="any of get, exists, ping, set, create; %(default)s"
+        "--folder",
+        type=Path,
+        default=generator.ROOT / "build" / "compiled",
+        help="the compiled build (default: %(default)s)",
     )
-    parser.add_argument("--rounds", type=int, default=5, help="of each load; %(default)s")
-    parser.add_argument("--seconds", type=float, default=0.6, help="counted in each measurement; %(default)s")
+    parser.add_argument(
+        "--beside", type=Path, default=generator.ROOT / "src", help="the other build (default: %(default)s)"
+    )
+    parser.add_argument("--name", default="pure", help="the other build's name in the table (default: %(default)s)")
+    parser.add_argument("--members", default="1,3", help="ensemble sizes (default: %(default)s)")
+    parser.add_argument("--connections", default="16,64", help="connection counts (default: %(default)s)")
+    parser.add_argument(
+        "--workloads",
+        default=",".join(parts.WORKLOADS),
+        help="any of get, exists, ping, set, create (default: %(default)s)",
+    )
+    parser.add_argument("--rounds", type=int, default=5, help="rounds per load (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.6, help="duration of a measurement (default: %(default)s)")
     arguments = report.parse(parser)
     packages = {"compiled": arguments.folder.resolve(), arguments.name: arguments.beside.resolve()}
     if len(packages) != 2:
-        parser.error("--name is 'compiled', expected another name than that of the first package")
+        parser.error("--name is 'compiled', expected a name that differs from the compiled build's")
     for folder in packages.values():
         if not (folder / "quorate").is_dir():
-            parser.error(f"{folder} holds no package, expected a folder with quorate in it")
+            parser.error(f"{folder} contains no package, expected a directory that contains quorate/")
     generator.build()
     lines = [
         f"{report.machine()}; medians of {arguments.rounds} rounds of {arguments.seconds:g} s.",
@@ -54,7 +64,7 @@ def main() -> int:
     points: list[report.Point] = []
     for members in map(int, arguments.members.split(",")):
         for workload, connections, depth, costs in _compare(packages, members, arguments):
-            case = f"{parts.where(members)}: {workload}"
+            case = f"{parts.topology(members)}: {workload}"
             lines.append(_row(f"{case}, {connections} × {depth}", costs))
             print(lines[-1], flush=True)
             if depth == parts.PLOTTED_DEPTH:
@@ -68,7 +78,7 @@ def main() -> int:
 def _compare(
     packages: dict[str, Path], members: int, arguments: argparse.Namespace
 ) -> Iterator[tuple[str, int, int, Costs]]:
-    """Workload, connections, requests in flight on each, and what that cost."""
+    """Yield (workload, connections, requests in flight per connection, costs) for each load."""
     workloads = arguments.workloads.split(",")
     with ExitStack() as stack:
         servers = {name: stack.enter_context(parts.ensemble(OURS, members, path)) for name, path in packages.items()}
@@ -85,11 +95,11 @@ def _compare(
 
 
 def _row(case: str, costs: Costs) -> str:
-    """The ratios are of operations for each CPU-second: medians of those of the rounds."""
+    """Format a table row. The ratios compare operations per CPU-second, and are medians of the per-round ratios."""
     compiled, *others = costs.values()
     ratios = [[theirs / ours for ours, theirs in zip(compiled, other, strict=True)] for other in others]
-    cells = [f"{statistics.median(found):.1f}" for found in costs.values()]
-    return f"| {' | '.join([case, *cells, *[f'{statistics.median(found):.2f}' for found in ratios]])} |"
+    cells = [f"{statistics.median(values):.1f}" for values in costs.values()]
+    return f"| {' | '.join([case, *cells, *[f'{statistics.median(values):.2f}' for values in ratios]])} |"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Builds and runs the load generator (load.c), one process for each measurement, and gives its figures as numbers."""
+"""Builds the load generator (load.c), runs one process per measurement, and parses its results."""
 
 import json
 import subprocess
@@ -9,17 +9,17 @@ ROOT = Path(__file__).resolve().parents[2]
 SOURCE = Path(__file__).with_name("load.c")
 PROGRAM = ROOT / "build" / "zookeeper-load"
 
-LONGEST_SECONDS = 1800.0
+TIMEOUT_SECONDS = 1800.0
 
 Numbers = dict[str, float]
 
 
 class LoadError(Exception):
-    """The load generator could not be built, or met a wrong reply; the text is what it said."""
+    """The load generator failed to build or received a wrong reply. The message contains its error output."""
 
 
 def build() -> None:
-    """Compile load.c unless build/ holds what it compiles to. Raises LoadError."""
+    """Compile load.c unless the executable in build/ is up to date. Raise LoadError on failure."""
     PROGRAM.parent.mkdir(exist_ok=True)
     if PROGRAM.exists() and PROGRAM.stat().st_mtime > SOURCE.stat().st_mtime:
         return
@@ -27,7 +27,10 @@ def build() -> None:
 
 
 class Generator:
-    """Loads the servers at ``addresses`` (``host:port,...``), whose processes are ``pids``. Every call may raise LoadError."""
+    """Generates load on the servers at ``addresses`` (``host:port,...``), whose process ids are ``pids``.
+
+    Every method may raise LoadError.
+    """
 
     def __init__(self, addresses: str, pids: Sequence[int]) -> None:
         self.addresses = addresses
@@ -36,19 +39,22 @@ class Generator:
     def run(
         self, workload: str, connections: int, in_flight: int, payload: int, warm_up: float, seconds: float
     ) -> Numbers:
-        """``get``, ``set``, ``create`` (and delete, two operations), ``exists`` or ``ping``; latencies in microseconds."""
+        """Run ``get``, ``set``, ``create``, ``exists`` or ``ping``. Latencies are in microseconds.
+
+        ``create`` alternates create and delete, and counts each as an operation.
+        """
         return self._json("run", workload, connections, in_flight, payload, warm_up, seconds)
 
     def fill(self, nodes: int, connections: int, in_flight: int, payload: int) -> Numbers:
-        """Make nodes below /fill, a thousand for each parent."""
+        """Create znodes under /fill, 1,000 per parent."""
         return self._json("fill", nodes, connections, in_flight, payload)
 
     def watch(self, watchers: int, rounds: int) -> Numbers:
-        """Milliseconds from a set to its reply and to the last of its notifications; medians over the rounds."""
+        """Return the median milliseconds from a set to its reply and to its last watch notification."""
         return self._json("watch", watchers, rounds)
 
     def idle(self, sessions: int, seconds: float, while_open: Callable[[], float]) -> tuple[Numbers, float]:
-        """Open sessions, keep them alive; also what ``while_open`` gives, called at the end while they are still open."""
+        """Open sessions and keep them alive. Also return the result of ``while_open``, called before they close."""
         command = [str(PROGRAM), "idle", self.addresses, str(sessions), str(seconds), self.pids]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -59,9 +65,9 @@ class Generator:
             line = process.stdout.readline()
             measured = while_open() if line else 0.0
             process.stdin.close()
-            said = process.stderr.read()
+            output = process.stderr.read()
         if process.returncode or not line:
-            raise LoadError(said.strip())
+            raise LoadError(output.strip())
         return _numbers(line), measured
 
     def _json(self, mode: str, *arguments: object) -> Numbers:
@@ -75,12 +81,12 @@ def _numbers(line: str) -> Numbers:
 def _call(command: list[str]) -> str:
     try:
         done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=LONGEST_SECONDS
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=TIMEOUT_SECONDS
         )
     except FileNotFoundError as error:
         raise LoadError(f"{command[0]} is not installed") from error
     except subprocess.TimeoutExpired as error:
-        raise LoadError(f"{' '.join(command)}: not done within {LONGEST_SECONDS:g} s") from error
+        raise LoadError(f"{' '.join(command)}: timed out after {TIMEOUT_SECONDS:g} s") from error
     if done.returncode:
         raise LoadError(f"{' '.join(command)}: {done.stderr.strip()}")
     return done.stdout

@@ -1,15 +1,15 @@
-/* Load generator for servers of the ZooKeeper protocol: one thread, epoll, frames encoded once, many requests in flight.
+/* A load generator for the ZooKeeper protocol: one thread, epoll, pre-encoded frames, pipelined requests.
  *
  *   load run   ADDRESSES get|set|create|exists|ping CONNECTIONS DEPTH PAYLOAD WARM_UP SECONDS PIDS
  *   load idle  ADDRESSES SESSIONS SECONDS PIDS          open sessions, keep them alive by pings
  *   load watch ADDRESSES WATCHERS ROUNDS PIDS           time from a set to the last watcher's notification
  *   load fill  ADDRESSES NODES CONNECTIONS DEPTH PAYLOAD PIDS
  *
- * ADDRESSES is ipv4:port[,ipv4:port...], connections are spread over them in turn. PIDS are the servers' process ids,
- * whose CPU time is read at both ends of what is counted. "create" alternates create and delete of a node of the
- * connection's own, each counted as an operation. Every reply's xid and err are checked: the first wrong one ends the
- * program with status 1 and one sentence. A request's latency runs from the write it left with to the read that held its
- * reply. One line of JSON on standard output; times in seconds, latencies in microseconds.
+ * ADDRESSES is ipv4:port[,ipv4:port...]; connections are assigned round-robin. PIDS are the servers' process ids, whose
+ * CPU time is read at the start and the end of the measurement. "create" alternates create and delete of one znode per
+ * connection, and counts each as an operation. The xid and err of every reply are checked: on the first mismatch the
+ * program prints an error and exits with status 1. Latency is measured from the write that sends a request to the read
+ * that returns its reply. The output is one line of JSON, with times in seconds and latencies in microseconds.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -54,7 +54,7 @@ static uint64_t now_ns(void) {
     return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
-static void *room(size_t size) {
+static void *allocate(size_t size) {
     void *memory = calloc(1, size);
     if (!memory) die("no memory for %zu bytes", size);
     return memory;
@@ -69,12 +69,13 @@ static Cpu cpu_now(void) {
     double tick = 1.0 / (double)sysconf(_SC_CLK_TCK);
     struct rusage usage;
     getrusage(RUSAGE_SELF, &usage);
-    cpu.own = (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) + (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
+    cpu.own = (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) +
+        (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
     for (int i = 0; i < pid_count; i++) {
         char name[64], text[1024];
         snprintf(name, sizeof name, "/proc/%d/stat", pids[i]);
         FILE *file = fopen(name, "r");
-        if (!file) die("server process %d has gone", pids[i]);
+        if (!file) die("server process %d has exited", pids[i]);
         size_t size = fread(text, 1, sizeof text - 1, file);
         fclose(file);
         text[size] = 0;
@@ -86,7 +87,8 @@ static Cpu cpu_now(void) {
     }
     FILE *file = fopen("/proc/stat", "r");
     unsigned long long user, nice, system, idle, wait, irq, soft;
-    if (!file || fscanf(file, "cpu %llu %llu %llu %llu %llu %llu %llu", &user, &nice, &system, &idle, &wait, &irq, &soft) != 7)
+    if (!file ||
+        fscanf(file, "cpu %llu %llu %llu %llu %llu %llu %llu", &user, &nice, &system, &idle, &wait, &irq, &soft) != 7)
         die("/proc/stat: cannot be read");
     fclose(file);
     cpu.machine = (double)(user + nice + system + irq + soft) * tick;
@@ -151,7 +153,7 @@ static int32_t get_int(const char *at) {
     return (int32_t)be32toh(big);
 }
 
-/* A whole request; its size. ``data`` of ``size`` bytes goes into create and set; ``watch`` into get and exists. */
+/* Encode a request and return its size. Create and set use ``data`` and ``size``; get and exists use ``watch``. */
 static int encode(char *frame, int32_t xid, int op, const char *path, const char *data, int size, int watch) {
     char *at = put_int(put_int(frame + 4, xid), op);
     if (op == OP_GET || op == OP_EXISTS) {
@@ -171,7 +173,7 @@ static int encode(char *frame, int32_t xid, int op, const char *path, const char
     return (int)(at - frame);
 }
 
-/* ---- blocking calls, for making ready ---- */
+/* ---- blocking calls, for setup ---- */
 
 static void send_all(int fd, const char *data, size_t size) {
     while (size) {
@@ -187,7 +189,7 @@ static void read_all(int fd, char *data, size_t size) {
     while (size) {
         ssize_t got = recv(fd, data, size, 0);
         if (got < 0 && errno == EINTR) continue;
-        if (got == 0) die("the server hung up");
+        if (got == 0) die("the server closed the connection");
         if (got < 0) die("recv: %s", strerror(errno));
         data += got;
         size -= (size_t)got;
@@ -203,7 +205,7 @@ static int read_frame(int fd, char *frame, int limit) {
     return size;
 }
 
-/* The err of the reply to a request sent before. */
+/* Read the reply to an earlier request and return its err. */
 static int read_reply(int fd, int32_t xid) {
     static char frame[MAX_FRAME];
     if (read_frame(fd, frame, sizeof frame) < 16) die("a reply shorter than its header");
@@ -211,7 +213,7 @@ static int read_reply(int fd, int32_t xid) {
     return get_int(frame + 12);
 }
 
-/* Sessions on new blocking sockets, connections spread over the addresses. */
+/* Open sessions on new blocking sockets, round-robin over the addresses. */
 static void open_sessions(int *fds, int count, int first) {
     char shake[64], frame[256];
     char *at = put_int(put_long(put_int(put_long(put_int(shake + 4, 0), 0), SESSION_MS), 0), 16);
@@ -248,7 +250,7 @@ static void close_session(int fd) {
 
 static int call(int fd, int op, const char *path, const char *data, int size) {
     static int32_t xid;
-    char *frame = room((size_t)size + 512);
+    char *frame = allocate((size_t)size + 512);
     int length = encode(frame, ++xid, op, path, data, size, 0);
     send_all(fd, frame, (size_t)length);
     free(frame);
@@ -262,16 +264,16 @@ static void must(int error, const char *what, int or_this) {
 /* ---- connections under load ---- */
 
 typedef struct {
-    int fd, depth, kinds; /* requests of ``kinds`` sorts, in turn */
+    int fd, depth, kinds; /* the connection cycles through ``kinds`` request types */
     char *frames[2];
-    int sizes[2], reply_sizes[2]; /* a reply size of 0: any */
+    int sizes[2], reply_sizes[2]; /* a reply size of 0 is not checked */
     int32_t next_xid, expected_xid;
     int next_kind, expected_kind, fixed_xid, watching_out;
     uint64_t *sent_at; /* ring of ``depth`` */
     int ring_head, ring_tail, in_flight;
     char *in, *out;
-    int in_size, in_room, out_size, out_done;
-    int64_t left; /* requests still to send; -1: without end */
+    int in_size, in_capacity, out_size, out_done;
+    int64_t left; /* requests still to send; -1 is unlimited */
     int (*renew)(void *connection); /* writes the next frame's path, if it changes */
     int64_t serial;
     int stride;
@@ -312,22 +314,23 @@ static void flush_out(Connection *c) {
     }
 }
 
-/* Read once, check the replies, send as many requests again; how many replies came. */
+/* Read once, check the replies, and send one new request per reply. Return the number of replies. */
 static int receive(Connection *c, int counting) {
-    ssize_t got = recv(c->fd, c->in + c->in_size, (size_t)(c->in_room - c->in_size), 0);
+    ssize_t got = recv(c->fd, c->in + c->in_size, (size_t)(c->in_capacity - c->in_size), 0);
     if (got < 0 && (errno == EAGAIN || errno == EINTR)) return 0;
-    if (got == 0) die("the server hung up");
+    if (got == 0) die("the server closed the connection");
     if (got < 0) die("recv: %s", strerror(errno));
     uint64_t now = now_ns();
     int at = 0, replies = 0;
     c->in_size += (int)got;
     while (c->in_size - at >= 20) {
         int size = get_int(c->in + at);
-        if (size < 16 || size > c->in_room - 4) die("a reply of %d bytes", size);
+        if (size < 16 || size > c->in_capacity - 4) die("a reply of %d bytes", size);
         if (c->in_size - at < size + 4) break;
         int32_t expected = c->fixed_xid ? XID_PING : c->expected_xid++ & 0x3fffffff;
-        if (!c->in_flight) die("a reply that nothing asked for");
-        if (get_int(c->in + at + 4) != expected) die("a reply with xid %d instead of %d", get_int(c->in + at + 4), expected);
+        if (!c->in_flight) die("a reply without a request in flight");
+        if (get_int(c->in + at + 4) != expected)
+            die("a reply with xid %d instead of %d", get_int(c->in + at + 4), expected);
         if (get_int(c->in + at + 16)) die("a reply with err %d", get_int(c->in + at + 16));
         int wanted = c->reply_sizes[c->expected_kind];
         if (wanted && size != wanted) die("a reply of %d bytes instead of %d", size, wanted);
@@ -344,21 +347,21 @@ static int receive(Connection *c, int counting) {
     return replies;
 }
 
-static void join_loop(Connection *c, int fd, int depth, int in_room) {
+static void join_loop(Connection *c, int fd, int depth, int in_capacity) {
     int largest = c->sizes[0] > c->sizes[1] ? c->sizes[0] : c->sizes[1];
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = c};
     c->fd = fd;
     c->depth = depth;
-    c->sent_at = room(sizeof(uint64_t) * (size_t)depth);
-    c->in_room = in_room;
-    c->in = room((size_t)in_room);
-    /* At most ``depth`` requests are unanswered, but answered ones may still be in the buffer's sent front. */
-    c->out = room((size_t)largest * (size_t)depth * 2);
+    c->sent_at = allocate(sizeof(uint64_t) * (size_t)depth);
+    c->in_capacity = in_capacity;
+    c->in = allocate((size_t)in_capacity);
+    /* At most ``depth`` requests are in flight, but completed ones may still occupy the front of the buffer. */
+    c->out = allocate((size_t)largest * (size_t)depth * 2);
     fcntl(fd, F_SETFL, O_NONBLOCK);
     if (epoll_ctl(poller, EPOLL_CTL_ADD, fd, &event)) die("epoll: %s", strerror(errno));
 }
 
-/* Drop the part of the output that has left, so that its room can be used again. */
+/* Drop the output that was already sent, so that its space can be reused. */
 static void compact_out(Connection *c) {
     if (!c->out_done) return;
     memmove(c->out, c->out + c->out_done, (size_t)(c->out_size - c->out_done));
@@ -382,7 +385,7 @@ static int64_t turn(int counting, int timeout_ms) {
 
 /* ---- the four modes ---- */
 
-/* The next of the keys, so that a connection never asks for the same one twice running. */
+/* Advance to the next key, so that a connection never requests the same key twice in a row. */
 static int renew_key(void *connection) {
     Connection *c = connection;
     char digits[8];
@@ -408,15 +411,16 @@ static void mode_run(char **argument) {
     const char *work = argument[0];
     int connections = atoi(argument[1]), depth = atoi(argument[2]), payload = atoi(argument[3]);
     double warm_up = atof(argument[4]), seconds = atof(argument[5]);
-    if (connections < 1 || depth < 1 || payload < 0 || payload > MAX_FRAME / 2) die("connections, depth or payload out of range");
+    if (connections < 1 || depth < 1 || payload < 0 || payload > MAX_FRAME / 2)
+        die("connections, depth or payload out of range");
     int op = !strcmp(work, "get") ? OP_GET : !strcmp(work, "set") ? OP_SET : !strcmp(work, "create") ? OP_CREATE
            : !strcmp(work, "exists") ? OP_EXISTS : !strcmp(work, "ping") ? OP_PING : 0;
     if (!op) die("unknown workload %s", work);
-    char *data = room((size_t)payload + 1), path[64];
+    char *data = allocate((size_t)payload + 1), path[64];
     memset(data, 'x', (size_t)payload);
     make_keys(data, payload);
-    int *fds = room(sizeof(int) * (size_t)connections);
-    Connection *all = room(sizeof(Connection) * (size_t)connections);
+    int *fds = allocate(sizeof(int) * (size_t)connections);
+    Connection *all = allocate(sizeof(Connection) * (size_t)connections);
     open_sessions(fds, connections, 0);
     for (int i = 0; i < connections && i < address_count; i++) /* a member may still be behind the keys' last write */
         must(call(fds[i], OP_SYNC, "/", NULL, 0), "sync", 0);
@@ -427,12 +431,14 @@ static void mode_run(char **argument) {
         c->fixed_xid = op == OP_PING;
         c->serial = i * 7; /* connections begin at different keys */
         if (op == OP_GET || op == OP_SET || op == OP_EXISTS) c->renew = renew_key;
-        snprintf(path, sizeof path, op == OP_CREATE ? "/bench/own%04d" : "/bench/key%04d", op == OP_CREATE ? i : i % KEYS);
+        snprintf(path, sizeof path, op == OP_CREATE ? "/bench/own%04d" : "/bench/key%04d",
+            op == OP_CREATE ? i : i % KEYS);
         for (int kind = 0; kind < c->kinds; kind++) {
-            c->frames[kind] = room((size_t)payload + 512);
+            c->frames[kind] = allocate((size_t)payload + 512);
             int which = kind ? OP_DELETE : op;
             c->sizes[kind] = encode(c->frames[kind], XID_PING, which, path, data, payload, 0);
-            c->reply_sizes[kind] = which == OP_GET ? 16 + 4 + payload + 68 : which == OP_CREATE ? 16 + 4 + (int)strlen(path)
+            c->reply_sizes[kind] = which == OP_GET ? 16 + 4 + payload + 68
+                : which == OP_CREATE ? 16 + 4 + (int)strlen(path)
                                  : which == OP_SET || which == OP_EXISTS ? 16 + 68 : 16;
         }
         int reply = (c->reply_sizes[0] > c->reply_sizes[1] ? c->reply_sizes[0] : c->reply_sizes[1]) + 4;
@@ -463,7 +469,8 @@ static void mode_run(char **argument) {
     }
     double elapsed = (double)(now - began) / 1e9;
     printf("{\"operations\": %lld, \"seconds\": %.4f, \"rate\": %.1f, \"p50\": %.1f, \"p99\": %.1f, \"p999\": %.1f, ",
-           (long long)operations, elapsed, (double)operations / elapsed, quantile_us(0.5), quantile_us(0.99), quantile_us(0.999));
+           (long long)operations, elapsed, (double)operations / elapsed,
+           quantile_us(0.5), quantile_us(0.99), quantile_us(0.999));
     print_cpu(before, after);
     puts("}");
 }
@@ -474,7 +481,7 @@ static void ping_all(int *fds, int count) {
     for (int i = 0; i < count; i++) send_all(fds[i], frame, (size_t)size);
     for (int i = 0; i < count; i++) {
         if (read_frame(fds[i], reply, sizeof reply) != 16 || get_int(reply) != XID_PING || get_int(reply + 12))
-            die("session %d: its ping was not answered", i);
+            die("session %d: no reply to its ping", i);
     }
 }
 
@@ -482,16 +489,17 @@ static void mode_idle(char **argument) {
     int count = atoi(argument[0]);
     double seconds = atof(argument[1]);
     if (count < 1) die("sessions out of range");
-    int *fds = room(sizeof(int) * (size_t)count), rounds = 0;
+    int *fds = allocate(sizeof(int) * (size_t)count), rounds = 0;
     uint64_t began = now_ns();
     open_sessions(fds, count, 0);
     double opened = (double)(now_ns() - began) / 1e9;
     Cpu before = cpu_now();
     uint64_t start = now_ns(), until = start + (uint64_t)(seconds * 1e9);
-    do { /* a ping of each every third of the timeout, as clients do; the first and the last always */
+    do { /* like a client, ping every third of the timeout; always ping at the start and at the end */
         ping_all(fds, count);
         rounds++;
-        uint64_t next = start + (uint64_t)rounds * (SESSION_MS / 3) * 1000000u, wake = next < until ? next : until, now = now_ns();
+        uint64_t next = start + (uint64_t)rounds * (SESSION_MS / 3) * 1000000u,
+            wake = next < until ? next : until, now = now_ns();
         if (wake > now) usleep((useconds_t)((wake - now) / 1000));
     } while (now_ns() < until);
     ping_all(fds, count);
@@ -511,9 +519,9 @@ static int by_size(const void *a, const void *b) {
 static void mode_watch(char **argument) {
     int count = atoi(argument[0]), rounds = atoi(argument[1]), setter;
     if (count < 1 || rounds < 1 || rounds > 1000) die("watchers or rounds out of range");
-    int *fds = room(sizeof(int) * (size_t)count);
+    int *fds = allocate(sizeof(int) * (size_t)count);
     char frame[128], event[512];
-    double *told = room(sizeof(double) * (size_t)rounds), *answered = room(sizeof(double) * (size_t)rounds);
+    double *notified = allocate(sizeof(double) * (size_t)rounds), *replied = allocate(sizeof(double) * (size_t)rounds);
     open_sessions(&setter, 1, 0);
     must(call(setter, OP_CREATE, "/watched", "x", 1), "create /watched", NODE_EXISTS);
     open_sessions(fds, count, 1);
@@ -525,30 +533,33 @@ static void mode_watch(char **argument) {
         Cpu before = cpu_now();
         uint64_t began = now_ns();
         must(call(setter, OP_SET, "/watched", "y", 1), "set of /watched", 0);
-        answered[round] = (double)(now_ns() - began) / 1e6;
+        replied[round] = (double)(now_ns() - began) / 1e6;
         for (int i = 0; i < count; i++) {
-            if (read_frame(fds[i], event, sizeof event) < 16 || get_int(event) != XID_EVENT) die("watcher %d: no notification", i);
+            if (read_frame(fds[i], event, sizeof event) < 16 || get_int(event) != XID_EVENT)
+                die("watcher %d: no notification", i);
         }
-        told[round] = (double)(now_ns() - began) / 1e6;
+        notified[round] = (double)(now_ns() - began) / 1e6;
         Cpu after = cpu_now();
         cpu.own += after.own - before.own;
         cpu.servers += after.servers - before.servers;
         cpu.machine += after.machine - before.machine;
     }
-    qsort(told, (size_t)rounds, sizeof *told, by_size);
-    qsort(answered, (size_t)rounds, sizeof *answered, by_size);
-    printf("{\"watchers\": %d, \"rounds\": %d, \"told_ms\": %.3f, \"answered_ms\": %.3f, ", count, rounds, told[rounds / 2], answered[rounds / 2]);
+    qsort(notified, (size_t)rounds, sizeof *notified, by_size);
+    qsort(replied, (size_t)rounds, sizeof *replied, by_size);
+    printf("{\"watchers\": %d, \"rounds\": %d, \"notified_ms\": %.3f, \"reply_ms\": %.3f, ",
+        count, rounds, notified[rounds / 2], replied[rounds / 2]);
     print_cpu((Cpu){0, 0, 0}, cpu);
     puts("}");
 }
 
 enum { SERIAL_DIGITS = 9 };
 
-/* Nodes are /fill/pPPPPPP/nSSSSSSSSS, a thousand below each parent: serial numbers go round the connections. */
+/* Znodes are /fill/pPPPPPP/nSSSSSSSSS, 1,000 per parent. Serial numbers are assigned round-robin to connections. */
 static int renew_path(void *connection) {
     Connection *c = connection;
     char text[64];
-    int size = snprintf(text, sizeof text, "/fill/p%06lld/n%0*lld", (long long)(c->serial / 1000), SERIAL_DIGITS, (long long)c->serial);
+    int size = snprintf(text, sizeof text, "/fill/p%06lld/n%0*lld",
+        (long long)(c->serial / 1000), SERIAL_DIGITS, (long long)c->serial);
     memcpy(c->frames[0] + 16, text, (size_t)size);
     c->serial += c->stride;
     return 0;
@@ -557,9 +568,10 @@ static int renew_path(void *connection) {
 static void mode_fill(char **argument) {
     int64_t nodes = atoll(argument[0]);
     int connections = atoi(argument[1]), depth = atoi(argument[2]), payload = atoi(argument[3]), fd;
-    if (nodes < 1 || nodes > 100000000 || connections < 1 || connections > nodes || depth < 1 || payload < 0 || payload > MAX_FRAME / 2)
+    if (nodes < 1 || nodes > 100000000 || connections < 1 || connections > nodes || depth < 1 || payload < 0 ||
+        payload > MAX_FRAME / 2)
         die("nodes, connections, depth or payload out of range");
-    char *data = room((size_t)payload + 1), path[64];
+    char *data = allocate((size_t)payload + 1), path[64];
     memset(data, 'x', (size_t)payload);
     open_sessions(&fd, 1, 0);
     must(call(fd, OP_CREATE, "/fill", "", 0), "create /fill", NODE_EXISTS);
@@ -568,8 +580,8 @@ static void mode_fill(char **argument) {
         must(call(fd, OP_CREATE, path, "", 0), path, NODE_EXISTS);
     }
     close_session(fd);
-    int *fds = room(sizeof(int) * (size_t)connections);
-    Connection *all = room(sizeof(Connection) * (size_t)connections);
+    int *fds = allocate(sizeof(int) * (size_t)connections);
+    Connection *all = allocate(sizeof(Connection) * (size_t)connections);
     open_sessions(fds, connections, 0);
     for (int i = 0; i < connections; i++) {
         Connection *c = &all[i];
@@ -578,7 +590,7 @@ static void mode_fill(char **argument) {
         c->serial = i;
         c->stride = connections;
         c->renew = renew_path;
-        c->frames[0] = room((size_t)payload + 512);
+        c->frames[0] = allocate((size_t)payload + 512);
         c->sizes[0] = encode(c->frames[0], 0, OP_CREATE, "/fill/p000000/n000000000", data, payload, 0);
         c->reply_sizes[0] = 16 + 4 + 24;
         join_loop(c, fds[i], depth, 65536);
@@ -603,14 +615,16 @@ static void mode_fill(char **argument) {
                 unsent += all[i].out_size - all[i].out_done;
                 if (all[i].in_flight) waiting++;
             }
-            die("no reply for two minutes: %lld of %lld nodes made, %d requests unanswered on %d connections, %d bytes unsent",
+            die("no reply for two minutes: %lld of %lld nodes created, "
+                "%d requests in flight on %d connections, %d bytes unsent",
                 (long long)made, (long long)nodes, in_flight, waiting, unsent);
         }
     }
     Cpu after = cpu_now();
     double elapsed = (double)(now_ns() - began) / 1e9;
     printf("{\"nodes\": %lld, \"seconds\": %.4f, \"rate\": %.1f, \"p50\": %.1f, \"p99\": %.1f, \"p999\": %.1f, ",
-           (long long)nodes, elapsed, (double)nodes / elapsed, quantile_us(0.5), quantile_us(0.99), quantile_us(0.999));
+           (long long)nodes, elapsed, (double)nodes / elapsed,
+           quantile_us(0.5), quantile_us(0.99), quantile_us(0.999));
     print_cpu(before, after);
     puts("}");
 }
@@ -645,7 +659,8 @@ int main(int count, char **argument) {
     poller = epoll_create1(EPOLL_CLOEXEC);
     for (size_t i = 0; count > 2 && i < sizeof modes / sizeof *modes; i++) {
         if (strcmp(argument[1], modes[i].name)) continue;
-        if (count != modes[i].arguments + 4) die("%s takes an address list, %d arguments and process ids", argument[1], modes[i].arguments);
+        if (count != modes[i].arguments + 4)
+            die("%s takes an address list, %d arguments and process ids", argument[1], modes[i].arguments);
         parse_addresses(argument[2]);
         parse_pids(argument[count - 1]);
         modes[i].run(argument + 3);

@@ -1,7 +1,8 @@
-"""The parts of the benchmark: each starts servers of both kinds, measures them in turn, ends them, and yields samples.
+"""The parts of the ZooKeeper benchmark. Each starts both implementations, measures them, and yields samples.
 
-Rounds go ours, Apache, Apache, ours, ...: a load of the machine that drifts meets both. For the loads both kinds are up
-during the whole part, so that the turns are seconds apart; elsewhere one kind runs at a time.
+The order of measurement is Quorate, Apache, Apache, Quorate, and so on, so that a drift in the machine's load affects
+both equally. In the load part both run throughout, so that their measurements are seconds apart. In the other parts
+only one runs at a time.
 """
 
 import argparse
@@ -22,7 +23,7 @@ from benchmarks.zookeeper.generator import ROOT, Generator, LoadError, Numbers
 from quorate.zookeeper.protocol.constants import Op
 
 VERSION = "3.9.6"
-"""Of Apache ZooKeeper, as scripts/zookeeper fetches it."""
+"""The version of Apache ZooKeeper that scripts/zookeeper downloads."""
 APACHE = f"Apache {VERSION}"
 LIBRARY = ROOT / ".deps" / f"zookeeper-{VERSION}"
 SETTINGS = {"maxClientCnxns": "0"}
@@ -30,28 +31,28 @@ MANY = 10_000
 RECOVERIES = 5
 WORKLOADS = ("get", "set", "create")
 PLOTTED_DEPTH = 10
-"""Requests in flight on each connection, in the loads that the plot shows."""
+"""The requests in flight per connection in the plotted loads."""
 
 
 class Sample(NamedTuple):
-    """What one measurement of one kind gave, by figure; ``case`` is empty in parts that have only one."""
+    """The figures of one measurement of one implementation. ``case`` is empty if the part has only one case."""
 
     part: str
     case: str
     kind: str
     figures: dict[str, float]
-    plotted: tuple[str, int] | None = None
-    """The panel of the plot, and the number of connections."""
+    plot_key: tuple[str, int] | None = None
+    """The plot panel and the number of connections."""
 
 
-def turns(rounds: int) -> Iterator[str]:
+def schedule(rounds: int) -> Iterator[str]:
     for number in range(rounds):
         yield from (OURS, THEIRS) if number % 2 == 0 else (THEIRS, OURS)
 
 
 @contextlib.contextmanager
 def stopped_ensemble(kind: str, members: int, package: Path | None = None) -> Iterator[Ensemble]:
-    """An ensemble that the caller starts, in a folder of its own, both gone at the end. ``package``: the folder with our code."""
+    """Yield an unstarted ensemble in a temporary directory. ``package`` is the directory of Quorate's code."""
     if kind == THEIRS and not LIBRARY.exists():
         raise LoadError(f"{LIBRARY} is missing: run `make bench-deps`")
     prefixes = [["env", f"PYTHONPATH={package}"]] * members if package else []
@@ -59,7 +60,7 @@ def stopped_ensemble(kind: str, members: int, package: Path | None = None) -> It
         servers = Ensemble(
             [kind] * members, Path(folder), SETTINGS, prefixes=prefixes, java_options=("-cp", f"{LIBRARY}/*")
         )
-        for member in servers.members:  # the servers compared must be those that the document describes
+        for member in servers.members:  # The documentation says that Java has its default options.
             if kind == THEIRS and any(word.startswith("-X") for word in member.process.command):
                 raise RuntimeError(f"Java does not have its default options: {' '.join(member.process.command)}")
         try:
@@ -79,8 +80,8 @@ def generator(servers: Ensemble) -> Generator:
     return Generator(servers.addresses, [member.process.pid for member in servers.members])
 
 
-def resident(servers: Ensemble) -> float:
-    """MiB of the largest member."""
+def resident_mib(servers: Ensemble) -> float:
+    """Return the resident memory of the largest member in MiB."""
     sizes = []
     for member in servers.members:
         text = Path(f"/proc/{member.process.pid}/status").read_text()
@@ -88,47 +89,47 @@ def resident(servers: Ensemble) -> float:
     return max(sizes)
 
 
-def where(members: int) -> str:
+def topology(members: int) -> str:
     return "standalone" if members == 1 else "three members"
 
 
-def wait_first_answer(member: Member) -> None:
-    """Until a client gets a session and an answer, trying without pause."""
+def wait_first_response(member: Member) -> None:
+    """Poll until a client gets a session and a response."""
 
-    def answered() -> bool:
+    def responds() -> bool:
         try:
             with RawClient(member.host, member.client_port, patience=2.0) as client:
                 return client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
         except (OSError, Closed):
             return False
 
-    wait_until(answered, 600, f"the first answer of member {member.sid} ({member.kind})")
+    wait_until(responds, 600, f"the first response of member {member.sid} ({member.kind})")
 
 
 def start(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """From exec to the first answered request; of three members, the last of the three."""
+    """Measure the time from exec until every member has responded to a request."""
     for members in (1, 3):
-        for kind in turns(arguments.rounds):
+        for kind in schedule(arguments.rounds):
             with stopped_ensemble(kind, members) as servers:
-                began = time.perf_counter()
+                started = time.perf_counter()
                 for member in servers.members:
                     member.start()
                 for member in servers.members:
-                    wait_first_answer(member)
-                took = time.perf_counter() - began
+                    wait_first_response(member)
+                took = time.perf_counter() - started
                 yield Sample(
                     "start",
                     "",
                     kind,
                     {
-                        f"{where(members)}: exec to the first answer (s)": took,
-                        f"{where(members)}: memory then (MiB, largest member)": resident(servers),
+                        f"{topology(members)}: exec to first response (s)": took,
+                        f"{topology(members)}: memory at startup (MiB, largest member)": resident_mib(servers),
                     },
                 )
 
 
 def load_cases(quick: bool) -> list[tuple[str, int, int, int]]:
-    """(workload, connections, in flight on each, payload in bytes)."""
+    """Return the loads, as (workload, connections, requests in flight per connection, payload bytes)."""
     if quick:
         return [(name, 16, depth, 100) for name in WORKLOADS for depth in (1, 10)]
     cases = [
@@ -144,47 +145,47 @@ def measure(servers: Ensemble, workload: str, connections: int, depth: int, payl
     except LoadError as error:
         if servers.members[0].kind == OURS:
             raise
-        # one of Apache's three members hangs up on some loads, and serves again soon after
-        print(f"# {workload}, {connections} × {depth}: Apache's, once more after: {error}", file=sys.stderr, flush=True)
+        # Under some loads one of Apache's three members drops its connections, and recovers soon after.
+        print(f"# {workload}, {connections} × {depth}: Apache failed, retrying: {error}", file=sys.stderr, flush=True)
         for member in servers.members:
-            wait_first_answer(member)
+            wait_first_response(member)
         return generator(servers).run(*wanted)
 
 
 def load(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """Rates, latencies and CPU time of servers under load; with three members the connections are spread over them."""
+    """Measure throughput, latency and CPU time. With three members, the connections are spread over all of them."""
     for members in (1, 3):
         with ensemble(OURS, members) as ours, ensemble(THEIRS, members) as theirs:
             pairs = {OURS: ours, THEIRS: theirs}
-            for servers in pairs.values():  # Java's compiler needs some seconds of load before its code is fast
+            for servers in pairs.values():  # Warm up the JIT compiler.
                 for workload in WORKLOADS:
                     generator(servers).run(workload, 16, 10, 100, 0, arguments.warm_up)
             for workload, connections, depth, payload in load_cases(arguments.quick):
-                case = f"{where(members)}: {workload} {payload} B, {connections} × {depth}"
-                shown = workload in WORKLOADS and (depth, payload) == (PLOTTED_DEPTH, 100)
-                plotted = (f"{where(members)}: {workload}", connections) if shown else None
-                for kind in turns(arguments.rounds):
+                case = f"{topology(members)}: {workload} {payload} B, {connections} × {depth}"
+                in_plot = workload in WORKLOADS and (depth, payload) == (PLOTTED_DEPTH, 100)
+                plot_key = (f"{topology(members)}: {workload}", connections) if in_plot else None
+                for kind in schedule(arguments.rounds):
                     figures = measure(pairs[kind], workload, connections, depth, payload, arguments.seconds)
-                    # CPU times come in ticks of 10 ms
+                    # CPU time has a resolution of 10 ms.
                     figures["per_cpu"] = figures["operations"] / max(figures["server_cpu"], 0.01)
-                    yield Sample("load", case, kind, figures, plotted)
+                    yield Sample("load", case, kind, figures, plot_key)
             for kind, servers in pairs.items():
-                label = f"{where(members)}: memory after the load (MiB, largest member)"
-                yield Sample("memory", "", kind, {label: resident(servers)})
+                label = f"{topology(members)}: memory after the load (MiB, largest member)"
+                yield Sample("memory", "", kind, {label: resident_mib(servers)})
 
 
 def nodes(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """Nodes of 100 bytes, on one server: making them, memory, and a restart with them."""
+    """Measure creation rate, memory and restart time with many znodes of 100 bytes on one server."""
     for count in map(int, arguments.nodes.split(",")):
         for kind in (OURS, THEIRS):
             with ensemble(kind, 1) as servers:
                 filled = generator(servers).fill(count, 16, 50, 100)
-                memory = resident(servers)
+                memory = resident_mib(servers)
                 member = servers.members[0]
                 member.stop()
-                began = time.perf_counter()
+                started = time.perf_counter()
                 member.start()
-                wait_first_answer(member)
+                wait_first_response(member)
                 label = f"{count:,} nodes"
                 yield Sample(
                     "nodes",
@@ -194,33 +195,33 @@ def nodes(arguments: argparse.Namespace) -> Iterator[Sample]:
                         f"{label}: created (per s)": filled["rate"],
                         f"{label}: created (per server-CPU-s)": count / max(filled["server_cpu"], 0.01),
                         f"{label}: memory (MiB)": memory,
-                        f"{label}: restart, exec to the first answer (s)": time.perf_counter() - began,
-                        f"{label}: memory after the restart (MiB)": resident(servers),
+                        f"{label}: restart, exec to first response (s)": time.perf_counter() - started,
+                        f"{label}: memory after the restart (MiB)": resident_mib(servers),
                     },
                 )
 
 
 def sessions(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """Idle sessions on one server, all kept alive by pings."""
-    for kind in turns(arguments.rounds):
+    """Measure idle sessions on one server, which pings keep alive."""
+    for kind in schedule(arguments.rounds):
         with ensemble(kind, 1) as servers:
-            before = resident(servers)
-            figures, during = generator(servers).idle(MANY, arguments.seconds, partial(resident, servers))
+            before = resident_mib(servers)
+            figures, during = generator(servers).idle(MANY, arguments.seconds, partial(resident_mib, servers))
             yield Sample(
                 "sessions",
                 "",
                 kind,
                 {
                     "sessions opened (per s)": MANY / figures["opened"],
-                    "memory for them (MiB)": during - before,
+                    "memory of the sessions (MiB)": during - before,
                     "one ping (server-CPU µs)": figures["server_cpu"] / figures["pings"] * 1e6,
                 },
             )
 
 
 def watchers(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """Watchers of one node on one server."""
-    for kind in turns(arguments.rounds):
+    """Measure many watchers of one znode on one server."""
+    for kind in schedule(arguments.rounds):
         with ensemble(kind, 1) as servers:
             figures = generator(servers).watch(MANY, 3)
             yield Sample(
@@ -228,15 +229,15 @@ def watchers(arguments: argparse.Namespace) -> Iterator[Sample]:
                 "",
                 kind,
                 {
-                    "set answered (ms)": figures["answered_ms"],
-                    "last watcher told (ms)": figures["told_ms"],
-                    "server-CPU for it (ms)": figures["server_cpu"] * 1000 / figures["rounds"],
+                    "set latency (ms)": figures["reply_ms"],
+                    "last watcher notified (ms)": figures["notified_ms"],
+                    "server CPU per set (ms)": figures["server_cpu"] * 1000 / figures["rounds"],
                 },
             )
 
 
 def recovery(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """From kill -9 of the leader to the next write acknowledged to a client that tries the others without pause."""
+    """Measure the time from kill -9 of the leader to the next write that another member acknowledges."""
     for kind in (OURS, THEIRS):
         with ensemble(kind, 3) as servers:
             with RawClient(servers.members[0].host, servers.members[0].client_port) as client:
@@ -245,17 +246,17 @@ def recovery(arguments: argparse.Namespace) -> Iterator[Sample]:
                 servers.wait_converged()
                 leader = servers.leader()
                 others = [member for member in servers.members if member is not leader]
-                began = time.perf_counter()
+                started = time.perf_counter()
                 leader.kill()
-                wait_until(partial(_written, others), 60, "a write after the leader's death")
+                wait_until(partial(_try_write, others), 60, "a write after the leader was killed")
                 yield Sample(
-                    "recovery", "", kind, {"kill -9 to the next acknowledged write (s)": time.perf_counter() - began}
+                    "recovery", "", kind, {"kill -9 to the next acknowledged write (s)": time.perf_counter() - started}
                 )
                 leader.start()
                 leader.wait_serving()
 
 
-def _written(members: list[Member]) -> bool:
+def _try_write(members: list[Member]) -> bool:
     for member in members:
         try:
             with RawClient(member.host, member.client_port, patience=5.0) as client:

@@ -1,4 +1,4 @@
-"""Medians of samples, their tables in markdown, and their plot."""
+"""Computes the medians of the samples, and formats them as Markdown tables and a plot."""
 
 import statistics
 from collections.abc import Iterable, Sequence
@@ -19,7 +19,7 @@ TITLES = {
 }
 
 Medians = dict[str, dict[str, float]]
-"""Figure to {kind: median over the rounds}."""
+"""The medians over the rounds, by figure and implementation."""
 
 
 def medians(samples: Iterable[Sample]) -> Medians:
@@ -34,17 +34,17 @@ def medians(samples: Iterable[Sample]) -> Medians:
 
 
 def tables(samples: Sequence[Sample]) -> str:
-    """A section for each part, in the order in which the parts ran."""
+    """Return one section per part, in the order in which the parts ran."""
     sections = []
     for part in dict.fromkeys(sample.part for sample in samples):
-        mine = [sample for sample in samples if sample.part == part]
-        lines = _load_lines(mine) if part == "load" else _plain_lines(mine)
+        part_samples = [sample for sample in samples if sample.part == part]
+        lines = _load_lines(part_samples) if part == "load" else _plain_lines(part_samples)
         sections.append("\n".join([f"### {TITLES[part]}", "", *lines]))
     return "\n\n".join(sections)
 
 
 def _plain_lines(samples: list[Sample]) -> list[str]:
-    lines = [f"| figure | ours | {APACHE} | ours / Apache |", "| --- | ---: | ---: | ---: |"]
+    lines = [f"| figure | Quorate | {APACHE} | Quorate / Apache |", "| --- | ---: | ---: | ---: |"]
     for figure, kinds in medians(samples).items():
         ours, theirs = kinds.get(OURS), kinds.get(THEIRS)
         lines.append(f"| {figure} | {_number(ours)} | {_number(theirs)} | {_ratio(ours, theirs)} |")
@@ -53,27 +53,28 @@ def _plain_lines(samples: list[Sample]) -> list[str]:
 
 def _load_lines(samples: list[Sample]) -> list[str]:
     lines = [
-        "Connections × in flight on each. Each cell: ours / Apache's. Latencies in milliseconds. `other`: the share of the"
-        " machine that neither the servers nor the generator used (other processes, and the kernel's own work).",
+        "A load is connections × requests in flight per connection. Each cell shows Quorate / Apache. Latencies are in",
+        "milliseconds. `other` is the share of the machine's CPU time that other processes and the kernel itself used.",
         "",
         "| load | op per server-CPU-s | ratio | op/s | ratio | p50 | p99 | p99.9 | other |",
         "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |",
     ]
     for case in dict.fromkeys(sample.case for sample in samples):
-        found = medians(sample for sample in samples if sample.case == case)
-        if len(found["rate"]) < 2:
-            continue  # the run ended here
+        figures = medians(sample for sample in samples if sample.case == case)
+        if len(figures["rate"]) < 2:
+            continue  # The run was interrupted in this case.
 
-        def cell(figure: str, divisor: float = 1.0, found: Medians = found) -> str:
-            return " / ".join(_number(found[figure][kind] / divisor) for kind in (OURS, THEIRS))
+        def cell(figure: str, divisor: float = 1.0, figures: Medians = figures) -> str:
+            return " / ".join(_number(figures[figure][kind] / divisor) for kind in (OURS, THEIRS))
 
-        def ratio(figure: str, found: Medians = found) -> str:
-            return _ratio(found[figure][OURS], found[figure][THEIRS])
+        def ratio(figure: str, figures: Medians = figures) -> str:
+            return _ratio(figures[figure][OURS], figures[figure][THEIRS])
 
         latencies = " | ".join(cell(name, 1000) for name in ("p50", "p99", "p999"))
-        other = " / ".join(f"{found['other_share'][kind]:.0%}" for kind in (OURS, THEIRS))
+        other = " / ".join(f"{figures['other_share'][kind]:.0%}" for kind in (OURS, THEIRS))
         lines.append(
-            f"| {case} | {cell('per_cpu')} | {ratio('per_cpu')} | {cell('rate')} | {ratio('rate')} | {latencies} | {other} |"
+            f"| {case} | {cell('per_cpu')} | {ratio('per_cpu')} | {cell('rate')} | {ratio('rate')}"
+            f" | {latencies} | {other} |"
         )
     return lines
 
@@ -91,8 +92,8 @@ def _number(value: float | None) -> str:
 def plot(samples: Sequence[Sample]) -> report.Plot:
     points = []
     for sample in samples:
-        if sample.plotted is not None:
-            panel, connections = sample.plotted
-            line = "ours" if sample.kind == OURS else APACHE
+        if sample.plot_key is not None:
+            panel, connections = sample.plot_key
+            line = "Quorate" if sample.kind == OURS else APACHE
             points.append(report.Point(panel, line, connections, sample.figures["rate"]))
     return report.Plot(f"connections, each with {PLOTTED_DEPTH} requests in flight", "operations per second", points)

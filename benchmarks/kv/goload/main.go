@@ -1,9 +1,10 @@
-// Load for a store with versioned keys, for benchmarks/kv: etcd through its own client, ours in its own protocol. Prints one JSON object.
+// The load generator of benchmarks/kv. It uses etcd's client or Quorate's native protocol, and prints one JSON object.
 //
-//	goload -store etcd|quorate -endpoints host:port,… -work put|get|cas|mixed -clients 64 -keys 1000 -seconds 3 -warm 1 -value 100
+//	goload -store etcd|quorate -endpoints host:port,… -work put|get|cas|mixed
+//	       -clients 64 -keys 1000 -seconds 3 -warm 1 -value 100
 //
-// Each client is a goroutine with one operation open at a time; all share a few connections, as etcd's guide advises.
-// cas reads a key and writes it if nobody did meanwhile, until it succeeds.
+// Each client is a goroutine with one operation in flight. All clients share a few connections, as etcd recommends.
+// cas reads a key and writes it if it is unchanged, and retries until it succeeds.
 package main
 
 import (
@@ -19,7 +20,7 @@ import (
 	"time"
 )
 
-// A store as one client sees it. swap returns how often it had to try.
+// store is one client of a key-value store. swap returns the number of attempts.
 type store interface {
 	put(key, value string) error
 	get(key string) error
@@ -46,17 +47,19 @@ func main() {
 	kind := flag.String("store", "etcd", "etcd or quorate")
 	endpoints := flag.String("endpoints", "", "host:port,…")
 	work := flag.String("work", "put", "put, get, cas or mixed")
-	clients := flag.Int("clients", 1, "operations open at a time")
-	keys := flag.Int("keys", 1000, "different keys")
-	seconds := flag.Float64("seconds", 3, "counted")
-	warm := flag.Float64("warm", 1, "not counted")
-	size := flag.Int("value", 100, "bytes")
-	connections := flag.Int("connections", 4, "shared by all clients")
+	clients := flag.Int("clients", 1, "operations in flight")
+	keys := flag.Int("keys", 1000, "number of distinct keys")
+	seconds := flag.Float64("seconds", 3, "duration of the measurement")
+	warm := flag.Float64("warm", 1, "seconds of warm-up")
+	size := flag.Int("value", 100, "value size in bytes")
+	connections := flag.Int("connections", 4, "connections that all clients share")
 	flag.Parse()
 
-	open := map[string]func([]string, int) (func(int) (store, error), error){"etcd": openEtcd, "quorate": openQuorate}[*kind]
+	open := map[string]func([]string, int) (func(int) (store, error), error){
+		"etcd": openEtcd, "quorate": openQuorate,
+	}[*kind]
 	if open == nil {
-		fail(fmt.Errorf("no store %q", *kind))
+		fail(fmt.Errorf("unknown store %q, expected etcd or quorate", *kind))
 	}
 	client, err := open(strings.Split(*endpoints, ","), min(*connections, *clients))
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// The protocol is told in src/quorate/kv/protocol/wire.py and commands.py.
+// The protocol is documented in src/quorate/kv/protocol/wire.py and commands.py.
 const (
 	hello, write, get          = 1, 2, 3
 	commit, openSession        = 1, 2
@@ -22,7 +22,7 @@ const (
 	sessionTTLms        uint64 = 60_000
 )
 
-// One connection, shared: whoever finds nobody else about to write flushes for all.
+// A shared connection. The last of the concurrent writers flushes for all of them.
 type channel struct {
 	out     *bufio.Writer
 	guard   sync.Mutex
@@ -32,10 +32,10 @@ type channel struct {
 }
 
 type quorate struct {
-	channel *channel
-	answers chan []byte
-	session uint64
-	seq     uint64
+	channel   *channel
+	responses chan []byte
+	session   uint64
+	seq       uint64
 }
 
 func openQuorate(endpoints []string, connections int) (func(int) (store, error), error) {
@@ -50,12 +50,12 @@ func openQuorate(endpoints []string, connections int) (func(int) (store, error),
 		}
 	}
 	return func(number int) (store, error) {
-		client := &quorate{channel: pool[number%len(pool)], answers: make(chan []byte, 1)}
-		answer, err := client.write(openSession, binary.BigEndian.AppendUint64(nil, sessionTTLms))
+		client := &quorate{channel: pool[number%len(pool)], responses: make(chan []byte, 1)}
+		response, err := client.write(openSession, binary.BigEndian.AppendUint64(nil, sessionTTLms))
 		if err != nil {
 			return nil, err
 		}
-		client.session = binary.BigEndian.Uint64(answer[11:])
+		client.session = binary.BigEndian.Uint64(response[11:])
 		return client, nil
 	}, nil
 }
@@ -65,8 +65,8 @@ func findLeader(address string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	answer := (&quorate{channel: channel, answers: make(chan []byte, 1)}).ask(hello, []byte("QKV\x01"))
-	var told struct {
+	response := (&quorate{channel: channel, responses: make(chan []byte, 1)}).call(hello, []byte("QKV\x01"))
+	var cluster struct {
 		Members []struct {
 			ID     int    `json:"id"`
 			Client string `json:"client"`
@@ -75,15 +75,15 @@ func findLeader(address string) (string, error) {
 			Leader int `json:"leader"`
 		} `json:"shards"`
 	}
-	if err := json.Unmarshal(answer[1:], &told); err != nil {
+	if err := json.Unmarshal(response[1:], &cluster); err != nil {
 		return "", err
 	}
-	for _, member := range told.Members {
-		if member.ID == told.Shards[0].Leader {
+	for _, member := range cluster.Members {
+		if member.ID == cluster.Shards[0].Leader {
 			return member.Client, nil
 		}
 	}
-	return "", errors.New("nobody leads")
+	return "", errors.New("the cluster has no leader")
 }
 
 func dial(address string) (*channel, error) {
@@ -115,13 +115,13 @@ func (c *channel) read(in *bufio.Reader) {
 	}
 }
 
-// Status and body of the answer.
-func (q *quorate) ask(op byte, body []byte) []byte {
+// call sends a request and returns the status and body of the response.
+func (q *quorate) call(op byte, body []byte) []byte {
 	c := q.channel
 	c.guard.Lock()
 	c.next++
 	id := c.next
-	c.waiting[id] = q.answers
+	c.waiting[id] = q.responses
 	head := make([]byte, 9)
 	binary.BigEndian.PutUint32(head, uint32(len(body)+5))
 	binary.BigEndian.PutUint32(head[4:], id)
@@ -131,28 +131,28 @@ func (q *quorate) ask(op byte, body []byte) []byte {
 	c.writers++
 	mine := c.writers
 	c.guard.Unlock()
-	// those who come in the meantime leave it to the last of them
+	// If other writers are waiting, the last of them flushes.
 	c.guard.Lock()
 	if c.writers == mine {
 		c.out.Flush()
 	}
 	c.guard.Unlock()
-	return <-q.answers
+	return <-q.responses
 }
 
 func (q *quorate) write(kind byte, body []byte) ([]byte, error) {
 	request := make([]byte, 0, 37+len(body))
-	request = binary.BigEndian.AppendUint64(request, 1<<32) // group 1, no turn
+	request = binary.BigEndian.AppendUint64(request, 1<<32) // group 1, no turn in the fair queue
 	request = binary.BigEndian.AppendUint32(request, uint32(len(body)))
 	request = append(request, kind)
 	request = binary.BigEndian.AppendUint64(request, q.session)
 	request = binary.BigEndian.AppendUint64(request, q.seq)
 	request = binary.BigEndian.AppendUint64(request, q.seq)
-	answer := q.ask(write, append(request, body...))
-	if answer[0] != done {
-		return nil, fmt.Errorf("status %d", answer[0])
+	response := q.call(write, append(request, body...))
+	if response[0] != done {
+		return nil, fmt.Errorf("status %d", response[0])
 	}
-	return answer[1:], nil
+	return response[1:], nil
 }
 
 func (q *quorate) commit(key, value string, unchanged uint64, conditional bool) (bool, error) {
@@ -174,14 +174,14 @@ func (q *quorate) commit(key, value string, unchanged uint64, conditional bool) 
 	body = binary.BigEndian.AppendUint64(body, 0) // flags
 	body = append(body, keepFlags)
 	q.seq++
-	answer, err := q.write(commit, body)
+	response, err := q.write(commit, body)
 	if err != nil {
 		return false, err
 	}
-	if answer[0] != ok && answer[0] != conflict {
-		return false, fmt.Errorf("result %d", answer[0])
+	if response[0] != ok && response[0] != conflict {
+		return false, fmt.Errorf("result %d", response[0])
 	}
-	return answer[0] == ok, nil
+	return response[0] == ok, nil
 }
 
 func (q *quorate) put(key, value string) error {
@@ -190,15 +190,15 @@ func (q *quorate) put(key, value string) error {
 }
 
 func (q *quorate) read(key string) (uint64, error) {
-	answer := q.ask(get, append(make([]byte, 16, 16+len(key)), key...))
-	if answer[0] != done {
-		return 0, fmt.Errorf("status %d", answer[0])
+	response := q.call(get, append(make([]byte, 16, 16+len(key)), key...))
+	if response[0] != done {
+		return 0, fmt.Errorf("status %d", response[0])
 	}
-	if answer[9] == 0 {
+	if response[9] == 0 {
 		return 0, nil
 	}
 	// u16 length of the key, u32 of the value, u64 version, u64 created, u64 modified
-	return binary.BigEndian.Uint64(answer[10+6+16:]), nil
+	return binary.BigEndian.Uint64(response[10+6+16:]), nil
 }
 
 func (q *quorate) get(key string) error {

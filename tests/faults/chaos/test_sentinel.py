@@ -1,7 +1,7 @@
 """No write is lost that was promised to stay: real Redis under our sentinels, through crashes and cuts.
 
 ``make test`` runs each case once with ``consistency strict`` and WAIT 1, and a planned switchover with plain writes. ``make soak`` runs all cases for all kinds of sentinels, the original
-too, and reports what each lost; ``python -m benchmarks.sentinel losses`` makes the table of docs/benchmarks.md from the same cases.
+too, and reports what each lost; ``python -m benchmarks.sentinel losses`` makes the table of docs/benchmarks/sentinel.md from the same cases.
 """
 
 from pathlib import Path
