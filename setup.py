@@ -1,6 +1,7 @@
-"""Compiles hot modules into the wheel if QUORATE_USE_MYPYC=1 is set (``make wheel COMPILED=1``); all else is in pyproject.toml.
+"""Compiles the hot modules with mypyc if QUORATE_USE_MYPYC=1 is set (``make wheel COMPILED=1``).
 
-Pure Python is what clones, editable installations and every other wheel run. docs/decisions/0026 has what was measured.
+All other build settings are in pyproject.toml. Clones, editable installs and all other wheels run pure Python.
+docs/decisions/0026 has the measurements.
 """
 
 import os
@@ -8,17 +9,19 @@ import sys
 
 from setuptools import Extension, setup
 
-# Left out, though writes pass through them:
-# - consensus/zab/election, election_links: they rest while a leader serves, and the simulation extends the election;
-# - errors: uncompiled modules have subclasses of its classes, which a compiled class does not allow;
-# - runtime/streams, securestreams: their classes extend asyncio's;
-# - runtime/kernelsync, openfiles: their calls are the system's, and tests replace them;
-# - consensus/paxos/group, peer: the simulation's judge stands between their calls; host: Kafka's controller has a subclass of its class;
-# - consensus/paxos/messages: compares by __slots__;
-# - kafka: compiled brokers save about a fifth of their user time at best (docs/decisions/0026);
-# - transactions: they consist of generators, which are no faster compiled.
+# These modules are on the write path, but are not compiled:
+# - consensus/zab/election, election_links: they are idle while a leader serves, and the simulation subclasses the
+#   election.
+# - errors: uncompiled modules subclass its classes, which mypyc does not allow.
+# - runtime/net/stream, tls_stream: their classes extend asyncio's.
+# - runtime/disk/aio_fsync, open_files: they mostly make system calls, and tests replace those calls.
+# - consensus/paxos/group, peer: the simulation's checker intercepts their calls.
+# - consensus/paxos/host: the Kafka controller subclasses its class.
+# - consensus/paxos/messages: its comparisons use __slots__.
+# - kafka: compiling saves the brokers about a fifth of their user time at best (docs/decisions/0026).
+# - transactions: it consists of generators, which are no faster when compiled.
 #
-# The simulation replaces calls of kv and consensus/paxos for its deliberate bugs alone, which are for plain Python.
+# The simulation patches kv and consensus/paxos only to plant bugs, which requires pure Python.
 COMPILED = {
     "zookeeper": """
         common/histogram
@@ -90,14 +93,14 @@ COMPILED = {
     """,
 }
 
-# Else each call between compiled functions goes through the dynamic linker's table, and none is inlined.
+# Without these flags, calls between compiled functions go through the PLT and are never inlined.
 DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
 
 
 def extensions() -> list[Extension]:
     from mypyc.build import mypycify
 
-    # the packages that uncompiled modules import need not be there
+    # The dependencies of uncompiled modules need not be installed.
     options = ["--follow-imports=silent", "--ignore-missing-imports", "--no-warn-unused-ignores"]
     found: list[Extension] = []
     for name, modules in COMPILED.items():
@@ -110,8 +113,8 @@ def extensions() -> list[Extension]:
 
 wanted = os.environ.get("QUORATE_USE_MYPYC", "") not in ("", "0")
 setup(
-    # asked for before a build in an environment of its own
+    # An isolated build installs these first.
     setup_requires=["mypy>=2.4"] if wanted else [],
-    # other steps than this one need no compiler, and take no minutes
+    # Only the wheel build needs the compiler, which takes minutes.
     ext_modules=extensions() if wanted and "bdist_wheel" in sys.argv else [],
 )

@@ -1,4 +1,7 @@
-"""Writes to an ensemble without pause, and tells how long it waited when a member died: failover.py HOST:PORT[,HOST:PORT…]"""
+"""Write to an ensemble continuously, and print how long writes stalled when a member failed.
+
+Usage: failover.py HOST:PORT[,HOST:PORT...]
+"""
 
 import sys
 import time

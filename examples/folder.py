@@ -1,4 +1,6 @@
-"""A participant for a system of one's own: files in a folder, several of which are written or deleted together or not at all, also with databases.
+"""An example of a custom participant: files in a directory that are written and deleted atomically.
+
+The same transaction can also include databases:
 
     Folder.create("/var/reports")            # once
     reports = Folder("reports", "/var/reports")
@@ -6,19 +8,22 @@
         tx.enlist(orders).execute("insert into orders …")
         tx.enlist(reports).write("2026/7.json", b"…")
 
-What a branch writes lies in ``.quorate/staged/<branch>`` until it is committed. Its state is one file, ``.quorate/states/<branch>``, which is never changed but replaced:
+A branch stages its writes in ``.quorate/staged/<branch>`` until it commits. Its state is one file,
+``.quorate/states/<branch>``, which is replaced atomically and never modified in place:
 
     (none) ──link──▶ prepared ──rename──▶ committing ──rename──▶ committed
        └────link──────▶ aborted ◀──rename──┘
 
-- To prepare is to make everything durable, and then to give the state its name by a hard link, which fails if there is one. A fence is the same link with
-  ``aborted`` in it: whoever is first wins, across processes, without a lock.
-- From ``committing`` on there is no way back: whoever comes next carries the list of changes out to its end. So a crash in the middle of the renames is no half commit, though
-  readers can see some of the files before the others.
-- Who carries out holds a lock, and carries out what was left unfinished first, so that old changes do not come over newer ones.
-- Files that two transactions write are not locked: the one that commits last stays.
+- Prepare makes the staged files durable, and then creates the state file as a hard link, which fails if the file
+  exists. A fence creates the same link with the state ``aborted``. The first link wins, across processes and without a
+  lock.
+- The state ``committing`` is irrevocable: the next process that finds it applies the remaining changes. A crash between
+  the renames therefore never leaves a partial commit, although readers can see some files before others.
+- A process applies changes under a lock, and completes unfinished commits first, so that old changes never overwrite
+  newer ones.
+- Files are not locked. If two transactions write the same file, the last commit wins.
 
-Rename, link and fsync as POSIX has them, on one local file system.
+The directory must be on one local file system with POSIX semantics for rename, link and fsync.
 """
 
 import fcntl
@@ -53,21 +58,21 @@ _OUTCOMES = {
     COMMITTED: Outcome.COMMITTED,
     ABORTED: Outcome.ABORTED,
 }
-_OURS = ".quorate"
+_METADATA = ".quorate"
 
 
 class Files:
-    """What a transaction writes. Nothing of it is seen before the commit."""
+    """The file changes of one transaction. They are not visible to others before the commit."""
 
     def __init__(self, folder: Path, staged: Path) -> None:
         self._folder = folder
         self.staged = staged
         self.changes: dict[str, str | None] = {}
-        """Path → name of the staged file, None to delete it."""
+        """The name of the staged file for each path, or None to delete the path."""
         self._count = 0
 
     def write(self, path: str, data: bytes) -> None:
-        """``path``: relative to the folder. Raises UsageError."""
+        """Write a file. ``path`` is relative to the directory. Raise UsageError if it is invalid."""
         path = _checked(path)
         self._count += 1
         name = str(self._count)
@@ -78,7 +83,7 @@ class Files:
         self.changes[_checked(path)] = None
 
     def read(self, path: str) -> bytes | None:
-        """With this transaction's own changes; None if there is no such file."""
+        """Return a file's content, including this transaction's changes, or None if it does not exist."""
         path = _checked(path)
         name = self.changes.get(path, "")
         if name is None:
@@ -91,32 +96,35 @@ class Files:
 
 def _checked(path: str) -> str:
     parts = PurePosixPath(path).parts
-    if not parts or path.startswith("/") or ".." in parts or parts[0] == _OURS or "\0" in path:
-        raise UsageError(f"{path!r} is no path of a file in the folder")
+    if not parts or path.startswith("/") or ".." in parts or parts[0] == _METADATA or "\0" in path:
+        raise UsageError(f"{path!r} is not a valid file path inside the folder")
     return "/".join(parts)
 
 
 class Folder(Participant):
     blocks = True
-    """Its methods wait for the disk: coordinators call them in threads where something else is under way."""
+    """The methods block on disk I/O, so a coordinator that has concurrent work calls them in threads."""
 
     def __init__(self, name: str, path: str | Path) -> None:
         self.name = check_name(name)
         self.path = Path(path)
-        self.states = self.path / _OURS / "states"
-        self.staged = self.path / _OURS / "staged"
+        self.states = self.path / _METADATA / "states"
+        self.staged = self.path / _METADATA / "staged"
         self._works: dict[str, Files] = {}
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     @staticmethod
     def create(path: str | Path) -> None:
-        """Make a folder ready to take part, once. A folder that is not is refused, for it may be one whose disk is not mounted."""
-        for folder in (Path(path) / _OURS / "states", Path(path) / _OURS / "staged"):
-            folder.mkdir(parents=True, exist_ok=True)
-        for made in (Path(path) / _OURS, Path(path), Path(path).parent):
-            _sync(made)
+        """Initialize a directory. Call this once.
 
-    # ---- work
+        An uninitialized directory is rejected, because it may be the mount point of a disk that is not mounted.
+        """
+        for folder in (Path(path) / _METADATA / "states", Path(path) / _METADATA / "staged"):
+            folder.mkdir(parents=True, exist_ok=True)
+        for created in (Path(path) / _METADATA, Path(path), Path(path).parent):
+            _sync(created)
+
+    # ---- first phase
 
     def begin(self, branch: Branch) -> Files:
         staged = self.staged / _name(branch)
@@ -125,7 +133,7 @@ class Folder(Participant):
         except FileNotFoundError:
             raise UsageError(f"{self.name}: {self.path} is not set up (Folder.create), or not mounted") from None
         work = Files(self.path, staged)
-        with self._guard:
+        with self._lock:
             self._works[_name(branch)] = work
         return work
 
@@ -143,25 +151,25 @@ class Folder(Participant):
             self._publish(branch, work, COMMITTING)
             try:
                 _sync(self.states)
-                with self._turn():
+                with self._locked():
                     pass
             except OSError as error:
-                raise ConnectionBrokenError(f"it is committed, and not carried out yet: {error}") from error
+                raise ConnectionBrokenError(f"the branch is committed, but not applied yet: {error}") from error
         self._clear(branch)
 
     def _work(self, branch: Branch) -> Files:
-        with self._guard:
+        with self._lock:
             work = self._works.get(_name(branch))
         if work is None:
-            raise VotedNoError("nobody works for this branch here")
+            raise VotedNoError("the branch is not active in this process")
         return work
 
     def _publish(self, branch: Branch, work: Files, state: str) -> None:
-        """Make durable what was written, and give the branch its state, if it has none. Raises VotedNo."""
+        """Make the staged files durable, and set the branch's state. Raise VotedNoError if it already has one."""
         for path, name in work.changes.items():
             target = self.path / path
             if target.is_dir() or any(folder.is_file() for folder in target.parents):
-                raise VotedNoError(f"{path} cannot be a file: it is a folder, or a file is in its way")
+                raise VotedNoError(f"{path} cannot be a file: it is a folder, or one of its parents is a file")
             if name is not None:
                 _sync(work.staged / name)
         changes = [[name, path] for path, name in work.changes.items()]
@@ -169,55 +177,55 @@ class Folder(Participant):
         _sync(work.staged)
         _sync(self.staged)
         if not self._link(work.staged / "state", branch):
-            raise VotedNoError("somebody has fenced the branch off")
+            raise VotedNoError("another process has fenced the branch")
         if state == PREPARED:
             _sync(self.states)
 
-    # ---- the end
+    # ---- second phase and recovery
 
     def commit(self, branch: Branch) -> None:
-        with self._turn():
-            found = self._read(_name(branch))
-            if found is None or found[0] == ABORTED:
+        with self._locked():
+            record = self._read(_name(branch))
+            if record is None or record[0] == ABORTED:
                 raise UnknownBranchError("there is no such branch")
-            if found[0] == PREPARED:
-                self._replace(_name(branch), COMMITTING, found[1])
-                self._carry_out(_name(branch), found[1])
+            if record[0] == PREPARED:
+                self._replace(_name(branch), COMMITTING, record[1])
+                self._apply(_name(branch), record[1])
         self._clear(branch)
 
     def rollback(self, branch: Branch) -> None:
-        self._abort_unless_there_is_a_state(branch)
-        with self._turn():
-            found = self._read(_name(branch))
-            if found is not None and found[0] == COMMITTED:
+        self._abort_if_no_state(branch)
+        with self._locked():
+            record = self._read(_name(branch))
+            if record is not None and record[0] == COMMITTED:
                 raise UnknownBranchError("the branch is committed")
-            if found is not None and found[0] == PREPARED:
+            if record is not None and record[0] == PREPARED:
                 self._replace(_name(branch), ABORTED, [])
         self._clear(branch)
 
     def fence(self, branch: Branch) -> None:
-        self._abort_unless_there_is_a_state(branch)
+        self._abort_if_no_state(branch)
 
     def outcome(self, branch: Branch) -> Outcome:
-        found = self._read(_name(branch))
-        if found is not None:
-            if found[0] == COMMITTING:
-                # whoever hears that it is committed wants to see it
-                with self._turn():
+        record = self._read(_name(branch))
+        if record is not None:
+            if record[0] == COMMITTING:
+                # A caller that receives COMMITTED must be able to read the changes.
+                with self._locked():
                     pass
-            return _OUTCOMES[found[0]]
+            return _OUTCOMES[record[0]]
         if (self.staged / _name(branch)).exists():
-            # somebody may still work for it
+            # The branch may still be active in some process.
             return Outcome.UNKNOWN
-        found = self._read(_name(branch))
-        return Outcome.ABORTED if found is None else _OUTCOMES[found[0]]
+        record = self._read(_name(branch))
+        return Outcome.ABORTED if record is None else _OUTCOMES[record[0]]
 
     def recover(self) -> Sequence[Prepared]:
         listed = []
-        with self._turn():
+        with self._locked():
             for name in self._names():
-                found = self._read(name)
-                if found is None or found[0] != PREPARED:
+                record = self._read(name)
+                if record is None or record[0] != PREPARED:
                     continue
                 text, _, participant = name.rpartition("@")
                 gtid = parse(text)
@@ -226,28 +234,32 @@ class Folder(Participant):
         return listed
 
     def tidy(self, before: float, space: str) -> None:
-        """Forget the ends of the space's transactions whose deadline was before that, and what died unprepared."""
+        """Delete the finished and the abandoned branches of ``space`` whose deadline is earlier than ``before``."""
         for name in {*self._names(), *os.listdir(self.staged)}:
             gtid = parse(name.rpartition("@")[0])
             if gtid is None or gtid.space != space or gtid.deadline >= before:
                 continue
-            found = self._read(name)
-            if found is None:
-                # who still works for it can prepare no more, even if it is a second time round
-                self._abort_unless_there_is_a_state(Branch(gtid, name.rpartition("@")[2]))
+            record = self._read(name)
+            if record is None:
+                # Fence the branch, so that a process that is still working on it cannot prepare it.
+                self._abort_if_no_state(Branch(gtid, name.rpartition("@")[2]))
                 shutil.rmtree(self.staged / name, ignore_errors=True)
-            elif found[0] in (COMMITTED, ABORTED):
+            elif record[0] in (COMMITTED, ABORTED):
                 shutil.rmtree(self.staged / name, ignore_errors=True)
                 (self.states / name).unlink(missing_ok=True)
 
     def let_go(self, branch: Branch) -> None:
-        with self._guard:
+        with self._lock:
             self._works.pop(_name(branch), None)
 
-    # ---- states
+    # ---- state files
 
     def _names(self) -> list[str]:
-        """Of all branches that have a state. Raises ParticipantError if they cannot be had now, which is not the same as that there are none."""
+        """Return the names of all branches that have a state.
+
+        Raises:
+            ParticipantError: The directory is unavailable. This must not be reported as an empty list.
+        """
         try:
             return sorted(name for name in os.listdir(self.states) if not name.startswith("."))
         except FileNotFoundError:
@@ -255,19 +267,19 @@ class Folder(Participant):
 
     def _read(self, name: str) -> tuple[str, list[Any]] | None:
         try:
-            found = json.loads((self.states / name).read_text())
+            record = json.loads((self.states / name).read_text())
         except FileNotFoundError:
             if not self.states.is_dir():
                 raise ParticipantError(f"{self.path} is not set up, or not mounted") from None
             return None
-        return found["state"], found["changes"]
+        return record["state"], record["changes"]
 
     def _write(self, path: Path, state: str, changes: list[Any]) -> None:
         path.write_text(json.dumps({"state": state, "changes": changes}))
         _sync(path)
 
     def _link(self, written: Path, branch: Branch) -> bool:
-        """Whether the branch had no state before."""
+        """Create the branch's state file. Return False if it already exists."""
         try:
             os.link(written, self.states / _name(branch))
         except FileExistsError:
@@ -280,7 +292,7 @@ class Folder(Participant):
         os.replace(new, self.states / name)
         _sync(self.states)
 
-    def _abort_unless_there_is_a_state(self, branch: Branch) -> None:
+    def _abort_if_no_state(self, branch: Branch) -> None:
         if self._read(_name(branch)) is not None:
             return
         tombstone = self.states / f".{_name(branch)}.{os.getpid()}.{threading.get_ident()}"
@@ -292,22 +304,22 @@ class Folder(Participant):
         _sync(self.states)
 
     @contextmanager
-    def _turn(self) -> Iterator[None]:
-        """One at a time, of all processes. What somebody left unfinished is carried out first."""
+    def _locked(self) -> Iterator[None]:
+        """Hold the exclusive lock that all processes share, and complete unfinished commits first."""
         names = self._names()
         descriptor = os.open(self.states, os.O_RDONLY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             for name in names:
-                found = self._read(name)
-                if found is not None and found[0] == COMMITTING:
-                    self._carry_out(name, found[1])
+                record = self._read(name)
+                if record is not None and record[0] == COMMITTING:
+                    self._apply(name, record[1])
             yield
         finally:
             os.close(descriptor)
 
-    def _carry_out(self, name: str, changes: list[Any]) -> None:
-        """Can be done again, from any point at which it was left."""
+    def _apply(self, name: str, changes: list[Any]) -> None:
+        """Apply the changes of a committing branch. This is idempotent, so it can resume after a crash."""
         touched = set()
         for staged, path in changes:
             target = self.path / path
@@ -315,7 +327,7 @@ class Folder(Participant):
                 target.unlink(missing_ok=True)
             else:
                 target.parent.mkdir(parents=True, exist_ok=True)
-                # what is not there any more was put in its place before
+                # A missing staged file was already moved by an earlier attempt.
                 with suppress(FileNotFoundError):
                     os.replace(self.staged / name / staged, target)
             touched |= {folder for folder in target.parents if folder.is_relative_to(self.path)}

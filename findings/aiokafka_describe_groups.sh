@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# aiokafka: describe_consumer_groups fails or tells nonsense as soon as it is asked for two groups, with every broker since Kafka 2.3.
+# aiokafka: describe_consumer_groups fails or returns garbage for two or more groups, with any broker since Kafka 2.3.
 #
-# It asks in version 3 of DescribeGroups, and reads the answer as one of version 2. In version 3 each group ends with four more bytes, its authorized operations: all that
-# follows the first group is read out of place.
+# It sends DescribeGroups version 3 but decodes the response as version 2. In version 3 each group ends with four more
+# bytes, its authorized operations, so everything after the first group is decoded at the wrong offset.
 #
-# Seen with aiokafka 0.14.0. What helps: ask for one group at a time.
+# Seen with aiokafka 0.14.0. Workaround: describe one group per call.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

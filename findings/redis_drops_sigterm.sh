@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Redis and Valkey: a server that gets SIGTERM while it writes its first append-only file goes on serving, and never ends.
+# Redis and Valkey: a server that receives SIGTERM while it writes its first append-only file never shuts down.
 #
-# A replica with `appendonly yes` begins that file right after its first full copy. SIGTERM in these milliseconds is answered with "Writing initial AOF, can't exit" in the log, and forgotten.
-# A service manager that sends SIGTERM once (systemd, Docker, Kubernetes) waits for its whole timeout then, and kills the server.
+# A replica with `appendonly yes` starts that file right after its first full sync. On a SIGTERM in those milliseconds
+# it logs "Writing initial AOF, can't exit", drops the signal and keeps serving. A service manager that sends SIGTERM
+# only once (systemd, Docker, Kubernetes) then waits for its full timeout and kills the server.
 #
-# Seen with Valkey 9.1.2. What helps: send SIGTERM again until the process has ended.
+# Seen with Valkey 9.1.2. Workaround: repeat SIGTERM until the process exits.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'kill -9 $(jobs -p) 2>/dev/null; rm -rf "$folder"' EXIT
@@ -16,7 +17,8 @@ mkdir "$folder/master"
 
 for try in $(seq 1 50); do
     mkdir "$folder/$try"
-    "$server" --port 7002 --bind 127.0.0.1 --dir "$folder/$try" --save "" --appendonly yes --repl-diskless-load on-empty-db \
+    "$server" --port 7002 --bind 127.0.0.1 --dir "$folder/$try" --save "" --appendonly yes \
+        --repl-diskless-load on-empty-db \
         --replicaof 127.0.0.1 7001 >"$folder/$try/log" &
     replica=$!
     until grep -q "append only file rewriting started" "$folder/$try/log"; do sleep 0.001; done

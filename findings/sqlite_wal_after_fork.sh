@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# SQLite in WAL mode: a commit that succeeds in a forked child is lost for every other process, though the child uses a connection of its own.
+# SQLite in WAL mode: a successful commit in a forked child is lost, even though the child opens its own connection.
 #
-# SQLite's documentation forbids to use or to close a connection in the child of a fork. This child does neither: it keeps the parent's connection untouched and
-# opens another one after the fork. When the parent then closes its connection, it takes itself for the last user and removes the -wal file. The child goes on in the
-# removed file: its insert succeeds, it reads its own row, and nobody else ever does. The same child started by exec loses nothing.
+# SQLite's documentation forbids using or closing an inherited connection after a fork. This child does neither: it
+# leaves the parent's connection untouched and opens a new one. When the parent closes its connection, it assumes that
+# it is the last user and removes the -wal file. The child keeps writing to the removed file. Its insert succeeds and it
+# can read its own row, but no other process ever sees it. A child started with exec loses nothing.
 #
-# Seen with pysqlite3-binary 0.5.4.post2 (SQLite 3.51.1) and with SQLite 3.40.1 on Linux. What helps: open no WAL database before a fork, or start children by exec ("spawn").
+# Seen with pysqlite3-binary 0.5.4.post2 (SQLite 3.51.1) and with SQLite 3.40.1 on Linux. Workaround: do not open a WAL
+# database before a fork, or start children with exec ("spawn").
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -83,7 +85,8 @@ if len(sys.argv) > 2:
     child(sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
 else:
     print(f"SQLite {sqlite.sqlite_version}: rows that others see after the child's commit: "
-          f"{seen_by_others('exec', by_exec)} if it was started by exec, {seen_by_others('fork', by_fork)} if it was forked")
+          f"{seen_by_others('exec', by_exec)} if it was started by exec, "
+          f"{seen_by_others('fork', by_fork)} if it was forked")
 PYTHON
 
 seen=$("$folder/venv/bin/python" "$folder/commit.py" "$folder")

@@ -1,6 +1,7 @@
-"""Write the tables of Kafka's messages (src/quorate/kafka/protocol/schemas) anew from the schemas in Kafka's own jars, which scripts/kafka fetches.
+"""Generate the message tables in src/quorate/kafka/protocol/schemas from the JSON schemas in Kafka's jars.
 
-For a new version of Kafka: ``python scripts/kafka_schemas.py``. A message that is new there must be given a place in ``AREAS`` to be known here.
+For a new Kafka version, download the jars with scripts/kafka and run ``python scripts/kafka_schemas.py``. Add each new
+message to ``AREAS``; messages that are not listed there are skipped.
 """
 
 import json
@@ -20,23 +21,28 @@ AREAS = {
     ),
     "groups": (
         "Consumer groups and their offsets",
-        "FindCoordinator JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups ListGroups DeleteGroups ConsumerGroupHeartbeat ConsumerGroupDescribe",
+        "FindCoordinator JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups "
+        "ListGroups DeleteGroups ConsumerGroupHeartbeat ConsumerGroupDescribe",
     ),
     "transactions": (
         "Producer ids and transactions",
-        "InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit DescribeProducers DescribeTransactions ListTransactions",
+        "InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit "
+        "DescribeProducers DescribeTransactions ListTransactions",
     ),
     "topics": (
         "Topics, partitions and log directories",
-        "CreateTopics DeleteTopics CreatePartitions ElectLeaders AlterPartitionReassignments ListPartitionReassignments AlterReplicaLogDirs DescribeLogDirs",
+        "CreateTopics DeleteTopics CreatePartitions ElectLeaders AlterPartitionReassignments "
+        "ListPartitionReassignments AlterReplicaLogDirs DescribeLogDirs",
     ),
     "cluster": (
         "Configurations, the cluster and its features",
-        "DescribeConfigs AlterConfigs IncrementalAlterConfigs ListConfigResources DescribeCluster DescribeQuorum UpdateFeatures UnregisterBroker AddRaftVoter RemoveRaftVoter UnregisterController",
+        "DescribeConfigs AlterConfigs IncrementalAlterConfigs ListConfigResources DescribeCluster DescribeQuorum "
+        "UpdateFeatures UnregisterBroker AddRaftVoter RemoveRaftVoter UnregisterController",
     ),
     "security": (
         "Authentication, access control and quotas",
-        "SaslHandshake SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials",
+        "SaslHandshake SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas "
+        "DescribeUserScramCredentials AlterUserScramCredentials",
     ),
     "brokers": (
         "Requests from brokers to the controller",
@@ -44,13 +50,23 @@ AREAS = {
     ),
     "records": (
         "Records of internal topics and control batches, and the consumer protocol's subscriptions and assignments",
-        "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker ControlRecordTypeSchema LeaderChangeMessage SnapshotHeaderRecord SnapshotFooterRecord KRaftVersionRecord VotersRecord "
-        "LegacyOffsetCommitKey OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue ConsumerGroup* TransactionLogKey TransactionLogValue",
+        "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker ControlRecordTypeSchema "
+        "LeaderChangeMessage SnapshotHeaderRecord SnapshotFooterRecord KRaftVersionRecord VotersRecord "
+        "LegacyOffsetCommitKey OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue ConsumerGroup* "
+        "TransactionLogKey TransactionLogValue",
     ),
     "metadata": ("Records of __cluster_metadata", "*Record"),
 }
-"""For each module: what it is about, and its messages; the name of an API stands for its request and its response."""
+"""The description and the messages of each module. An API name stands for its request and its response."""
 
+EXTENSIONS = {
+    "BrokerRegistrationRequest": "seen_metadata_offset i64 #100 =-1",
+    "BrokerHeartbeatResponse": "metadata_offset i64 #100 =-1",
+}
+"""The tagged fields that Quorate appends to Kafka's messages."""
+EXTENSIONS_NOTE = (
+    "Fields with tag 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags."
+)
 SHORT = {
     "int8": "i8",
     "int16": "i16",
@@ -63,11 +79,11 @@ SHORT = {
 
 
 COMMENT = re.compile(r'("[^"]*")|//.*|/\*[\s\S]*?\*/')
-"""A string, which may hold slashes, or a comment."""
+"""Matches a comment, or a string, which may contain slashes."""
 
 
 def load() -> dict[str, Any]:
-    found = {}
+    schemas = {}
     for jar in sorted(LIBRARY.glob("kafka-*.jar")):
         with ZipFile(jar) as archive:
             for name in archive.namelist():
@@ -75,8 +91,8 @@ def load() -> dict[str, Any]:
                     text = archive.read(name).decode()
                     schema = json.loads(COMMENT.sub(lambda match: match[1] or "", text))
                     if schema["validVersions"] != "none":
-                        found[schema["name"]] = schema
-    return dict(sorted(found.items()))
+                        schemas[schema["name"]] = schema
+    return dict(sorted(schemas.items()))
 
 
 def snake(name: str) -> str:
@@ -84,7 +100,7 @@ def snake(name: str) -> str:
 
 
 def span(text: str, oldest: int, newest: int) -> tuple[int, int]:
-    """The versions that ``text`` names, within the message's own."""
+    """Return the range of versions that ``text`` specifies, limited to ``oldest`` through ``newest``."""
     if text == "none":
         return 1, 0
     first, _, last = text.partition("-")
@@ -93,57 +109,57 @@ def span(text: str, oldest: int, newest: int) -> tuple[int, int]:
     return max(int(first), oldest), min(int(last or first), newest)
 
 
-def versions(has: tuple[int, int], all: tuple[int, int]) -> str:
-    """Nothing for all versions of what is around."""
-    (first, last), (oldest, newest) = has, all
+def versions(field_range: tuple[int, int], all: tuple[int, int]) -> str:
+    """Format a field's version range. The result is empty if it equals the parent's range."""
+    (first, last), (oldest, newest) = field_range, all
     if first > oldest:
         return f" {first}+" if last == newest else f" {first}-{last}"
     return "" if last == newest else f" -{last}"
 
 
-def lines(fields: list[Any], structs: dict[str, Any], around: tuple[int, int], depth: int) -> list[str]:
+def lines(fields: list[Any], structs: dict[str, Any], parent_range: tuple[int, int], depth: int) -> list[str]:
     out = []
     for field in fields:
-        has = span(field.get("versions") or field["taggedVersions"], *around)
-        if has[0] > has[1]:
+        field_range = span(field.get("versions") or field["taggedVersions"], *parent_range)
+        if field_range[0] > field_range[1]:
             continue
         type = field["type"]
         array = type.startswith("[]")
         inner = type[2:] if array else type
-        below = field.get("fields") or structs.get(inner)
-        shown = "{}" if below else SHORT.get(inner, inner)
-        line = f"{'  ' * depth}{snake(field['name'])} {f'[{shown}]' if array else shown}"
-        line += versions(has, around)
-        null = span(field.get("nullableVersions", "none"), *has)
+        children = field.get("fields") or structs.get(inner)
+        type_name = "{}" if children else SHORT.get(inner, inner)
+        line = f"{'  ' * depth}{snake(field['name'])} {f'[{type_name}]' if array else type_name}"
+        line += versions(field_range, parent_range)
+        null = span(field.get("nullableVersions", "none"), *field_range)
         if null[0] <= null[1]:
-            assert null[1] == has[1], field
-            line += "?" if null[0] == has[0] else f" ?{null[0]}+"
+            assert null[1] == field_range[1], field
+            line += "?" if null[0] == field_range[0] else f" ?{null[0]}+"
         if "tag" in field:
             line += f" #{field['tag']}"
         if field.get("ignorable"):
             line += " ~"
-        # a null of JSON, other than the string, is no default to Kafka's own generator
+        # Kafka's generator treats a JSON null, unlike the string "null", as no default.
         default = str(field.get("default") or "").lower()
         if default.startswith("0x"):
             default = str(int(default, 16))
         if default not in ("", "0", "false"):
             line += f" ={default}"
         out.append(line)
-        if below:
-            out += lines(below, structs, has, depth + 1)
+        if children:
+            out += lines(children, structs, field_range, depth + 1)
     return out
 
 
-def unversioned(fields: list[Any]) -> None:
+def clear_versions(fields: list[Any]) -> None:
     for field in fields:
         field["versions"] = "0+"
 
 
 def table(schema: dict[str, Any]) -> str:
     if schema.get("type") == "coordinator-key":
-        # keys have their kind where other records have their version
+        # A key has its record type where other records have their version.
         schema["validVersions"] = str(schema.pop("apiKey"))
-        unversioned(schema["fields"])
+        clear_versions(schema["fields"])
     elif schema.get("type") == "coordinator-value":
         del schema["apiKey"]
     if schema.get("latestVersionUnstable"):
@@ -155,13 +171,16 @@ def table(schema: dict[str, Any]) -> str:
     if "apiKey" in schema and not schema["name"].endswith(("Request", "Response")):
         head += f" key {schema['apiKey']}"
     structs = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", ())}
-    return "\n".join([head, *lines(schema["fields"], structs, (oldest, newest), 1)])
+    rows = [head, *lines(schema["fields"], structs, (oldest, newest), 1)]
+    if schema["name"] in EXTENSIONS:
+        rows.append(f"  {EXTENSIONS[schema['name']]}")
+    return "\n".join(rows)
 
 
 def main() -> None:
     schemas = load()
     placed: set[str] = set()
-    for area, (about, names) in AREAS.items():
+    for area, (description, names) in AREAS.items():
         wanted = []
         for name in names.split():
             if "*" in name:
@@ -175,9 +194,10 @@ def main() -> None:
                 wanted += [name] if name in schemas else [f"{name}Request", f"{name}Response"]
         placed.update(wanted)
         text = "\n\n".join(table(schemas[name]) for name in wanted)
-        (SCHEMAS / f"{area}.py").write_text(f'"""{about}."""\n\nTABLE = """\n{text}\n"""\n')
-    left = [name for name in schemas if name not in placed]
-    print("left out:", *left)  # noqa: T201
+        note = f"\n\n{EXTENSIONS_NOTE}\n" if EXTENSIONS.keys() & wanted else ""
+        (SCHEMAS / f"{area}.py").write_text(f'"""{description}.{note}"""\n\nTABLE = """\n{text}\n"""\n')
+    skipped = [name for name in schemas if name not in placed]
+    print("skipped:", *skipped)  # noqa: T201
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 -------------------------------- MODULE MCZab --------------------------------
-(* Zab within bounds that TLC can exhaust. The servers are all alike. *)
+(* Zab with bounds that TLC can check exhaustively. The servers are symmetric. *)
 EXTENDS Zab, TLC
 
 Alike == Permutations(Server)

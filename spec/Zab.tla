@@ -1,49 +1,50 @@
 -------------------------------- MODULE Zab --------------------------------
 (***************************************************************************)
-(* Zab 1.0, by which the members of a ZooKeeper ensemble agree on one      *)
-(* history of transactions: discovery of a new epoch, synchronisation of a *)
-(* quorum with the history of its leader, broadcast; crashes in between.   *)
+(* Zab 1.0, the protocol by which the members of a ZooKeeper ensemble      *)
+(* agree on one history of transactions. It has three phases: discovery of *)
+(* a new epoch, synchronisation of a quorum with the leader's history, and *)
+(* broadcast. Servers may crash at any point.                              *)
 (*                                                                         *)
-(* After F. Junqueira, B. Reed, M. Serafini: "Zab: High-performance        *)
-(* broadcast for primary-backup systems" (DSN 2011), the text "Zab 1.0" of *)
-(* the ZooKeeper project, and the invariants of its protocol               *)
-(* specification.  The text is our own, and the style is that of Lamport's *)
-(* Paxos: a message once sent is a fact that stays, which anybody may act  *)
-(* on at any later time or never.  So there are no links to lose messages  *)
-(* or to break, and no order of messages but that which the guards ask     *)
-(* for.                                                                    *)
+(* Based on F. Junqueira, B. Reed, M. Serafini: "Zab: High-performance     *)
+(* broadcast for primary-backup systems" (DSN 2011), the ZooKeeper         *)
+(* project's document "Zab 1.0", and the invariants of its protocol        *)
+(* specification. The text was written for Quorate, in the style of        *)
+(* Lamport's Paxos: a sent message remains forever, and any server may act *)
+(* on it at any later time, or never. The model therefore has no links     *)
+(* that lose messages or break, and no message order except what the       *)
+(* guards require.                                                         *)
 (*                                                                         *)
-(* What is left out, because no promise rests on it:                       *)
-(*  - Elections and FOLLOWERINFO.  Any server may try to lead at any time, *)
-(*    with any epoch newer than those that it accepted.                    *)
-(*  - DIFF, TRUNC and SNAP.  A follower that synchronises may, in any      *)
-(*    number of steps, cut off what its leader lacks and append what it    *)
-(*    lacks itself, and may crash after each.                              *)
-(*  - Memory.  A step that changes history, acceptedEpoch or currentEpoch  *)
-(*    is the moment at which the disk holds the change; what this promises *)
-(*    to others (ACKEPOCH, ACK) is a fact from then on.                    *)
+(* The model omits the following, because safety does not depend on it:    *)
+(*  - Elections and FOLLOWERINFO. Any server may try to lead at any time,  *)
+(*    with any epoch newer than those it has accepted.                     *)
+(*  - DIFF, TRUNC and SNAP. A synchronising follower may, in any number of *)
+(*    steps, truncate entries that the leader lacks and append entries     *)
+(*    that it lacks itself. It may crash after each step.                  *)
+(*  - Volatile copies. A step that changes history, acceptedEpoch or       *)
+(*    currentEpoch is the moment when the change becomes durable. The      *)
+(*    resulting acknowledgement (ACKEPOCH, ACK) exists from then on.       *)
 (***************************************************************************)
 EXTENDS Integers, Sequences, FiniteSets
 
 CONSTANTS
     Server,    \* The voters.
     MaxEpoch,  \* Epochs are 1..MaxEpoch; 0 stands for "none yet".
-    MaxTxns    \* How many transactions are proposed, in all epochs together.
+    MaxTxns    \* The maximum number of proposals, over all epochs.
 
 VARIABLES
-    (* On disk.  A transaction is known by its zxid, <<epoch, counter>>. *)
+    (* Durable state. A transaction is identified by its zxid, <<epoch, counter>>. *)
     history,        \* [Server -> Seq(Zxid)] the log
-    acceptedEpoch,  \* [Server -> 0..MaxEpoch] f.p: nothing older is followed
+    acceptedEpoch,  \* [Server -> 0..MaxEpoch] f.p: the server follows no older epoch
     currentEpoch,   \* [Server -> 0..MaxEpoch] f.a: the epoch whose history the log begins with
-    (* In memory. *)
-    leading,        \* [Server -> 0..MaxEpoch] the epoch that it tries to lead or leads, 0 if none
-    delivered,      \* [Server -> Seq(Zxid)] what it applied to its state last; a restarted server applies it again
-    (* Facts, which stay. *)
-    messages,       \* LEADERINFO and ACKEPOCH that were sent
-    initial,        \* the epochs begun: [epoch, leader, history] that NEWLEADER stands for
-    acked,          \* [Epoch -> [Server -> Int]] acknowledged: -1 nothing, 0 NEWLEADER, n also n proposals
-    proposed,       \* [Epoch -> Nat] how many transactions its leader proposed
-    committed       \* [Epoch -> Int] -1 until established (UPTODATE), then how many it committed
+    (* Volatile state. *)
+    leading,        \* [Server -> 0..MaxEpoch] the epoch that the server leads or tries to lead, or 0
+    delivered,      \* [Server -> Seq(Zxid)] the last applied prefix; a restarted server applies it again
+    (* History variables, which are never retracted. *)
+    messages,       \* the LEADERINFO and ACKEPOCH messages sent
+    initial,        \* the NEWLEADER record [epoch, leader, history] of each epoch that has begun
+    acked,          \* [Epoch -> [Server -> Int]] acknowledged: -1 nothing, 0 NEWLEADER, n NEWLEADER and n proposals
+    proposed,       \* [Epoch -> Nat] the number of transactions proposed
+    committed       \* [Epoch -> Int] -1 until established (UPTODATE), then the number committed
 
 durable  == <<history, acceptedEpoch, currentEpoch>>
 volatile == <<leading, delivered>>
@@ -61,7 +62,7 @@ Max(a, b) == IF a > b THEN a ELSE b
 
 Last(h) == IF h = <<>> THEN <<0, 0>> ELSE h[Len(h)]
 
-Before(a, b) == a[1] < b[1] \/ (a[1] = b[1] /\ a[2] < b[2])  \* of two zxids
+Before(a, b) == a[1] < b[1] \/ (a[1] = b[1] /\ a[2] < b[2])  \* The order of zxids.
 
 IsPrefix(g, h) == Len(g) <= Len(h) /\ g = SubSeq(h, 1, Len(g))
 
@@ -74,7 +75,7 @@ Shared(g, h) ==  \* The length of their longest common prefix.
 
 Begun(e) == \E b \in initial : b.epoch = e
 
-Initial(e) == (CHOOSE b \in initial : b.epoch = e).history  \* What every follower of epoch e starts with.
+Initial(e) == (CHOOSE b \in initial : b.epoch = e).history  \* The initial history of epoch e.
 
 Whole(e) == Initial(e) \o [n \in 1..proposed[e] |-> <<e, n>>]
 
@@ -111,7 +112,7 @@ NewEpoch(s, e) ==
     /\ messages' = messages \union {[type |-> "LEADERINFO", from |-> s, epoch |-> e], AckEpoch(s, s, e)}
     /\ UNCHANGED <<history, currentEpoch, delivered, initial, acked, proposed, committed>>
 
-(* A server accepts another's epoch, if it has not accepted that epoch or a newer one before. *)
+(* A server accepts another server's epoch, unless it has already accepted that epoch or a newer one. *)
 AcceptEpoch(s, leader, e) ==
     /\ e > acceptedEpoch[s]
     /\ [type |-> "LEADERINFO", from |-> leader, epoch |-> e] \in messages
@@ -122,11 +123,11 @@ AcceptEpoch(s, leader, e) ==
 
 (* Synchronisation *)
 
-AsRecent(s, m) ==  \* The server's history is at least as recent as the one that the ACKEPOCH tells of.
+AsRecent(s, m) ==  \* The server's history is at least as recent as the one in the ACKEPOCH.
     \/ m.current < currentEpoch[s]
     \/ m.current = currentEpoch[s] /\ ~Before(Last(history[s]), m.last)
 
-(* A quorum, none of which has a more recent history, accepted the epoch: the leader's history becomes the epoch's. *)
+(* A quorum with no more recent history has accepted the epoch. The leader's history becomes the initial history. *)
 Begin(s) ==
     LET e == leading[s]
         quorum == {m.from : m \in {n \in messages :
@@ -137,7 +138,7 @@ Begin(s) ==
         /\ initial' = initial \union {[epoch |-> e, leader |-> s, history |-> history[s]]}
         /\ UNCHANGED <<durable, volatile, messages, acked, proposed, committed>>
 
-(* Part of the way from a follower's own history to the leader's. Nothing that both hold is given up on it. *)
+(* A follower moves its history one step towards the leader's. It never truncates their common prefix. *)
 Synchronise(s, h) ==
     LET e == acceptedEpoch[s]
     IN  /\ e > currentEpoch[s] /\ Begun(e)
@@ -147,7 +148,7 @@ Synchronise(s, h) ==
         /\ history' = [history EXCEPT ![s] = h]
         /\ UNCHANGED <<acceptedEpoch, currentEpoch, volatile, facts>>
 
-(* With the epoch's initial history on its disk a server enters the epoch and acknowledges NEWLEADER. *)
+(* Once the initial history is durable, a server enters the epoch and acknowledges NEWLEADER. *)
 EnterEpoch(s) ==
     LET e == acceptedEpoch[s]
     IN  /\ e > currentEpoch[s] /\ Begun(e)
@@ -177,7 +178,7 @@ Propose(s, n) ==
         /\ proposed' = [proposed EXCEPT ![e] = n]
         /\ UNCHANGED <<durable, volatile, messages, initial, acked, committed>>
 
-(* A server that entered the epoch, and has not accepted a newer one, has the first n on disk and acknowledges them. *)
+(* A server that entered the epoch, and has not accepted a newer one, logs and acknowledges the first n proposals. *)
 Log(s, n) ==
     LET e == currentEpoch[s]
     IN  /\ e > 0 /\ acceptedEpoch[s] = e
@@ -186,7 +187,7 @@ Log(s, n) ==
         /\ acked' = [acked EXCEPT ![e][s] = n]
         /\ UNCHANGED <<acceptedEpoch, currentEpoch, volatile, messages, initial, proposed, committed>>
 
-(* A quorum has the first n on disk: the leader delivers them and sends COMMIT. *)
+(* A quorum has logged the first n proposals. The leader delivers them and sends COMMIT. *)
 Commit(s, n) ==
     LET e == leading[s]
     IN  /\ e > 0 /\ currentEpoch[s] = e /\ Established(e)
@@ -196,7 +197,7 @@ Commit(s, n) ==
         /\ delivered' = [delivered EXCEPT ![s] = SubSeq(Whole(e), 1, Len(Initial(e)) + n)]
         /\ UNCHANGED <<durable, leading, messages, initial, acked, proposed>>
 
-(* A follower delivers what is committed, up to the n-th of the history. *)
+(* A follower delivers the first n transactions of the committed history. *)
 Deliver(s, n) ==
     LET e == currentEpoch[s]
     IN  /\ e > 0 /\ acceptedEpoch[s] = e /\ Established(e)
@@ -206,8 +207,8 @@ Deliver(s, n) ==
 
 (* Failures *)
 
-(* A leader gives up because it heard too few followers, or of a newer epoch; or it crashes and comes back with what is on
-   its disk. A follower that does so changes nothing here: whether it goes on is its own choice in every step. *)
+(* A leader steps down because it lost its quorum or saw a newer epoch, or it crashes and restarts from its durable
+   state. A follower's crash needs no action, because each of its steps is optional. *)
 StepDown(s) ==
     /\ leading[s] > 0
     /\ leading' = [leading EXCEPT ![s] = 0]
@@ -232,7 +233,7 @@ Next ==
 Spec == Init /\ [][Next]_vars
 
 ------------------------------------------------------------------------------
-(* What must hold. In brackets: what the paper, or the specification of the ZooKeeper project, calls it. *)
+(* Invariants. The names in brackets are those of the paper or of the ZooKeeper project's specification. *)
 
 Zxid == Epoch \X (1..MaxTxns)
 
@@ -246,32 +247,32 @@ TypeOK ==
     /\ proposed \in [Epoch -> 0..MaxTxns]
     /\ committed \in [Epoch -> -1..MaxTxns]
 
-(* An epoch has at most one leader whom a quorum accepted. [Leadership] *)
+(* An epoch has at most one leader that a quorum accepted. [Leadership] *)
 Leadership == \A b, c \in initial : b.epoch = c.epoch => b = c
 
 (* No server follows an epoch that it has not accepted. *)
 EpochOrder == \A s \in Server : currentEpoch[s] <= acceptedEpoch[s]
 
-(* What a server delivered is a beginning of what any other delivered, or the other way round. [Agreement, Total order] *)
+(* Of the sequences that any two servers delivered, one is a prefix of the other. [Agreement, Total order] *)
 Agreement == \A s, t \in Server : Agree(delivered[s], delivered[t])
 
-(* Nothing is delivered that is not committed in some epoch. *)
+(* Every delivered transaction is committed in some epoch. *)
 DeliveredIsCommitted ==
     \A s \in Server : delivered[s] # <<>> => \E e \in Epoch : Established(e) /\ IsPrefix(delivered[s], Committed(e))
 
-(* Whatever an epoch committed is in the initial history of every later one. [Leader completeness, Primary integrity] *)
+(* An epoch's commits are in the initial history of every later epoch. [Leader completeness, Primary integrity] *)
 LeaderCompleteness ==
     \A d, e \in Epoch : d < e /\ Established(d) /\ Begun(e) => IsPrefix(Committed(d), Initial(e))
 
-(* Whatever is committed is on the disks of a quorum, and stays there. [Committed log durability] *)
+(* Every committed transaction remains in the logs of a quorum. [Committed log durability] *)
 Durability ==
     \A e \in Epoch : Established(e) => IsQuorum({s \in Server : IsPrefix(Committed(e), history[s])})
 
-(* Whatever is on a disk was proposed. [Integrity] *)
+(* Every logged transaction was proposed. [Integrity] *)
 Integrity == \A s \in Server : \A n \in 1..Len(history[s]) : history[s][n][2] <= proposed[history[s][n][1]]
 
-(* In every log the epochs follow one another, [Global primary order]
-   and the transactions of each are those that were proposed first, in that order. [Local primary order] *)
+(* In every log the epochs are in increasing order, [Global primary order]
+   and each epoch's transactions are a prefix of its proposals. [Local primary order] *)
 PrimaryOrder ==
     \A s \in Server :
         LET h == history[s]
@@ -279,7 +280,7 @@ PrimaryOrder ==
                 IF n > 1 /\ h[n - 1][1] = h[n][1] THEN h[n][2] = h[n - 1][2] + 1
                                                  ELSE h[n][2] = 1 /\ (n = 1 \/ h[n - 1][1] < h[n][1])
 
-(* The log of a server in an epoch is the epoch's history, as far as it goes. [Process consistency] *)
+(* The log of a server in an epoch is a prefix of that epoch's history. [Process consistency] *)
 ProcessConsistency ==
     \A s \in Server : currentEpoch[s] > 0 /\ acceptedEpoch[s] = currentEpoch[s] =>
         IsPrefix(Initial(currentEpoch[s]), history[s]) /\ IsPrefix(history[s], Whole(currentEpoch[s]))

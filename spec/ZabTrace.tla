@@ -1,32 +1,34 @@
 ------------------------------ MODULE ZabTrace ------------------------------
 (***************************************************************************)
-(* Is what the members of a real ensemble did a behaviour of Zab?          *)
+(* Checks that a trace of a real ensemble is a behaviour of Zab.           *)
 (*                                                                         *)
-(* The module Recorded is written for each trace: Trace is the sequence of *)
-(* what was seen, each <<event, member, epoch, counter>>, with 0 where an  *)
-(* event has no epoch or counter; "accepted" has the epoch's leader as its *)
-(* counter, or 0 if that was not seen.  A behaviour of this module takes the    *)
-(* events one after another, each as a step of Zab (or as one that changes *)
-(* nothing, where Zab has no step for it).  So the trace is one of Zab if  *)
-(* and only if some behaviour is as long as the trace; if none is, the     *)
-(* longest ends before the first event that no step explains.              *)
+(* The module Recorded is generated for each trace. Its Trace is the       *)
+(* sequence of observed events, each <<event, member, epoch, counter>>,    *)
+(* with 0 where an event has no epoch or counter. For "accepted", the      *)
+(* counter is the epoch's leader, or 0 if that was not observed.           *)
+(*                                                                         *)
+(* A behaviour of this module consumes the events in order, each as a step *)
+(* of Zab, or as a stuttering step if Zab has no step for it. The trace is *)
+(* valid if and only if some behaviour is as long as the trace. Otherwise  *)
+(* the longest behaviour ends before the first event that no step          *)
+(* explains.                                                               *)
 (***************************************************************************)
 EXTENDS Zab, Recorded
 
-VARIABLE line  \* The next event's.
+VARIABLE line  \* The index of the next event.
 
 traced == <<history, acceptedEpoch, currentEpoch, leading, delivered,
             messages, initial, acked, proposed, committed, line>>
 
-(* The h that is a beginning of whole and ends with zxid. *)
+(* The prefixes of whole that end with zxid. *)
 Beginnings(whole, zxid) ==
     IF zxid = <<0, 0>> THEN {<<>>}
     ELSE {SubSeq(whole, 1, n) : n \in {k \in 1..Len(whole) : whole[k] = zxid}}
 
-(* The member looks for a leader, because it was started or gave up. *)
+(* The member enters the LOOKING state, because it started or stepped down. *)
 Looking(m) == StepDown(m) \/ (leading[m] = 0 /\ UNCHANGED vars)
 
-(* The log on the member's disk ends with this zxid now. *)
+(* The member's durable log now ends with this zxid. *)
 History(m, zxid) ==
     LET e == acceptedEpoch[m]
     IN  \/ zxid[1] = currentEpoch[m] /\ Log(m, zxid[2])
@@ -59,7 +61,7 @@ TraceNext ==
     /\ LET seen == Trace[line] IN Explained(seen[1], seen[2], seen[3], seen[4])
     /\ line' = line + 1
 
-(* LeaderCompleteness and Durability, judged of the newest epoch in each step: traces have many epochs. *)
+(* LeaderCompleteness and Durability, checked only for the newest epoch in each step: traces have many epochs. *)
 
 Newest(epochs) == CHOOSE e \in epochs : \A d \in epochs : d <= e
 

@@ -17,23 +17,23 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zookeeper, instance: one}
             exp_annotations:
-              summary: "1 followers are in step with one, which leads"
-              action: "`quorate status` shows who is missing. One more loss may stop the ensemble."
+              summary: "1 followers are in sync with the leader one"
+              action: "`quorate status` shows the missing member. One more failure may stop the ensemble."
       - eval_time: 5m
         alertname: MemberDown
         exp_alerts:
           - exp_labels: {severity: warning, job: zookeeper, instance: two}
             exp_annotations:
-              summary: "zookeeper: two does not answer"
-              action: "Look at its log. The others serve while they are a majority."
+              summary: "zookeeper: two is not responding"
+              action: "Check its log. The service stays available while a majority of the members is up."
       - {eval_time: 6m, alertname: EnsembleWithoutLeader}
       - eval_time: 8m
         alertname: EnsembleWithoutLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: zookeeper}
             exp_annotations:
-              summary: "zookeeper has no leader and serves nobody"
-              action: "Start members until a majority runs, and check that they reach each other's quorum and election ports."
+              summary: "zookeeper has no leader and cannot serve requests"
+              action: "Start a majority of the members, and check that their quorum and election ports are reachable."
 
   - name: a shard without a leader, and a member behind the others
     interval: 30s
@@ -51,15 +51,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kv, group: "1"}
             exp_annotations:
-              summary: "shard 1 of kv has no leader and takes no writes"
-              action: "Start members until a majority runs, and check that they reach each other's peer ports."
+              summary: "shard 1 of kv has no leader and cannot accept writes"
+              action: "Start a majority of the members, and check that they can reach each other's peer ports."
       - eval_time: 6m
         alertname: MemberBehind
         exp_alerts:
           - exp_labels: {severity: warning, job: kv, instance: two, group: "1"}
             exp_annotations:
               summary: "two is 49900 entries behind in shard 1"
-              action: "Look at its processor, disk and network."
+              action: "Check its CPU, disk and network."
 
   - name: sentinels without a majority
     interval: 30s
@@ -75,10 +75,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: sentinel, instance: one, master: m}
             exp_annotations:
-              summary: "one sees no majority of the sentinels of m"
-              action: "There would be no failover. Start sentinels, or `SENTINEL RESET` those that were removed for good."
+              summary: "one cannot reach a majority of the sentinels of m"
+              action: "Failover is not possible. Start the sentinels, or run `SENTINEL RESET` to forget removed ones."
 
-  - name: a cluster of Kafka's that loses brokers
+  - name: a Kafka cluster that loses brokers
     interval: 30s
     input_series:
       - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="kafka", instance="one"}', values: "0x12 4x7"}
@@ -96,25 +96,25 @@ tests:
           - exp_labels: {severity: warning, job: kafka, instance: one}
             exp_annotations:
               summary: "8 partitions that one leads have replicas out of sync"
-              action: "A broker is down, or its disk or network is too slow for what is written."
+              action: "A broker is down, or its disk or network is too slow for the write rate."
       - eval_time: 8m
         alertname: PartitionsOffline
         exp_alerts:
           - exp_labels: {severity: critical, job: kafka}
             exp_annotations:
-              summary: "4 partitions of kafka have no leader and serve nobody"
-              action: "Start the brokers that have their replicas. `kafka-topics --describe --unavailable-partitions` names them."
+              summary: "4 partitions of kafka have no leader and are offline"
+              action: "Start their replicas' brokers. `kafka-topics --describe --unavailable-partitions` lists them."
       - eval_time: 8m
         alertname: ClusterWithoutController
         exp_alerts:
           - exp_labels: {severity: critical, job: kafka}
             exp_annotations:
               summary: "kafka has 0 active controllers, expected 1"
-              action: "Without one nothing replaces a broker that dies. Start controllers until a majority runs, and check that they reach each other."
+              action: "Failed brokers are not replaced. Start a majority of the controllers, and check the network."
       - eval_time: 8m
         alertname: WritesRefused
         exp_alerts:
           - exp_labels: {severity: critical, job: kafka, instance: one}
             exp_annotations:
-              summary: "one refuses writes with acks=all to 8 partitions"
+              summary: "one rejects writes with acks=all to 8 partitions"
               action: "They have fewer in-sync replicas than min.insync.replicas. Start the brokers that are missing."

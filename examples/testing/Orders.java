@@ -1,4 +1,5 @@
-// A test in Java, with real Kafka brokers whose partition's leader dies: java -cp 'kafka-clients.jar:…' Orders.java
+// A Java test that kills a partition leader of a Kafka cluster.
+// Run: java -cp 'kafka-clients.jar:…' Orders.java
 import java.io.BufferedReader;
 import java.nio.file.Files;
 import java.nio.file.Path;

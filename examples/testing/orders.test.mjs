@@ -1,4 +1,4 @@
-// A test in JavaScript, with a real store whose leader dies, by Consul's API: node --test
+// A JavaScript test that kills the leader of the key-value store, using Consul's API. Run: node --test
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 
-/** Starts `quorate up` until the test ends. Gives the addresses that are printed under this name, and a function for faults. */
+/** Runs `quorate up` for the test. Returns the addresses printed under `name`, and a function that injects faults. */
 async function up(t, service, name) {
   const folder = mkdtempSync(join(tmpdir(), "orders-"));
   const process = spawn("quorate", ["up", "--with-parent", "--data-dir", folder, "--services", service], {
@@ -20,9 +20,12 @@ async function up(t, service, name) {
   });
   for await (const line of createInterface({ input: process.stdout })) {
     const [printed, addresses] = line.split(" ");
-    if (printed === name) return [addresses.split(","), (...words) => execFileSync("quorate", ["fault", "--data-dir", folder, ...words])];
+    if (printed === name) {
+      const fault = (...words) => execFileSync("quorate", ["fault", "--data-dir", folder, ...words]);
+      return [addresses.split(","), fault];
+    }
   }
-  throw new Error("the platform does not start");
+  throw new Error("quorate up exited before it printed the addresses");
 }
 
 test("an order outlives the leader", async (t) => {

@@ -1,4 +1,4 @@
-// A test in Go, with a real ensemble whose leader dies: go test
+// A Go test that kills the leader of a ZooKeeper ensemble. Run: go test
 package orders
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/go-zookeeper/zk"
 )
 
-// up starts `quorate up` until the test ends. It returns the addresses that are printed under this name, and a function for faults.
+// up runs `quorate up` for the test. It returns the addresses printed under name, and a function that injects faults.
 func up(t *testing.T, service, name string) ([]string, func(words ...string)) {
 	folder := t.TempDir()
 	command := exec.Command("quorate", "up", "--with-parent", "--data-dir", folder, "--services", service)
@@ -34,8 +34,9 @@ func up(t *testing.T, service, name string) ([]string, func(words ...string)) {
 		}
 	}
 	return addresses, func(words ...string) {
-		if said, err := exec.Command("quorate", append([]string{"fault", "--data-dir", folder}, words...)...).CombinedOutput(); err != nil {
-			t.Fatalf("%s", said)
+		arguments := append([]string{"fault", "--data-dir", folder}, words...)
+		if output, err := exec.Command("quorate", arguments...).CombinedOutput(); err != nil {
+			t.Fatalf("%s", output)
 		}
 	}
 }

@@ -461,8 +461,8 @@ class OnePhaseDoesNotLook(Folder):
 
 
 class CommitsHalf(Folder):
-    def _carry_out(self, name: str, changes: list[Any]) -> None:
-        super()._carry_out(name, changes[:1])
+    def _apply(self, name: str, changes: list[Any]) -> None:
+        super()._apply(name, changes[:1])
 
 
 class OneTransactionAtATime(Folder):
