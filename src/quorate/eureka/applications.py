@@ -87,7 +87,7 @@ class _EncodedInstance:
 class _Change(NamedTuple):
     until: int
     at_ms: int
-    written: _EncodedInstance
+    encoded: _EncodedInstance
     action: str
     """The action type; empty to use the one in the record."""
 
@@ -95,8 +95,8 @@ class _Change(NamedTuple):
         """Return the encoded instance with its action type."""
         if self.action in ("", ADDED):
             # The encoding of the full fetch is reused, because after a member's start all instances are new.
-            return self.written.text(format)
-        fields = self.written.fields(self.action)
+            return self.encoded.text(format)
+        fields = self.encoded.fields(self.action)
         if self.action == DELETED:
             fields["leaseInfo"]["evictionTimestamp"] = self.at_ms
         return _text("instance", compact(fields) if format.compact else fields, format)
@@ -225,7 +225,7 @@ class Applications:
         def write() -> Encoding:
             apps: dict[str, list[_Change]] = {}
             for change in self._changes.values():
-                apps.setdefault(app_name(change.written.instance.service), []).append(change)
+                apps.setdefault(app_name(change.encoded.instance.service), []).append(change)
             return _applications(apps.items(), self._catalog.index, self.hash_code(), format)
 
         self._cached("changes", format, write, callback)
@@ -249,8 +249,8 @@ class Applications:
         else:
             waiting = responses[key] = [callback]
 
-            def make(writing: Encoding) -> Iterator[None]:
-                body = yield from writing
+            def make(encoding: Encoding) -> Iterator[None]:
+                body = yield from encoding
                 responses[key] = body
                 for one in waiting:
                     one(body)
@@ -277,11 +277,11 @@ class Applications:
         # An instance that was registered through Eureka stores its own action type.
         own = SOURCE in instance.extra
         action = DELETED if after is None else "" if own else ADDED if before is None else MODIFIED
-        written = self._encoded[key] if after is None else None
+        encoded = self._encoded[key] if after is None else None
         self._write(key, after)
         self._changes.pop(key, None)
         self._changes[key] = _Change(
-            self._env.now() + DELTA_RETENTION, self._env.wall_ms(), written or self._encoded[key], action
+            self._env.now() + DELTA_RETENTION, self._env.wall_ms(), encoded or self._encoded[key], action
         )
         self._drop_old_changes()
 
@@ -298,12 +298,12 @@ class Applications:
 
 
 def _gzip(body: bytes) -> Encoding:
-    packer = zlib.compressobj(1, zlib.DEFLATED, 16 + zlib.MAX_WBITS)
+    compressor = zlib.compressobj(1, zlib.DEFLATED, 16 + zlib.MAX_WBITS)
     parts = []
     for start in range(0, len(body), _GZIP_CHUNK_SIZE):
-        parts.append(packer.compress(body[start : start + _GZIP_CHUNK_SIZE]))
+        parts.append(compressor.compress(body[start : start + _GZIP_CHUNK_SIZE]))
         yield
-    return b"".join([*parts, packer.flush()])
+    return b"".join([*parts, compressor.flush()])
 
 
 def _hash_code(counts: Mapping[str, int]) -> str:
@@ -332,11 +332,11 @@ def _texts(entries: Sequence[_EncodedInstance | _Change], format: Format) -> Gen
 def _applications(
     apps: Iterable[tuple[str, Sequence[_EncodedInstance | _Change]]], version: int, hash_code: str, format: Format
 ) -> Encoding:
-    written = []
+    encoded = []
     for app, entries in apps:
         texts = yield from _texts(entries, format)
-        written.append(_application(app, texts, format))
-    return _envelope(written, version, hash_code, format)
+        encoded.append(_application(app, texts, format))
+    return _envelope(encoded, version, hash_code, format)
 
 
 def _envelope(apps: list[str], version: int, hash_code: str, format: Format) -> bytes:

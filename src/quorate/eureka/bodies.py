@@ -65,11 +65,11 @@ def _name_classes(found: dict[str, Any]) -> None:
 
 def _gunzip(body: bytes) -> bytes:
     """Decompress a body. Raises MalformedBodyError if it is invalid or would exceed ``BODY_MAX``."""
-    unpacker = zlib.decompressobj(_GZIP)
+    decompressor = zlib.decompressobj(_GZIP)
     try:
-        found = unpacker.decompress(body, BODY_MAX)
+        found = decompressor.decompress(body, BODY_MAX)
     except zlib.error:
         raise MalformedBodyError from None
-    if unpacker.unconsumed_tail or not unpacker.eof:
+    if decompressor.unconsumed_tail or not decompressor.eof:
         raise MalformedBodyError
     return found

@@ -34,7 +34,7 @@ REPLICATED: Final = "x-netflix-discovery-replication"
 _CLASSES: Final = "com.netflix.eureka.cluster.protocol.ReplicationListResponse"
 _CLASS: Final = "com.netflix.eureka.cluster.protocol.ReplicationInstanceResponse"
 _DEFAULTS: Final = EurekaSettings()
-_UNREADABLE: Final = "cannot parse request body"
+_MALFORMED: Final = "cannot parse request body"
 
 
 class _StatusError(Exception):
@@ -100,7 +100,7 @@ class EurekaEndpoints:
             ("apps", "*", "*"): {"GET": self._instance, "PUT": self._renew, "DELETE": self._cancel},
             ("apps", "*", "*", "status"): {"PUT": self._override, "DELETE": self._delete_override},
             ("apps", "*", "*", "metadata"): {"PUT": self._update_metadata},
-            ("instances", "*"): {"GET": self._instance_alone},
+            ("instances", "*"): {"GET": self._instance_by_id},
             ("vips", "*"): {"GET": self._with_vip},
             ("svips", "*"): {"GET": self._with_secure_vip},
             ("peerreplication", "batch"): {"POST": self._replicate},
@@ -114,7 +114,7 @@ class EurekaEndpoints:
         parts = tuple(part for part in request.path[len(PREFIX) :].split("/") if part)
         if parts[:1] == ("v2",):
             parts = parts[1:]
-        path = next((path for path in self._endpoints if _fits(path, parts)), None)
+        path = next((path for path in self._endpoints if _matches(path, parts)), None)
         if path is None:
             return self._error(request, 404)
         methods = self._endpoints[path]
@@ -136,8 +136,8 @@ class EurekaEndpoints:
             return methods[request.method](call)
         except MalformedBodyError:
             if XML in request.headers.get("content-type", ""):
-                return Response(400, encode_body("error", {"message": _UNREADABLE}, XML), XML)
-            return Response(400, json.dumps({"error": _UNREADABLE}).encode(), JSON)
+                return Response(400, encode_body("error", {"message": _MALFORMED}, XML), XML)
+            return Response(400, json.dumps({"error": _MALFORMED}).encode(), JSON)
         except InvalidInstanceError as error:
             return Response(400, str(error).encode(), call.format.type)
         except _StatusError as error:
@@ -162,10 +162,10 @@ class EurekaEndpoints:
     # ---- reads
 
     def _whole(self, call: _Call) -> Result:
-        return _pending(partial(self._applications.whole, call.format), partial(_listed, call.format))
+        return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))
 
     def _changes(self, call: _Call) -> Result:
-        return _pending(partial(self._applications.changes, call.format), partial(_listed, call.format))
+        return _pending(partial(self._applications.changes, call.format), partial(_list_response, call.format))
 
     def _application(self, call: _Call) -> Result:
         pending = Pending()
@@ -175,12 +175,12 @@ class EurekaEndpoints:
         return pending if known else self._error(call.request, 404)
 
     def _instance(self, call: _Call) -> Result:
-        return self._described(call, self._applications.find(*call.instance))
+        return self._instance_response(call, self._applications.find(*call.instance))
 
-    def _instance_alone(self, call: _Call) -> Result:
-        return self._described(call, self._applications.with_id(call.names[0]))
+    def _instance_by_id(self, call: _Call) -> Result:
+        return self._instance_response(call, self._applications.with_id(call.names[0]))
 
-    def _described(self, call: _Call, instance: Instance | None, status: int = 200) -> Response:
+    def _instance_response(self, call: _Call, instance: Instance | None, status: int = 200) -> Response:
         if instance is None:
             return self._error(call.request, 404)
         type = call.format.type
@@ -218,33 +218,35 @@ class EurekaEndpoints:
         ):
             return unauthorized()
         app = call.names[0].upper()
-        return self._later(
+        return self._respond_later(
             call, lambda callback: self._leases.register(app, body["instance"], call.replicated, callback)
         )
 
     def _renew(self, call: _Call) -> Result:
         dirty_ms = call.dirty_ms
-        return self._later(
+        return self._respond_later(
             call, lambda callback: self._leases.renew(*call.instance, dirty_ms, call.replicated, callback)
         )
 
     def _cancel(self, call: _Call) -> Result:
-        return self._later(call, lambda callback: self._leases.cancel(*call.instance, callback))
+        return self._respond_later(call, lambda callback: self._leases.cancel(*call.instance, callback))
 
     def _override(self, call: _Call) -> Result:
         value, dirty_ms = call.status(), call.dirty_ms or 0
-        return self._later(call, lambda callback: self._leases.override(*call.instance, value, dirty_ms, callback))
+        return self._respond_later(
+            call, lambda callback: self._leases.override(*call.instance, value, dirty_ms, callback)
+        )
 
     def _delete_override(self, call: _Call) -> Result:
         value, dirty_ms = call.status(UNKNOWN), call.dirty_ms or 0
-        return self._later(
+        return self._respond_later(
             call, lambda callback: self._leases.delete_override(*call.instance, value, dirty_ms, callback)
         )
 
     def _update_metadata(self, call: _Call) -> Result:
         # The first value of a repeated parameter wins.
         added = dict(reversed(call.request.query))
-        return self._later(call, lambda callback: self._leases.update_metadata(*call.instance, added, callback))
+        return self._respond_later(call, lambda callback: self._leases.update_metadata(*call.instance, added, callback))
 
     def _replicate(self, call: _Call) -> Result:
         body = decode_body(call.request)
@@ -266,10 +268,10 @@ class EurekaEndpoints:
             found["responseEntity"] = self._fields(outcome.instance, type)
         return found
 
-    def _later(self, call: _Call, start: Callable[[Callable[[LeaseResult], None]], None]) -> Pending:
+    def _respond_later(self, call: _Call, start: Callable[[Callable[[LeaseResult], None]], None]) -> Pending:
         def respond(outcome: LeaseResult) -> Response:
             if outcome.instance is not None:
-                return self._described(call, outcome.instance, outcome.status)
+                return self._instance_response(call, outcome.instance, outcome.status)
             if outcome.status >= 300:
                 return self._error(call.request, outcome.status)
             return Response(outcome.status)
@@ -293,7 +295,7 @@ class EurekaEndpoints:
         return Response(status, json.dumps(fields, separators=(",", ":")).encode(), JSON, headers)
 
 
-def _fits(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
+def _matches(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
     return len(path) == len(parts) and all(name in ("*", part) for name, part in zip(path, parts, strict=True))
 
 
@@ -314,5 +316,5 @@ def _pending(start: Callable[[Callable[[Value], None]], None], respond: Callable
     return pending
 
 
-def _listed(format: Format, body: bytes) -> Response:
+def _list_response(format: Format, body: bytes) -> Response:
     return Response(200, body, format.type, (("Content-Encoding", "gzip"),) if format.gzip else ())

@@ -96,14 +96,14 @@ def vips(fields: object) -> set[str]:
 def _validate(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
     """Raise InvalidInstanceError if a required field is missing, or the application does not match."""
     named = text(given, "app").upper()
-    for value, error_text in (
+    for value, field in (
         (id, "instanceId"),
         (text(given, "hostName"), "hostname"),
         (text(given, "ipAddr"), "ip address"),
         (named, "appName"),
     ):
         if not value:
-            raise InvalidInstanceError(f"Missing {error_text}")
+            raise InvalidInstanceError(f"Missing {field}")
     if named != app:
         raise InvalidInstanceError(f"Mismatched appName, expecting {app} but was {named}")
     if center is None:

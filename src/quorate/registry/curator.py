@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 CURATOR: Final = "curator"
 """The node and the source of instances that Curator clients registered."""
 _MARK: Final = ("registry", "quorate")
-_HOLD: Final = 1000 * MILLISECOND
+_REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 """The payload class in which Spring Cloud clients keep an instance's metadata."""
@@ -154,7 +154,7 @@ class CuratorBridge:
         if not paths:
             self._paths.pop(key, None)
             if known is not None:
-                self._env.call_at(self._env.now() + _HOLD, lambda: self._remove_imported(key, zxid))
+                self._env.call_at(self._env.now() + _REMOVAL_DELAY, lambda: self._remove_imported(key, zxid))
             return
         newest = max((self._imported[path] for path in paths), key=lambda instance: instance.modified)
         if self._catalog.instance(Key(key.service, key.id)) is not None:
@@ -199,20 +199,20 @@ class CuratorBridge:
         """Create, update or delete the znode as needed, if this member is responsible for it."""
         if path in self._imported or not self._ensemble.loaded or not self._members.chosen(path):
             return
-        key, shown = self._wanted.get(path), self._published.get(path)
+        key, published = self._wanted.get(path), self._published.get(path)
         instance = self._catalog.instance(key) if key is not None else None
         whole = f"{self._base}/{path}"
         if instance is None:
-            if shown is not None:
-                self._send(requests.delete(whole, shown.version), path)
+            if published is not None:
+                self._send(requests.delete(whole, published.version), path)
             return
         data = self._data(instance)
-        if shown is None:
+        if published is None:
             # A published znode never has version 0, which is that of a replacement by a Curator client.
             made = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
             self._send(requests.multi(made), path)
-        elif shown.data != data:
-            self._send(requests.set_data(whole, data, shown.version), path)
+        elif published.data != data:
+            self._send(requests.set_data(whole, data, published.version), path)
 
     def _data(self, instance: Instance) -> bytes:
         node = self._catalog.nodes().get(instance.node)
@@ -237,7 +237,7 @@ class CuratorBridge:
     def _send(self, request: Request, path: str) -> None:
         def done(reply: Reply) -> None:
             if reply.code == Code.NO_NODE and path in self._wanted:
-                self._make_parents(f"{self._base}/{path}".rpartition("/")[0], path)
+                self._create_parents(f"{self._base}/{path}".rpartition("/")[0], path)
             elif reply.code not in (0, Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION, Code.CONNECTION_LOSS):
                 log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
 
@@ -246,14 +246,14 @@ class CuratorBridge:
         except UnsentError:
             return  # The next connection reconciles everything.
 
-    def _make_parents(self, parent: str, path: str) -> None:
+    def _create_parents(self, parent: str, path: str) -> None:
         """Create the parents as container znodes, as Curator does."""
 
         def made(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
                 self._reconcile(path)
             elif reply.code == Code.NO_NODE:
-                self._make_parents(parent.rpartition("/")[0], path)
+                self._create_parents(parent.rpartition("/")[0], path)
 
         try:
             self._ensemble.submit(self._ensemble.create(parent, container=True), made)

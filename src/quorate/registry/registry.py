@@ -240,13 +240,13 @@ class Registry:
             return after._replace(owner=before.owner, override=before.override, reason=before.reason)
 
         @recursive
-        def registered(itself: Done, error: str) -> None:
+        def registered(resume: Done, error: str) -> None:
             if error or not unchanged:
                 done(error)
             else:
                 # A repeated registration counts as a heartbeat.
                 check = unchanged.pop()
-                self._heartbeat(CheckMessage(instance.key, check.id, check.status), itself, check.output)
+                self._heartbeat(CheckMessage(instance.key, check.id, check.status), resume, check.output)
 
         self.change(instance.key, edit, registered)
 
@@ -329,11 +329,11 @@ class Registry:
         left = [instance.key for instance in self.catalog.on_node(name)]
 
         @recursive
-        def removed(itself: Done, error: str = "") -> None:
+        def removed(resume: Done, error: str = "") -> None:
             if error not in ("", UNKNOWN):
                 done(error)
             elif left:
-                self.deregister(left.pop(), itself)
+                self.deregister(left.pop(), resume)
             else:
                 self.change_node(name, lambda _: None, done)
 

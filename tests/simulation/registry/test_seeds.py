@@ -65,7 +65,7 @@ def _confirmed_unseen(mirror: TreeCache, done: Callable[[bool], None]) -> None:
     ("where", "name", "bug", "seeds", "found"),
     [
         (TreeCache, "after", _confirmed_unseen, (2, 5), "consistency"),
-        (_Change, "_unless_old", _Change._end, (13,), "consistency"),
+        (_Change, "_end_if_synced", _Change._end, (13,), "consistency"),
     ],
 )
 def test_bugs_that_are_planted_are_found(

@@ -56,13 +56,13 @@ class Rules:
     def allows(self, kind: str, name: str, write: bool) -> bool:
         """Return whether one resource may be read, or written. ``name`` is empty for ``GLOBAL_RESOURCES``."""
         policy = self._exact.get((kind, name)) or self._by_prefix(kind, name)
-        return self._fits(policy, kind, write)
+        return self._permits(policy, kind, write)
 
     def allows_prefix(self, kind: str, prefix: str, write: bool) -> bool:
         """Return whether every resource whose name starts with ``prefix`` may be read, or written."""
         below = [policy for name, policy in self._prefixes.get(kind, {}).items() if name.startswith(prefix)]
         below += [policy for (of, name), policy in self._exact.items() if of == kind and name.startswith(prefix)]
-        return all(self._fits(policy, kind, write) for policy in (self._by_prefix(kind, prefix), *below))
+        return all(self._permits(policy, kind, write) for policy in (self._by_prefix(kind, prefix), *below))
 
     def _by_prefix(self, kind: str, name: str) -> str:
         """Return the policy of the longest matching prefix, or an empty string."""
@@ -70,7 +70,7 @@ class Rules:
         longest = max((prefix for prefix in found if name.startswith(prefix)), key=len, default=None)
         return "" if longest is None else found[longest]
 
-    def _fits(self, policy: str, kind: str, write: bool) -> bool:
+    def _permits(self, policy: str, kind: str, write: bool) -> bool:
         if not policy:
             # The default policy "allow" does not grant access to the ACL system itself.
             return self._default_allow and kind != "acl"
@@ -135,7 +135,7 @@ class _HclParser:
             elif after == "{":
                 policy = self._block()
             else:
-                raise self._error_prefix(f'{{ policy = "{READ}" }}', after)
+                raise self._syntax_error(f'{{ policy = "{READ}" }}', after)
             try:
                 yield _rule(_unquoted(kind), name, policy)
             except ValueError as error:
@@ -146,7 +146,7 @@ class _HclParser:
         policy = None
         while (setting := _unquoted(self._next())) != "}":
             if setting != "policy" and setting not in _IGNORED_SETTINGS:
-                raise self._error_prefix("policy", setting)
+                raise self._syntax_error("policy", setting)
             self._expect("=", "=")
             value = _unquoted(self._expect("a quoted string", '"'))
             policy = value if setting == "policy" else policy
@@ -155,7 +155,7 @@ class _HclParser:
     def _expect(self, what: str, first: str) -> str:
         found = self._next()
         if found[:1] != first:
-            raise self._error_prefix(what, found)
+            raise self._syntax_error(what, found)
         return found
 
     def _next(self) -> str:
@@ -163,7 +163,7 @@ class _HclParser:
         while self._at < len(self._text):
             found = _TOKEN.match(self._text, self._at)
             if found is None:
-                raise self._error_prefix("a rule", self._text[self._at])
+                raise self._syntax_error("a rule", self._text[self._at])
             self._at = found.end()
             if found[1] and found[1] != ",":
                 return found[1]
@@ -172,7 +172,7 @@ class _HclParser:
     def _line(self) -> int:
         return self._text.count("\n", 0, self._at) + 1
 
-    def _error_prefix(self, expected: str, found: str) -> ValueError:
+    def _syntax_error(self, expected: str, found: str) -> ValueError:
         return ValueError(f"line {self._line()}: expected {expected}, found {found or 'the end'}")
 
 

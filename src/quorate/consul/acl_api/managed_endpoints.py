@@ -346,8 +346,8 @@ def _policy_summary(policy: JsonObject) -> JsonObject:
 
 def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
     """Return the policy's ID (empty if not given) and its other fields. Raises HttpError."""
-    error_text = "Bad request: Policy decoding failed"
-    given = Fields(decode(body, error_text, dict), error_text)
+    error_prefix = "Bad request: Policy decoding failed"
+    given = Fields(decode(body, error_prefix, dict), error_prefix)
     given.only(_POLICY)
     name, rules = given.text("Name"), given.text("Rules")
     if not name:
@@ -369,8 +369,8 @@ def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
 
 def _parse_token(body: bytes) -> Fields:
     """Decode and validate a token. Raises HttpError."""
-    error_text = "Bad request: Token decoding failed"
-    given = Fields(decode(body, error_text, dict), error_text)
+    error_prefix = "Bad request: Token decoding failed"
+    given = Fields(decode(body, error_prefix, dict), error_prefix)
     given.only(_TOKEN)
     other = next((name for name in _UNSUPPORTED_FIELDS if given.value(name) not in (None, "", "0s", 0, [])), None)
     if other is not None:

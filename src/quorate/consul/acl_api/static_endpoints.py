@@ -44,20 +44,20 @@ def endpoints(access: AclResolver) -> dict[str, Endpoint]:
         return {
             path: Endpoint("GET,PUT,POST,DELETE", _disabled, public=True) for path in ("/v1/acl/", "/v1/agent/token/")
         }
-    family = _AclEndpoints(access)
+    acl = _AclEndpoints(access)
     lists: dict[str, Callable[[Request, str], Response]] = {
-        "tokens": family.tokens,
-        "policies": family.policies,
-        "roles": family.empty_list,
-        "auth-methods": family.empty_list,
-        "binding-rules": family.empty_list,
+        "tokens": acl.tokens,
+        "policies": acl.policies,
+        "roles": acl.empty_list,
+        "auth-methods": acl.empty_list,
+        "binding-rules": acl.empty_list,
     }
     return {
-        "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", family.reject),
-        "/v1/acl/token/self": Endpoint("GET", family.read_self),
-        "/v1/acl/token/": Endpoint("GET,PUT,DELETE", family.token),
+        "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", acl.reject),
+        "/v1/acl/token/self": Endpoint("GET", acl.read_self),
+        "/v1/acl/token/": Endpoint("GET,PUT,DELETE", acl.token),
         "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), public=True),
-        "/v1/agent/token/": Endpoint("PUT", family.reject),
+        "/v1/agent/token/": Endpoint("PUT", acl.reject),
         **{f"/v1/acl/{name}": Endpoint("GET", call) for name, call in lists.items()},
     }
 

@@ -92,10 +92,10 @@ class ServiceEndpoints:
 
         def start(done: Done) -> None:
             @recursive
-            def registered(itself: Done, error: str) -> None:
+            def registered(resume: Done, error: str) -> None:
                 if error == _TAKEN:
                     other = _with_catalog_id(new, id_on_host(id_, host))
-                    backend.registry.register(other, itself, keep_checks=not replace)
+                    backend.registry.register(other, resume, keep_checks=not replace)
                     return
                 # A service ID is unique on its host, so an older service with this ID and another name is removed.
                 old = [
@@ -108,9 +108,7 @@ class ServiceEndpoints:
                 if error or not old:
                     done(error)
                 else:
-                    backend.registry.deregister(
-                        old[0], lambda error_text: itself("" if error_text == UNKNOWN else error_text)
-                    )
+                    backend.registry.deregister(old[0], lambda failure: resume("" if failure == UNKNOWN else failure))
 
             def refuse(before: Instance) -> str:
                 return "" if _is_registered_from(before, host) or before.source != SOURCE else _TAKEN
@@ -130,7 +128,7 @@ class ServiceEndpoints:
         key = found.key
         return self._backend.write(
             lambda done: self._backend.registry.deregister(
-                key, lambda error_text: done("" if error_text == UNKNOWN else error_text)
+                key, lambda failure: done("" if failure == UNKNOWN else failure)
             )
         )
 

@@ -135,7 +135,7 @@ class CatalogEndpoints:
         """Handle ``PUT /v1/catalog/register``."""
         given = parse_register(request.body)
         _check_name(given.node.name)
-        self._check_rights(request.authorizer, given)
+        self._check_acls(request.authorizer, given)
         self._check_services(given)
 
         def start(done: Done) -> None:
@@ -149,7 +149,7 @@ class CatalogEndpoints:
 
         return self._backend.write(start, lambda: json_response(True))
 
-    def _check_rights(self, authorizer: Authorizer, given: RegisterRequest) -> None:
+    def _check_acls(self, authorizer: Authorizer, given: RegisterRequest) -> None:
         """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
         if not authorizer.restricted:
             return
@@ -188,14 +188,14 @@ class CatalogEndpoints:
                 keys.append(found.key)
 
         @recursive
-        def following(itself: Done, error: str) -> None:
+        def write_next(resume: Done, error: str) -> None:
             if error or not keys:
                 done(error)
                 return
             key = keys.pop(0)
-            self._backend.registry.change(key, lambda before: given.instance_edit(key, before), itself)
+            self._backend.registry.change(key, lambda before: given.instance_edit(key, before), resume)
 
-        following("")
+        write_next("")
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""

@@ -190,7 +190,7 @@ def passthrough_fields(given: Fields) -> dict[str, Any]:
     found = {name: value for name in PASSTHROUGH_FIELDS if (value := given.value(name))}
     for name, value in found.items():
         if not isinstance(value, PASSTHROUGH_FIELDS[name]):
-            raise given.mistyped(name, PASSTHROUGH_FIELDS[name].__name__)
+            raise given.type_error(name, PASSTHROUGH_FIELDS[name].__name__)
     return found
 
 
@@ -225,11 +225,11 @@ def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
 
 
 def _check_meta(meta: dict[str, str]) -> None:
-    error_text = "Invalid Service Meta: "
+    error_prefix = "Invalid Service Meta: "
     if len(meta) > META_MAX:
-        raise HttpError(400, f"{error_text}Node metadata cannot contain more than {META_MAX} key/value pairs")
+        raise HttpError(400, f"{error_prefix}Node metadata cannot contain more than {META_MAX} key/value pairs")
     for key, value in meta.items():
-        pair = f"{error_text}Couldn't load metadata pair ('{key}', '{value}'): "
+        pair = f"{error_prefix}Couldn't load metadata pair ('{key}', '{value}'): "
         if not key:
             raise HttpError(400, f"{pair}Key cannot be blank")
         if not _META_KEY.fullmatch(key):
@@ -246,14 +246,14 @@ def _check_proxy(given: Fields) -> None:
     if given.text("Kind") != "connect-proxy":
         return
     proxy = given.object("Proxy")
-    error_text = []
+    errors = []
     if proxy is None or not proxy.text("DestinationServiceName"):
-        error_text.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
+        errors.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
     if not given.integer("Port"):
-        error_text.append("Port must be set for a Connect proxy")
-    if error_text:
-        errors = f"{len(error_text)} error{'s' if len(error_text) > 1 else ''} occurred:"
-        raise HttpError(400, "\n\t* ".join([errors, *error_text]) + "\n\n")
+        errors.append("Port must be set for a Connect proxy")
+    if errors:
+        summary = f"{len(errors)} error{'s' if len(errors) > 1 else ''} occurred:"
+        raise HttpError(400, "\n\t* ".join([summary, *errors]) + "\n\n")
 
 
 def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
@@ -331,7 +331,7 @@ def _run_settings(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
         return {}
     header = given.mapping("Header", list)
     if not all(isinstance(value, str) for values in header.values() for value in values):
-        raise given.mistyped("Header", "map[string][]string")
+        raise given.type_error("Header", "map[string][]string")
     how = {
         "method": given.text("Method"),
         "header": header,

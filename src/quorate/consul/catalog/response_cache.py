@@ -23,14 +23,14 @@ class _Entry(NamedTuple):
 
 
 class EntryCache:
-    """The encoded entries of one endpoint. ``entry`` builds an instance's JSON object, and ``packed`` encodes it."""
+    """The encoded entries of one endpoint. ``entry`` builds an instance's JSON object, and ``encode`` encodes it."""
 
     def __init__(
-        self, catalog: Catalog, entry: Callable[[Instance, Node], JsonObject], packed: Callable[[object], bytes]
+        self, catalog: Catalog, entry: Callable[[Instance, Node], JsonObject], encode: Callable[[object], bytes]
     ) -> None:
         self._catalog = catalog
-        self._shape = entry
-        self._packed = packed
+        self._build_entry = entry
+        self._encode = encode
         self._entries: dict[Key, _Entry] = {}
         catalog.listeners.append(self._changed)
 
@@ -69,7 +69,7 @@ class EntryCache:
         found = self._known(instance)
         if found is None:
             node = self._node(instance)
-            entry = self._shape(instance, node)
-            found = _Entry(instance, node, self._packed(entry), is_passing(entry.get("Checks", ())))
+            entry = self._build_entry(instance, node)
+            found = _Entry(instance, node, self._encode(entry), is_passing(entry.get("Checks", ())))
             self._entries[instance.key] = found
         return found

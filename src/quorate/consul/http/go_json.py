@@ -19,10 +19,10 @@ class Fields:
 
     __slots__ = ("_error_prefix", "_given", "_type_name", "_values")
 
-    def __init__(self, values: dict[str, Any], error_text: str, type_name: str = "") -> None:
+    def __init__(self, values: dict[str, Any], error_prefix: str, type_name: str = "") -> None:
         self._given = values
         self._values = {name.lower(): value for name, value in values.items()}
-        self._error_prefix = error_text
+        self._error_prefix = error_prefix
         self._type_name = type_name
 
     def only(self, names: Collection[str]) -> None:
@@ -45,7 +45,7 @@ class Fields:
         if value is None:
             return default
         if not isinstance(value, str):
-            raise self.mistyped(name, "string")
+            raise self.type_error(name, "string")
         # Go replaces a lone surrogate with U+FFFD.
         return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
@@ -55,7 +55,7 @@ class Fields:
         if value is None:
             return 0
         if type(value) is not int or not 0 <= value < 1 << 64:
-            raise self.mistyped(name, "uint64")
+            raise self.type_error(name, "uint64")
         return value
 
     def integer(self, name: str) -> int:
@@ -64,14 +64,14 @@ class Fields:
         if value is None:
             return 0
         if type(value) is not int or not -(1 << 63) <= value < 1 << 63:
-            raise self.mistyped(name, "int")
+            raise self.type_error(name, "int")
         return value
 
     def flag(self, name: str) -> bool:
         """Return a boolean field, or False."""
         value = self.value(name)
         if value is not None and not isinstance(value, bool):
-            raise self.mistyped(name, "bool")
+            raise self.type_error(name, "bool")
         return bool(value)
 
     def duration(self, name: str) -> int:
@@ -88,7 +88,7 @@ class Fields:
         """Return a list of objects, which is empty if the field is missing."""
         value = self.value(name)
         if value is not None and not isinstance(value, list):
-            raise self.mistyped(name, "[]object")
+            raise self.type_error(name, "[]object")
         return [Fields(of_kind(item, self._error_prefix, dict), self._error_prefix) for item in value or []]
 
     def object(self, name: str) -> "Fields | None":
@@ -102,7 +102,7 @@ class Fields:
         if value is None:
             return {}
         if not isinstance(value, dict):
-            raise self.mistyped(name, "map")
+            raise self.type_error(name, "map")
         return {key: of_kind(item, f"{self._error_prefix}: {name}", kind) for key, item in value.items()}
 
     def texts(self, name: str) -> list[str]:
@@ -111,10 +111,10 @@ class Fields:
         if value is None:
             return []
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-            raise self.mistyped(name, "[]string")
+            raise self.type_error(name, "[]string")
         return value
 
-    def mistyped(self, name: str, wanted: str) -> HttpError:
+    def type_error(self, name: str, wanted: str) -> HttpError:
         """Return Go's error for a field that does not have the Go type ``wanted``."""
         found = self.value(name)
         kind = _KINDS.get(type(found), "value")
@@ -125,20 +125,20 @@ class Fields:
         )
 
 
-def decode(body: bytes, error_text: str, kind: type[Value]) -> Value:
+def decode(body: bytes, error_prefix: str, kind: type[Value]) -> Value:
     """Decode a body of type ``kind``. JSON null gives an empty value. Raises HttpError."""
     if not body.strip():
-        raise HttpError(400, f"{error_text}: EOF")
+        raise HttpError(400, f"{error_prefix}: EOF")
     try:
         value = json_body.loads(body)
     except (ValueError, RecursionError) as error:
-        raise HttpError(400, f"{error_text}: {error}") from None
-    return kind() if value is None else of_kind(value, error_text, kind)
+        raise HttpError(400, f"{error_prefix}: {error}") from None
+    return kind() if value is None else of_kind(value, error_prefix, kind)
 
 
-def of_kind(value: object, error_text: str, kind: type[Value]) -> Value:
+def of_kind(value: object, error_prefix: str, kind: type[Value]) -> Value:
     """Return ``value``, or raise HttpError if it is not of type ``kind``."""
     if not isinstance(value, kind):
         found = _KINDS.get(type(value), "null")
-        raise HttpError(400, f"{error_text}: json: cannot unmarshal {found}, expected {_KINDS[kind]}")
+        raise HttpError(400, f"{error_prefix}: json: cannot unmarshal {found}, expected {_KINDS[kind]}")
     return value

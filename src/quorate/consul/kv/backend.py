@@ -22,7 +22,7 @@ from quorate.net.http.message import Request
 log = logging.getLogger(__name__)
 
 Value = TypeVar("Value")
-_ROUNDS = 50
+_RESTARTS_MAX = 50
 """The maximum number of times that a read restarts because a transaction was decided meanwhile."""
 
 
@@ -223,7 +223,7 @@ class KeyQuery(BlockingQuery):
             elif not finished:
                 # Any decision came after the read, so its result is still correct.
                 self.found(index, response)
-            elif self._rounds < _ROUNDS:
+            elif self._rounds < _RESTARTS_MAX:
                 self._rounds += 1
                 self.refresh()
             else:

@@ -88,9 +88,9 @@ class Forwarder:
         end = self._env.now() + HOLD
 
         @recursive
-        def on_response(itself: ResponseCallback, status: int, body: bytes) -> None:
+        def on_response(resume: ResponseCallback, status: int, body: bytes) -> None:
             if status in retry_on and self._env.now() < end:
-                self._env.call_at(self._env.now() + PAUSE, lambda: attempt(itself))
+                self._env.call_at(self._env.now() + PAUSE, lambda: attempt(resume))
             else:
                 callback(status, body)
 

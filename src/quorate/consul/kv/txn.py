@@ -179,7 +179,7 @@ _MISSING = {
     "check-index": 'failed to check index, key "{key}" doesn\'t exist',
     "check-session": 'failed to check session, key "{key}" doesn\'t exist',
 }
-_WHAT = {
+_CONFLICT_TEXTS = {
     "cas": 'failed to set key "{key}", index is stale',
     "delete-cas": 'failed to delete key "{key}", index is stale',
     "lock": 'failed to lock key "{key}", lock is already held',
@@ -220,7 +220,7 @@ def _error_text(operation: _Operation, found: KeyConflict, machine: KvStateMachi
     if verb == "lock" and lease_of(session) not in machine.leases:
         return f'invalid session "{session}"' if len(session) == ID_SIZE else NO_ID
     lease = machine.leases.get(found.holder)
-    return _WHAT[verb].format(
+    return _CONFLICT_TEXTS[verb].format(
         key=key,
         modified=found.modified,
         index=operation.modified,

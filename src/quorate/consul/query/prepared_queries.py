@@ -108,7 +108,7 @@ class QueryEndpoints:
     ) -> Pending:
         """Store ``query``, or delete it if None. With ``changed``, the query must already exist."""
 
-        def edit(error_text: str, before: Node | None) -> Node:
+        def edit(session_error: str, before: Node | None) -> Node:
             """Apply the change. ``session_error`` is the result of the session lookup."""
             place = before or Node(QUERIES)
             if changed and id_ not in _queries_in(place):
@@ -118,8 +118,8 @@ class QueryEndpoints:
                 return place._replace(extra={"queries": others})
             if query["Name"] and any(found["Name"] == query["Name"] for found in others.values()):
                 raise EditRejectedError(f"name '{query['Name']}' aliases an existing query name")
-            if error_text:
-                raise EditRejectedError(error_text)
+            if session_error:
+                raise EditRejectedError(session_error)
             index = max((found["ModifyIndex"] for found in others.values()), default=place.modified) + 1
             old = _queries_in(place).get(id_, {"CreateIndex": index, "ModifyIndex": index})
             same = {**query, "ID": id_, "CreateIndex": old["CreateIndex"], "ModifyIndex": old["ModifyIndex"]}
@@ -137,8 +137,8 @@ class QueryEndpoints:
             return place._replace(extra={"queries": queries})
 
         def start(done: Done) -> None:
-            def change(error_text: str) -> None:
-                self._backend.registry.change_node(QUERIES, partial(edit, error_text), done)
+            def change(session_error: str) -> None:
+                self._backend.registry.change_node(QUERIES, partial(edit, session_error), done)
 
             session = "" if query is None else query["Session"]
             if session:
@@ -335,21 +335,21 @@ def _texts(given: Fields, name: str) -> list[str] | None:
 
 def _check(query: JsonObject) -> None:
     """Validate a query definition. Raises HttpError."""
-    error_text = "Invalid prepared query: "
+    error_prefix = "Invalid prepared query: "
     if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
-        raise HttpError(500, f"{error_text}Must be bound to a session")
+        raise HttpError(500, f"{error_prefix}Must be bound to a session")
     if not query["Service"]["Service"]:
-        raise HttpError(500, f"{error_text}Must provide a Service name to query")
+        raise HttpError(500, f"{error_prefix}Must provide a Service name to query")
     nearest = query["Service"]["Failover"]["NearestN"]
     if nearest < 0:
-        raise HttpError(500, f"{error_text}Bad NearestN '{nearest}', must be >= 0")
+        raise HttpError(500, f"{error_prefix}Bad NearestN '{nearest}', must be >= 0")
     ttl = query["DNS"]["TTL"]
     try:
         time = parse_duration(ttl) if ttl else 0
     except ValueError as error:
-        raise HttpError(500, f"{error_text}Bad DNS TTL '{ttl}': {error}") from None
+        raise HttpError(500, f"{error_prefix}Bad DNS TTL '{ttl}': {error}") from None
     if time < 0:
-        raise HttpError(500, f"{error_text}DNS TTL '{time}', must be >=0")
+        raise HttpError(500, f"{error_prefix}DNS TTL '{time}', must be >=0")
     kind = query["Template"]["Type"]
     if kind not in ("", KIND):
         raise HttpError(500, f"failed compiling template: Bad Template.Type '{kind}'")

@@ -107,7 +107,7 @@ class SessionEndpoints:
     def destroy(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/destroy/<id>``."""
         lease = known_lease_of(_require_id(rest))
-        self._need_to_write(request.authorizer, lease)
+        self._require_write(request.authorizer, lease)
         body = commands.numbers_body([lease])
         return respond_later(
             partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
@@ -116,17 +116,17 @@ class SessionEndpoints:
     def renew(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/renew/<id>``."""
         lease = known_lease_of(_require_id(rest))
-        self._need_to_write(request.authorizer, lease)
+        self._require_write(request.authorizer, lease)
 
-        def respond(there: bool) -> Response:
+        def respond(exists: bool) -> Response:
             found = self._backend.front.shards.services[0].machine.leases.get(lease)
-            if not there or found is None or session_meta(found) is None:
+            if not exists or found is None or session_meta(found) is None:
                 raise HttpError(404, f"Session id '{rest}' not found")
             return json_response([session_json(found)])
 
         return respond_later(partial(self._backend.keep_alive, lease), respond)
 
-    def _need_to_write(self, authorizer: Authorizer, number: int) -> None:
+    def _require_write(self, authorizer: Authorizer, number: int) -> None:
         """Raise HttpError unless the client may write the session.
 
         A session that this member does not know has no node for a rule to match, so it requires access to all sessions.
@@ -203,7 +203,7 @@ def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object
         node = [NODE_CHECK]
     service = wanted.value("ServiceChecks")
     if service is not None and not (isinstance(service, list) and all(isinstance(item, dict) for item in service)):
-        raise wanted.mistyped("ServiceChecks", "[]structs.ServiceCheck")
+        raise wanted.type_error("ServiceChecks", "[]structs.ServiceCheck")
     found: dict[str, object] = {"NodeChecks": node, "ServiceChecks": service}
     for check in checks_of(found):
         status = status_of(check)
@@ -233,5 +233,5 @@ def _lock_delay(wanted: Fields) -> int:
     elif type(given) in (int, float) and abs(given) < 1 << 63:
         delay = int(given)
     else:
-        raise wanted.mistyped("LockDelay", "time.Duration")
+        raise wanted.type_error("LockDelay", "time.Duration")
     return max(delay * 10**9 if delay < 1000 else delay, 0)

@@ -143,12 +143,12 @@ class _Change(Generic[Record]):
         try:
             after = self._edit(before)
         except EditRejectedError as error:
-            self._unless_old(str(error))
+            self._end_if_synced(str(error))
             return
         data = b"" if after is None else pack(after)
         size = len(self._path) + len(data)
         if after is before or (after is not None and before is not None and data == pack(before)):
-            self._unless_old("")
+            self._end_if_synced("")
         elif size > RECORD_MAX:
             # The server would close the connection, which would fail all other changes on it.
             self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
@@ -163,7 +163,7 @@ class _Change(Generic[Record]):
         else:
             self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
 
-    def _unless_old(self, error: str) -> None:
+    def _end_if_synced(self, error: str) -> None:
         """Finish without a write if the catalog was synced; otherwise sync and try again."""
         if self._fresh:
             self._end(error)
@@ -199,7 +199,7 @@ class _Change(Generic[Record]):
         elif reply.unknown:
             self._hold()
         elif reply.code == Code.NO_NODE and self._read() is None:
-            self._make_parents(self._path.rpartition("/")[0])
+            self._create_parents(self._path.rpartition("/")[0])
         elif reply.code in (Code.BAD_VERSION, Code.NO_NODE, Code.NODE_EXISTS):
             self._writer.ensemble.after(lambda _: self.attempt())
         else:
@@ -211,14 +211,14 @@ class _Change(Generic[Record]):
         else:
             self._hold()
 
-    def _make_parents(self, path: str) -> None:
+    def _create_parents(self, path: str) -> None:
         """Create the parents as container znodes, which the ensemble deletes when they are empty."""
 
         def made(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
                 self.attempt()
             elif reply.code == Code.NO_NODE:
-                self._make_parents(path.rpartition("/")[0])
+                self._create_parents(path.rpartition("/")[0])
             else:
                 self._on_reply(reply)
 

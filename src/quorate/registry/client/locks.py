@@ -123,7 +123,7 @@ class Lock:
         if response.missing:
             raise RequestRejectedError(
                 response.status,
-                "the members have no key-value store, which locks need: expected a [kv] table in their files",
+                "the members have no key-value store, which locks need: their files lack a table [kv]",
             )
         self._session = response.json()["ID"]
         self._tasks = [asyncio.create_task(self._renew(sent + _SAFE_FRACTION * self._ttl))]
