@@ -50,7 +50,12 @@ class Regex:
         if max_groups:
             _check_limit(self._compiled.groups, max_groups, "groups")
         if max_instructions:
-            _check_limit(self._compiled.programsize, max_instructions, "instructions when compiled")
+            _check_limit(self.instructions, max_instructions, "instructions when compiled")
+
+    @property
+    def instructions(self) -> int:
+        """The size of the compiled program."""
+        return int(self._compiled.programsize)
 
     def search(self, text: str) -> bool:
         """Return whether any part of ``text`` matches."""

@@ -123,3 +123,9 @@ def test_matches_selects_the_same_entries_as_consul(pattern: str, expected: list
 def test_matches_accepts_a_missing_value_and_a_lone_surrogate() -> None:
     assert compile_filter("Service.Address matches `^$`", INSTANCE)(WEB)
     assert compile_filter("Service.ID matches `^a.b$`", INSTANCE)({"Service": {"ID": "a\ud800b"}})
+
+
+def test_the_patterns_of_one_filter_share_a_size_limit() -> None:
+    assert compile_filter(" or ".join(f"Service.ID matches `^w{n}$`" for n in range(200)), INSTANCE)(WEB)
+    with pytest.raises(HttpError, match="the regular expressions are too large"):
+        compile_filter(" or ".join(rf"Service.ID matches `\pL{{9}}{n}`" for n in range(200)), INSTANCE)

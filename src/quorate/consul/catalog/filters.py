@@ -37,6 +37,8 @@ Predicate = Callable[[Any], bool]
 DEPTH_MAX = 50
 """The maximum nesting depth of an expression."""
 LENGTH_MAX = 8 << 10
+INSTRUCTIONS_MAX = 100_000
+"""The total size of an expression's compiled patterns. It bounds the time that compiling them takes."""
 _ERROR_PREFIX = "Failed to create boolean expression evaluator"
 _NAMES = {
     "==": "Equal",
@@ -78,6 +80,7 @@ class _Parser:
         self._text = text
         self._kind = kind
         self._at = 0
+        self._instructions = 0
 
     def whole(self) -> Predicate:
         """Parse the whole expression."""
@@ -181,6 +184,18 @@ class _Parser:
             raise self._expected("a space or the end")
         return found[0] if found.re is _SELECTOR else found["quoted"] or found["raw"] or found["number"] or ""
 
+    def _compile_regex(self, pattern: str) -> Regex:
+        try:
+            regex = Regex(pattern, max_length=LENGTH_MAX)
+        except RegexError as error:
+            raise _filter_error(f'Failed to compile regular expression "{pattern}": {error}') from None
+        self._instructions += regex.instructions
+        if self._instructions > INSTRUCTIONS_MAX:
+            raise _filter_error(
+                f"the regular expressions are too large, expected at most {INSTRUCTIONS_MAX} instructions"
+            )
+        return regex
+
     def _test(self, selector: list[str], operator: str, value: str) -> Predicate:
         name = ".".join(selector)
         kind = self._kind
@@ -197,7 +212,9 @@ class _Parser:
                 shown = ".".join(selector[: len(steps) + 1])
                 raise _filter_error(f'Selector "{shown}" is not valid')
         return _along(
-            steps, _comparison(kind, name, operator, value), operator in ("!=", "not in", "matches", "not matches")
+            steps,
+            _comparison(kind, name, operator, value, self._compile_regex),
+            operator in ("!=", "not in", "matches", "not matches"),
         )
 
 
@@ -220,15 +237,17 @@ def _step(part: str, holder: Kind, predicate: Predicate, missing: bool) -> Predi
     return lambda found: predicate((found or {}).get(part))
 
 
-def _comparison(kind: Kind, name: str, operator: str, value: str) -> Predicate:
+def _comparison(kind: Kind, name: str, operator: str, value: str, compile_regex: Callable[[str], Regex]) -> Predicate:
     """Return the predicate for one comparison. An absent value counts as the zero value of its type."""
-    predicate = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value)
+    predicate = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value, compile_regex)
     if predicate is None:
         raise _filter_error(f'Invalid match operator "{_NAMES[operator]}" for selector "{name}"')
     return (lambda found: not predicate(found)) if operator.startswith(("not ", "!=")) else predicate
 
 
-def _positive(kind: Kind, name: str, operator: str, value: str) -> Predicate | None:
+def _positive(
+    kind: Kind, name: str, operator: str, value: str, compile_regex: Callable[[str], Regex]
+) -> Predicate | None:
     """Return the predicate for an operator without negation, or None if the type does not support it."""
     if operator == "empty":
         return (lambda found: not found) if isinstance(kind, (ListOf, MapOf)) else None
@@ -239,10 +258,7 @@ def _positive(kind: Kind, name: str, operator: str, value: str) -> Predicate | N
             return lambda found: (found or "") == value
         if operator == "in":
             return lambda found: value in (found or "")
-        try:
-            regex = Regex(value, max_length=LENGTH_MAX)
-        except RegexError as error:
-            raise _filter_error(f'Failed to compile regular expression "{value}": {error}') from None
+        regex = compile_regex(value)
         return lambda found: regex.search(found or "")
     if operator != "==" or not isinstance(kind, str):
         return None
