@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 import psutil
 from tests.support.consul import Consul
 from tests.support.eureka import Eureka
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 OURS: Final = "quorate"
 CONSUL: Final = "consul"

@@ -14,7 +14,7 @@ import pytest
 from tests.support import consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
-from tests.support.registrynodes import RegistryNodes, node_with_store
+from tests.support.registry_nodes import RegistryNodes, node_with_store
 
 PATIENCE = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"

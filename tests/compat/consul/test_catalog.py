@@ -14,7 +14,7 @@ from urllib.parse import quote
 import pytest
 from tests.support.consul import Consul, why_no_consul
 from tests.support.ensembles import THEIRS_IN_SOAK
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 Request = tuple[str, str, str]
 """(method, path below /v1/, body); ``{node}`` stands for the name of the agent's node."""

@@ -15,7 +15,7 @@ import pytest
 from tests.support.consul import Consul, why_no_consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import free_ports
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 TTL = {"TTL": "900s"}
 SERVICES = [

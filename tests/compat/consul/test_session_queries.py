@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.support.consul import Consul, why_no_consul
 from tests.support.processes import wait_until
-from tests.support.registrynodes import node_with_store
+from tests.support.registry_nodes import node_with_store
 
 NOBODY = "11111111-1111-1111-1111-111111111111"
 WEB = {"Service": {"Service": "web"}}

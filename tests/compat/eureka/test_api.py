@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.eureka import Eureka, why_no_eureka
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.eureka.xml_codec import parse
 

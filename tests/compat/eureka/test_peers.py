@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from tests.support.eureka import Eureka, why_no_eureka
 from tests.support.processes import free_ports, wait_until
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 SECONDS = 60
 CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}

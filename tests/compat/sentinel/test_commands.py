@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from tests.faults.fuzz.sentinelrequests import request
+from tests.faults.fuzz.sentinel_requests import request
 from tests.support import soaking
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 

@@ -11,7 +11,7 @@ from tests.support.dns import name_server
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, DataServer, SentinelNode
-from tests.support.registrynodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode
 
 PATIENCE = 25
 """Seconds; less than the resolver's timeout, so nothing succeeds because a look-up has ended."""

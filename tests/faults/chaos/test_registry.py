@@ -11,7 +11,7 @@ from types import TracebackType
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registrynodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode
 
 INSTANCES = 12
 TTL = 3

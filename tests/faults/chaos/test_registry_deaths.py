@@ -16,7 +16,7 @@ from tests.faults.chaos.test_registry import TTL, passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
-from tests.support.registrynodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode
 
 pytestmark = pytest.mark.soak
 

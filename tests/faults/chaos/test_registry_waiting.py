@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import ServerProcess
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 CLIENTS = 10_000
 AT_ONCE = 200

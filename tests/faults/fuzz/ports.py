@@ -13,7 +13,7 @@ from random import Random
 from tests.faults.fuzz.annex import SECRET
 from tests.faults.fuzz.commands import IDS, command
 from tests.faults.fuzz.frames import mutated
-from tests.faults.fuzz.sentinelrequests import request as sentinel_request
+from tests.faults.fuzz.sentinel_requests import request as sentinel_request
 from tests.faults.fuzz.test_consul_services import BODIES, READS
 from tests.faults.fuzz.test_consul_services import spoilt as spoilt_json
 from tests.faults.fuzz.test_eureka import INSTANCE

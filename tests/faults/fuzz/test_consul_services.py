@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote
 import dns.message
 import pytest
 from tests.support import soaking
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.consul.dns.names import question
 from quorate.consul.dns.server import DnsServer

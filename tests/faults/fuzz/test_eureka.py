@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 from tests.faults.fuzz.test_consul_services import spoilt
 from tests.support import soaking
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 CENTER = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon", "metadata": {"instance-id": "i"}}

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from tests.faults.fuzz.sentinelrequests import request
+from tests.faults.fuzz.sentinel_requests import request
 from tests.unit.sentinel.client_bench import Bench, FakeConnection
 
 from quorate.sentinel.protocol.resp import Value, command

@@ -15,7 +15,7 @@ import pytest
 from tests.integration.consul.test_kv import CONSUL_TEMPLATE, built
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import ROOT, wait_until
-from tests.support.registrynodes import RegistryNodes, node_with_store
+from tests.support.registry_nodes import RegistryNodes, node_with_store
 
 PYTHON_CONSUL = ROOT / ".deps" / "python-consul"
 

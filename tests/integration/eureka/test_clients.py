@@ -14,7 +14,7 @@ import pytest
 from tests.support.ensembles import THEIRS, THEIRS_IN_SOAK
 from tests.support.eureka import FOLDER, why_no_eureka
 from tests.support.processes import QUICK_JAVA, wait_until
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 PATIENCE = 60
 WORKER = Path(__file__).with_name("python_client.py")

@@ -252,7 +252,9 @@ def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_
     steps = Steps(kv, timeout=0.001, decided_here=False)
     steps.prepare("n")
     assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # it is there
-    with pytest.raises(LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"):
+    with pytest.raises(
+        LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"
+    ):
         kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
     (held,) = kv.held(kv.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)

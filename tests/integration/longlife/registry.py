@@ -12,7 +12,7 @@ from py_eureka_client import eureka_basic as eureka
 from tests.integration.longlife import zookeeper
 from tests.integration.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registrynodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode
 
 _TTL_SECONDS = 2
 _STEADY_SECONDS = 120

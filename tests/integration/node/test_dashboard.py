@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.integration.cli.test_up import Up
 from tests.support.browser import CHROMIUM, Page
-from tests.support.registrynodes import RegistryNode, RegistryNodes
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 

@@ -14,7 +14,7 @@ from types import FunctionType
 from tests.integration.consul.test_hosts import WEB, Member
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
-from tests.support.virtualconsul import MEMBERS, VirtualConsul
+from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
 from quorate.net.backlog import Backlog
 from quorate.registry.registry import Registry

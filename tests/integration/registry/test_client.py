@@ -14,7 +14,7 @@ import pytest
 from tests.support.consul import Consul, why_no_consul
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import in_a_child, wait_until
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 from tests.support.snippets import DOCS, snippet
 
 from quorate.cli.main import main

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import QUICK_JAVA, ROOT, wait_until
-from tests.support.registrynodes import RegistryNode, RegistryNodes
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 LIBRARY = ROOT / ".deps" / "curator"
 PROGRAM = Path(__file__).parent / "curator" / "Discovery.java"

@@ -15,7 +15,7 @@ import pytest
 import trustme
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from tests.support.processes import free_ports, wait_until
-from tests.support.registrynodes import RegistryNode, RegistryNodes
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 SKIP = {"TLSSkipVerify": True}
 NAME = {"TLSServerName": "web.example"}

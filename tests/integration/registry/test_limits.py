@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.integration.registry.test_tokens import ACL, ask
-from tests.support.registrynodes import RegistryNodes
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 

@@ -13,7 +13,7 @@ import trustme
 from tests.support.authority import issue
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registrynodes import RegistryNode, refusals
+from tests.support.registry_nodes import RegistryNode, refusals
 
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client

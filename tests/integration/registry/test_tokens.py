@@ -15,7 +15,7 @@ import pytest
 from tests.integration.consul.test_kv import built
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
-from tests.support.registrynodes import RegistryNodes, refusals
+from tests.support.registry_nodes import RegistryNodes, refusals
 
 from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.sync import Client

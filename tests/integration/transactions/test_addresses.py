@@ -140,7 +140,9 @@ def test_which_of_several_it_is_has_to_be_said_if_the_servers_leave_it_open(
         with coordinator.transaction() as tx:
             tx.enlist(connection, "again")
     with bank.pg() as connection, Coordinator(decisions, [other()[0], gone, stock], sweep_every=None) as coordinator:
-        with pytest.raises(UsageError, match=r"none of the .* is the PostgreSQL .*; gone cannot be queried \(.*refused"):
+        with pytest.raises(
+            UsageError, match=r"none of the .* is the PostgreSQL .*; gone cannot be queried \(.*refused"
+        ):
             coordinator.transaction().enlist(connection)
         connection.execute("begin")
         with pytest.raises(UsageError, match="in a transaction already"):

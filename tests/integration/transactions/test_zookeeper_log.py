@@ -257,7 +257,9 @@ def test_an_ensemble_that_is_not_there() -> None:
 )
 @pytest.mark.parametrize("kind", [Coordinator, BlockingCoordinator])
 def test_no_address(address: str, kind: Any) -> None:
-    with pytest.raises(UsageError, match=r"is not a valid address \(.*\), expected zookeeper://host:port,host:port/chroot"):
+    with pytest.raises(
+        UsageError, match=r"is not a valid address \(.*\), expected zookeeper://host:port,host:port/chroot"
+    ):
         kind(address)
 
 

@@ -7,7 +7,7 @@ clients. Go's lock renews every half TTL and gives up after one; Patroni asks fo
 from collections.abc import Iterator
 
 import pytest
-from tests.support.virtualconsul import MEMBERS, VirtualConsul
+from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
 from quorate.simulation.engine.scheduler import SECOND
 

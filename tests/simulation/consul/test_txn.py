@@ -2,7 +2,7 @@
 
 from base64 import b64decode
 
-from tests.support.virtualconsul import MEMBERS, VirtualConsul
+from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
 GET = [{"KV": {"Verb": "get", "Key": "a"}}]
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.support.virtualconsul import Asked, VirtualConsul
+from tests.support.virtual_consul import Asked, VirtualConsul
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError

@@ -374,7 +374,10 @@ def test_the_limits_of_a_command() -> None:
         (commit([], [Write(DELETE_RANGE, b"a", b"m"), Write(DELETE_RANGE, b"l", b"")]), "which overlap"),
         (commit([], [])[:-1], "that says it has"),
         (pack_command(99, b""), "unknown kind 99"),
-        (pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)), "session id of 7, expected at least"),
+        (
+            pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)),
+            "session id of 7, expected at least",
+        ),
     ):
         with pytest.raises(RemoteProtocolError, match=message):
             validation.check(command)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.support.virtualconsul import VirtualConsul
+from tests.support.virtual_consul import VirtualConsul
 from tests.unit.kv.test_machine import commit
 
 from quorate.kv.protocol import commands
