@@ -25,7 +25,7 @@ import trustme
 from kafka import KafkaProducer
 from kafka.admin import KafkaAdminClient, NewTopic
 from tests.support.processes import ServerProcess, free_ports, wait_until
-from tests.support.raw import create_body, path_watch_body, set_body
+from tests.support.zookeeper_wire import create_body, path_watch_body, set_body
 
 from benchmarks import report
 from quorate.common.jute import pack_buffer

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body, path_watch_body, set_body
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
 
 from benchmarks.zookeeper.generator import ROOT, Generator, LoadError, Numbers
 from quorate.zookeeper.protocol.constants import Op
@@ -98,9 +98,9 @@ def wait_first_response(member: Member) -> None:
 
     def responds() -> bool:
         try:
-            with RawClient(member.host, member.client_port, patience=2.0) as client:
+            with RawClient(member.host, member.client_port, timeout=2.0) as client:
                 return client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
-        except (OSError, Closed):
+        except (OSError, ServerClosedError):
             return False
 
     wait_until(responds, 600, f"the first response of member {member.sid} ({member.kind})")
@@ -259,10 +259,10 @@ def recovery(arguments: argparse.Namespace) -> Iterator[Sample]:
 def _try_write(members: list[Member]) -> bool:
     for member in members:
         try:
-            with RawClient(member.host, member.client_port, patience=5.0) as client:
+            with RawClient(member.host, member.client_port, timeout=5.0) as client:
                 if client.call(Op.SET_DATA, set_body("/recovery", b"x"))[-1].err == 0:
                     return True
-        except (OSError, Closed):
+        except (OSError, ServerClosedError):
             continue
     return False
 

@@ -1,9 +1,9 @@
-"""Ensembles for tests: members of ours, of Apache's, or both, on free ports.
+"""ZooKeeper ensembles for tests, with Quorate members, Apache members or both, on free ports.
 
     with Ensemble(["quorate"] * 3, tmp_path) as ensemble:
         client = KazooClient(ensemble.addresses)
 
-A kind is "quorate" or "apache"; one member makes a standalone server.
+A member's kind is "quorate" or "apache". An ensemble of one member is a standalone server.
 """
 
 import os
@@ -24,12 +24,12 @@ from tests.support.processes import (
     wait_until,
     why_no_apache,
 )
-from tests.support.raw import OF_APACHES
+from tests.support.zookeeper_wire import APACHE_PORTS
 
 OURS = "quorate"
 THEIRS = "apache"
 THEIRS_IN_SOAK = [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)]
-"""Parameters of a fixture whose tests are too slow to run twice in `make test`."""
+"""Parameters for a fixture whose tests are too slow to run twice in `make test`."""
 
 START_SECONDS = 60.0
 
@@ -37,7 +37,7 @@ SETTINGS = {"tickTime": "2000", "initLimit": "10", "syncLimit": "5", "4lw.comman
 
 
 class Member:
-    """One member: its process, folder and ports."""
+    """One member of an ensemble, with its process, data directory and ports."""
 
     def __init__(self, ensemble: "Ensemble", sid: int, kind: str, host: str, prefix: list[str] | None) -> None:
         self.sid = sid
@@ -59,7 +59,7 @@ class Member:
         (self.folder / "myid").write_text(f"{self.sid}\n")
 
     def start(self) -> None:
-        (OF_APACHES.add if self.kind == THEIRS else OF_APACHES.discard)(self.client_port)
+        (APACHE_PORTS.add if self.kind == THEIRS else APACHE_PORTS.discard)(self.client_port)
         self.process.start()
 
     def kill(self) -> None:
@@ -75,18 +75,21 @@ class Member:
         self.process.signal(signal.SIGCONT)
 
     def wipe(self) -> None:
-        """Empty the data folder of a member that does not run, but for myid."""
+        """Empty the data directory of a stopped member, except for myid."""
         assert not self.process.alive
         shutil.rmtree(self.folder / "version-2", ignore_errors=True)
 
     def srvr(self) -> dict[str, str]:
-        """The fields of the srvr command; empty while it does not serve. The timeout is short, as it may be paused."""
+        """Return the fields of the srvr command, or no fields while the member is not serving.
+
+        The timeout is short because the member may be paused.
+        """
         lines = four_letter_word(self.host, self.client_port, "srvr", timeout=2.0).splitlines()
         return dict(line.split(": ", 1) for line in lines if ": " in line)
 
     @property
     def mode(self) -> str:
-        """leader, follower, observer, standalone; empty while it does not serve."""
+        """One of "leader", "follower", "observer" and "standalone", or empty while the member is not serving."""
         return self.srvr().get("Mode", "")
 
     @property
@@ -94,21 +97,30 @@ class Member:
         return int(self.srvr().get("Zxid", "0x0"), 16)
 
     def wait_serving(self) -> None:
-        """Raises AssertionError if the process ends (with the end of its log) or does not serve in time."""
+        """Wait until the member serves clients.
 
-        def look() -> bool:
+        Raises:
+            AssertionError: the process exited (the message has the end of its log), or did not serve in time.
+        """
+
+        def poll() -> bool:
             if not self.process.alive:
-                raise AssertionError(f"member {self.sid} ({self.kind}) ended:\n{self.process.output()[-2000:]}")
+                raise AssertionError(f"member {self.sid} ({self.kind}) exited:\n{self.process.output()[-2000:]}")
             return bool(self.mode)
 
-        wait_until(look, START_SECONDS, f"member {self.sid} ({self.kind}) serves")
+        wait_until(poll, START_SECONDS, f"member {self.sid} ({self.kind}) serves")
 
 
 class Ensemble:
-    """Members 1 to n, or ``sids``. ``settings`` are further lines of every zoo.cfg; ``observers`` the sids that do not vote.
+    """An ensemble of server processes.
 
-    ``properties`` are Java properties of Apache's members. ``hosts`` and ``prefixes``, one per member, put members into
-    network namespaces.
+    Args:
+        settings: additional lines for every zoo.cfg.
+        observers: the ids of the members that do not vote.
+        properties: Java system properties for the Apache members.
+        hosts: the address of each member, for use with network namespaces.
+        prefixes: the command prefix that puts each member into its network namespace.
+        sids: the member ids. The default is 1 to n.
     """
 
     def __init__(
@@ -154,7 +166,7 @@ class Ensemble:
         return quorate_command(config) if kind == OURS else apache_command(config, self.properties, self.java_options)
 
     def replace(self, member: Member, kind: str) -> None:
-        """Let a server of another kind take a stopped member's place: same configuration file, same data folder."""
+        """Replace a stopped member with a server of another kind that uses the same configuration and data."""
         assert not member.process.alive
         member.kind = kind
         member.process = ServerProcess(self.command(kind, member.config), member.process.log)
@@ -169,7 +181,7 @@ class Ensemble:
         self.close()
 
     def start(self) -> None:
-        """Start every member that does not run and wait until all serve."""
+        """Start every stopped member and wait until all members serve."""
         try:
             for member in self.members:
                 if not member.process.alive:
@@ -192,18 +204,18 @@ class Ensemble:
 
     @property
     def addresses(self) -> str:
-        """All client addresses, as clients take them."""
+        """The connect string with the client addresses of all members."""
         return ",".join(member.address for member in self.members)
 
     def leader(self) -> Member:
-        """The member that leads; waits for one."""
+        """Wait for a leader and return it."""
         found: list[Member] = []
 
-        def look() -> bool:
+        def poll() -> bool:
             found[:] = [member for member in self.members if member.process.alive and member.mode == "leader"]
             return bool(found)
 
-        wait_until(look, 60, "a leader")
+        wait_until(poll, 60, "a leader")
         return found[0]
 
     def wait_converged(self, seconds: float = 60) -> None:

@@ -1,4 +1,4 @@
-"""The fields of classes that name them in ``__slots__``, also where the class is compiled."""
+"""Lists the fields of a class with ``__slots__``, even if mypyc compiled the class."""
 
 
 def fields_of(kind: type) -> tuple[str, ...]:

@@ -9,7 +9,8 @@ from base64 import b64encode
 from hashlib import sha1
 from typing import Any
 
-from tests.support.raw import (
+from tests.compat.zookeeper.script_runner import Script, Step
+from tests.support.zookeeper_wire import (
     OPEN,
     create_body,
     multi_body,
@@ -19,7 +20,6 @@ from tests.support.raw import (
     set_body,
     strings_body,
 )
-from tests.support.scripts import Script, Step
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.protocol.constants import AUTH_XID, SET_WATCHES_XID, Op

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from tests.compat.zookeeper.differential_scripts import HANDSHAKES, SCRIPTS
+from tests.compat.zookeeper.script_runner import Run, handshake
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.raw import RawClient
-from tests.support.scripts import Run, handshake
+from tests.support.zookeeper_wire import RawClient
 
 from quorate.zookeeper.protocol.constants import Op
 

@@ -13,9 +13,9 @@ from random import Random
 
 import pytest
 from tests.compat.zookeeper import differential_scripts as d
+from tests.compat.zookeeper.script_runner import Run, Script, Step
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.raw import OPEN, RawClient, create_body
-from tests.support.scripts import Run, Script, Step
+from tests.support.zookeeper_wire import OPEN, RawClient, create_body
 
 from quorate.common.jute import pack_string
 from quorate.zookeeper.protocol.constants import Op

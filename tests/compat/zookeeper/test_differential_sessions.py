@@ -10,7 +10,14 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body, path_watch_body, set_body, strings_body
+from tests.support.zookeeper_wire import (
+    RawClient,
+    ServerClosedError,
+    create_body,
+    path_watch_body,
+    set_body,
+    strings_body,
+)
 
 from quorate.common.jute import pack_string
 from quorate.zookeeper.protocol.constants import Code, Op
@@ -51,7 +58,7 @@ def fresh(member: Member, timeout_ms: int = 8000) -> RawClient:
 def error_of(client: RawClient, op: int, body: bytes = b"") -> str:
     try:
         return str(client.call(op, body)[-1].err)
-    except Closed:
+    except ServerClosedError:
         return "closed"
 
 
@@ -59,7 +66,7 @@ def hung_up(client: RawClient) -> str:
     """Whether the server ends the connection, without being asked anything."""
     try:
         return f"frame {client.read().xid}"
-    except Closed:
+    except ServerClosedError:
         return "closed"
 
 
@@ -96,7 +103,7 @@ def wrong_password(pair: Pair) -> Told:
                 told.append(f"{thief.handshake.session} {thief.handshake.timeout} {thief.handshake.password.hex()}")
                 told.append(hung_up(thief))
                 thief.close()
-            except Closed:
+            except ServerClosedError:
                 told.append("closed at once")
     again = attach(pair.home, client)
     told.append(f"same {again.handshake.session == client.handshake.session}")
@@ -121,7 +128,7 @@ def expired(pair: Pair) -> Told:
     try:
         again = attach(pair.home, client)
         told.append(f"{again.handshake.session} {again.handshake.timeout} {hung_up(again)}")
-    except Closed:
+    except ServerClosedError:
         told.append("closed at once")
     told.append(error_of(watcher, Op.CLOSE_SESSION))
     return told
@@ -136,7 +143,7 @@ def future(pair: Pair) -> Told:
             ahead = attach(pair.home, client, last_zxid=zxid)
             told.append(f"taken {ahead.handshake.session == client.handshake.session}")
             ahead.close()
-        except Closed:
+        except ServerClosedError:
             told.append("closed")
     told.append(error_of(client, Op.EXISTS, path_watch_body("/")))
     told.append(error_of(client, Op.CLOSE_SESSION))
@@ -190,7 +197,7 @@ def closed_in_a_pipeline(pair: Pair) -> Told:
         while True:
             frame = client.read()
             told.append(f"{frame.xid in xids} {frame.err}")
-    except Closed:
+    except ServerClosedError:
         told.append("closed")
     with fresh(pair.other) as other:
         told.append(exists(other, "/cp"))

@@ -20,7 +20,7 @@ from kazoo.exceptions import BadVersionError, NoAuthError, NodeExistsError, NoNo
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.fields import fields_of
 from tests.support.processes import QUICK_JAVA
-from tests.support.trees import STAT
+from tests.support.zookeeper_trees import STAT
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.zookeeper.persistence.snapshot import load_snapshot_file, snapshot_file

@@ -9,7 +9,7 @@ from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import four_letter_word
-from tests.support.raw import RawClient, create_body, multi_body, path_version_body
+from tests.support.zookeeper_wire import RawClient, create_body, multi_body, path_version_body
 
 from quorate.common.jute import Reader
 from quorate.zookeeper.protocol.constants import Op

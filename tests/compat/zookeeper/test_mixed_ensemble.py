@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.compat.zookeeper.uncommitted_txn import append_uncommitted_create
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, path_version_body, path_watch_body, set_body
-from tests.support.tails import append_uncommitted_create
-from tests.support.trees import assert_equal_trees, metrics
+from tests.support.zookeeper_trees import assert_equal_trees, metrics
+from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body, set_body
 
 from quorate.zookeeper.protocol.constants import Code, Op
 

@@ -13,8 +13,8 @@ from kazoo.client import KazooClient
 from tests.compat.zookeeper.test_mixed_ensemble import TRUNC, call, exists, mixed, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import four_letter_word, wait_until
-from tests.support.raw import RawClient, create_body
-from tests.support.trees import assert_equal_trees
+from tests.support.zookeeper_trees import assert_equal_trees
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 

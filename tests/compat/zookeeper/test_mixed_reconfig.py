@@ -9,7 +9,7 @@ import pytest
 from tests.compat.zookeeper.test_mixed_ensemble import SETTINGS, exists, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import free_ports, wait_until
-from tests.support.raw import RawClient, path_watch_body
+from tests.support.zookeeper_wire import RawClient, path_watch_body
 
 from quorate.common.jute import LONG, Reader, pack_buffer
 from quorate.zookeeper.persistence.txn_log import FOLDER

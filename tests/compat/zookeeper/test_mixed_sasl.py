@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body
-from tests.support.trees import assert_equal_trees
+from tests.support.zookeeper_trees import assert_equal_trees
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 
@@ -37,7 +37,7 @@ def switch(member: Member, *switches: str) -> None:
 
 
 def create(member: Member, path: str) -> None:
-    with RawClient(member.host, member.client_port, patience=PATIENCE) as client:
+    with RawClient(member.host, member.client_port, timeout=PATIENCE) as client:
         assert client.call(Op.CREATE, create_body(path, b"x"))[-1].err == 0
 
 

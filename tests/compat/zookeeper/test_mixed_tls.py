@@ -7,9 +7,9 @@ import pytest
 import trustme
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body
 from tests.support.stores import PASSWORD, Holder, trust_store
-from tests.support.trees import assert_equal_trees
+from tests.support.zookeeper_trees import assert_equal_trees
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 

@@ -7,7 +7,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.compat.zookeeper.make_old_folders import TESTDATA
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.trees import Tree, assert_equal_trees
+from tests.support.zookeeper_trees import Tree, assert_equal_trees
 
 OLD = "3.4.14"
 SNAPSHOTS = [TESTDATA / f"{OLD}-snapshots" / str(sid) for sid in (1, 2, 3)]

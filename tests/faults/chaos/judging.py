@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.support.ensembles import Ensemble
-from tests.support.trees import Tree
+from tests.support.zookeeper_trees import Tree
 
 from quorate.common.disk import Done, File, Operation
 from quorate.simulation.zookeeper.requests import stat_fields

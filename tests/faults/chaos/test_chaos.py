@@ -35,8 +35,8 @@ from tests.support import soaking
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, path_watch_body
-from tests.support.trees import assert_equal_trees, metrics
+from tests.support.zookeeper_trees import assert_equal_trees, metrics
+from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.common.jute import Reader, pack_string
 from quorate.zookeeper.protocol.constants import Op

@@ -17,8 +17,8 @@ from tests.faults.chaos.test_chaos import KIND, KINDS
 from tests.support.ensembles import Ensemble, Member
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import TimedOut, wait_until
-from tests.support.raw import NO_PASSWORD, Closed, RawClient, create_body
-from tests.support.trees import assert_equal_trees
+from tests.support.zookeeper_trees import assert_equal_trees
+from tests.support.zookeeper_wire import NO_PASSWORD, RawClient, ServerClosedError, create_body
 
 from quorate.zookeeper.protocol.constants import Code, Op
 
@@ -46,7 +46,7 @@ class Probe:
             timeout_ms=SESSION_MS,
             session=self._id,
             password=self._password,
-            patience=PATIENCE,
+            timeout=PATIENCE,
         )
         shake = client.handshake
         if self._id and shake.session != self._id:
@@ -64,7 +64,7 @@ class Probe:
         path = f"/probe-{next(self._numbers):06}"
         error = self._client.call(Op.CREATE, create_body(path))[-1].err
         if error in (Code.CONNECTION_LOSS, Code.SESSION_MOVED):
-            raise Closed(f"error {error}")
+            raise ServerClosedError(f"error {error}")
         assert error == 0, f"{path}: error {error}"
         self.acknowledged.append(path)
 
@@ -76,14 +76,14 @@ class Probe:
             try:
                 self.write()
                 return
-            except Closed as error:
+            except ServerClosedError as error:
                 if time.monotonic() > deadline:
                     raise TimedOut(f"no write for {PATIENCE:g} s: {error}") from None
             while True:
                 try:
                     self.move(next(others))
                     break
-                except (Closed, OSError) as error:
+                except (ServerClosedError, OSError) as error:
                     if time.monotonic() > deadline:
                         raise TimedOut(f"no member takes the session for {PATIENCE:g} s: {error}") from None
 

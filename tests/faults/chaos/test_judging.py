@@ -18,8 +18,8 @@ from tests.faults.chaos.workers import (
 )
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body
-from tests.support.trees import Tree, assert_equal_trees
+from tests.support.zookeeper_trees import Tree, assert_equal_trees
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.verification.checkers import zookeeper
 from quorate.verification.history import History, Operation

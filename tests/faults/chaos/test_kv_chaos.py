@@ -27,7 +27,7 @@ from tests.faults.chaos.kv_workers import (
     watching,
 )
 from tests.support import soaking
-from tests.support.cutting import Cutter
+from tests.support.flaky_proxy import FlakyProxy
 from tests.support.kvcluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
@@ -285,7 +285,7 @@ def test_nothing_acknowledged_is_lost(
 def test_a_lost_reply_never_doubles_an_increment(tmp_path: Path, report: list[str]) -> None:
     """Every twentieth piece of an answer is lost together with its connection; the clients must find out what came of each increment."""
     with ExitStack() as stack:
-        cutters = {sid: stack.enter_context(Cutter(0.05, SEED + sid)) for sid in (1, 2, 3)}
+        cutters = {sid: stack.enter_context(FlakyProxy(0.05, SEED + sid)) for sid in (1, 2, 3)}
         cluster = KvCluster(
             tmp_path, settings=SETTINGS, fronts={sid: cutter.address for sid, cutter in cutters.items()}, started=False
         )

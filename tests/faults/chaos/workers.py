@@ -20,7 +20,7 @@ from kazoo.exceptions import (
 )
 from kazoo.handlers.threading import KazooTimeoutError
 from tests.support.ensembles import Member
-from tests.support.raw import NO_PASSWORD, Closed, Frame, RawClient
+from tests.support.zookeeper_wire import NO_PASSWORD, Frame, RawClient, ServerClosedError
 
 from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
@@ -108,7 +108,7 @@ class Session:
         request = requests.request(name, key, value)
         try:
             *before, reply = client.call(request.op, request.body)
-        except (Closed, TimeoutError) as error:
+        except (ServerClosedError, TimeoutError) as error:
             record.end(operation, "unknown")
             self.hang_up()
             raise Lost(str(error)) from None
@@ -133,7 +133,7 @@ class Session:
         try:
             for op, body in self._watches.pack(self._zxid):
                 self._events(client.call(op, body, SET_WATCHES_XID)[:-1])
-        except (Closed, TimeoutError):
+        except (ServerClosedError, TimeoutError):
             return False
         return True
 
@@ -151,9 +151,9 @@ class Session:
                     session=self._id,
                     password=self._password,
                     last_zxid=self._zxid,
-                    patience=HANDSHAKE_PATIENCE,
+                    timeout=HANDSHAKE_PATIENCE,
                 )
-            except (Closed, OSError):
+            except (ServerClosedError, OSError):
                 self._stop.wait(PACE)
                 continue
             shake = client.handshake
@@ -168,7 +168,7 @@ class Session:
             self._record.note(
                 self.process, "connect", None, {"timeout": shake.timeout}, {"session": self._id, "zxid": self._zxid}
             )
-            client.set_patience(PATIENCE)
+            client.set_timeout(PATIENCE)
             self._client = client
             if not self._watch_again(client):
                 self.hang_up()

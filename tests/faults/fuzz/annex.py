@@ -14,7 +14,7 @@ import trustme
 from tests.faults.fuzz.recording import PATIENCE
 from tests.support.authority import issue
 from tests.support.processes import ServerProcess, free_ports, wait_until
-from tests.support.raw import RawClient, create_body
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.kafka.protocol import Api, encode_request
 from quorate.runtime.disk.secret_files import make_key
@@ -177,7 +177,7 @@ class Annex:
     def check(self) -> None:
         """Every member serves, now or soon."""
         wait_until(self._serves, 2 * PATIENCE, "the annex serves")
-        with RawClient(HOST, self.ports["zookeeper"]["client"], patience=PATIENCE) as client:
+        with RawClient(HOST, self.ports["zookeeper"]["client"], timeout=PATIENCE) as client:
             assert client.call(Op.CREATE, create_body("/judged", b"", None, 3))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, path_version_body, path_watch_body
+from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body
 
 from quorate.zookeeper.protocol.constants import Op
 

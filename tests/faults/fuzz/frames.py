@@ -4,7 +4,7 @@ import struct
 from collections.abc import Callable
 from random import Random
 
-from tests.support.raw import (
+from tests.support.zookeeper_wire import (
     NO_PASSWORD,
     create_body,
     multi_body,

@@ -8,7 +8,7 @@ import consul
 import redis
 from kafka import KafkaConsumer
 from kazoo.client import KazooClient
-from tests.support.cutting import Cutter
+from tests.support.flaky_proxy import FlakyProxy
 
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
@@ -18,7 +18,7 @@ Streams = dict[str, list[list[bytes]]]
 """By port: of each connection what its client sent, in pieces as they came."""
 
 
-class _Recorder(Cutter):
+class _Recorder(FlakyProxy):
     """Cuts nothing."""
 
     def __init__(self, target: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.kvcluster import PATIENCE, KvCluster
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, set_body
+from tests.support.zookeeper_wire import RawClient, create_body, set_body
 
 from quorate.zookeeper.protocol.constants import Op
 

@@ -11,7 +11,14 @@ import pytest
 from tests.faults.fuzz.conftest import MEBIBYTE, resident, unharmed, works
 from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body, multi_body, path_watch_body, set_body
+from tests.support.zookeeper_wire import (
+    RawClient,
+    ServerClosedError,
+    create_body,
+    multi_body,
+    path_watch_body,
+    set_body,
+)
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.protocol.constants import Code, Op
@@ -124,12 +131,12 @@ def test_writes_of_a_client_that_does_not_read(ensemble: Ensemble) -> None:
     requests = b"".join([request(xid, Op.SET_DATA, set_body("/flood-writes", data)) for xid in range(1, WRITES + 1)])
     with (
         highest(member) as most,
-        RawClient(member.host, member.client_port, timeout_ms=40_000, patience=60.0) as greedy,
+        RawClient(member.host, member.client_port, timeout_ms=40_000, timeout=60.0) as greedy,
     ):
         done = threading.Event()
 
         def flood() -> None:
-            with contextlib.suppress(OSError, Closed):
+            with contextlib.suppress(OSError, ServerClosedError):
                 greedy._socket.settimeout(60)
                 greedy._socket.sendall(requests)
             done.set()
@@ -169,7 +176,7 @@ def test_long_reads_of_one_client_leave_room_for_others(ensemble: Ensemble, op: 
         answered: list[int] = []
 
         def take() -> None:
-            with contextlib.suppress(OSError, Closed):
+            with contextlib.suppress(OSError, ServerClosedError):
                 while len(answered) < COUNTS:
                     answered.append(greedy.read().xid)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.consensus.zab.wire import encode_initial_message
@@ -28,7 +28,7 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 
 def create(member: Member, path: str) -> None:
-    with RawClient(member.host, member.client_port, patience=PATIENCE) as client:
+    with RawClient(member.host, member.client_port, timeout=PATIENCE) as client:
         assert client.call(Op.CREATE, create_body(path))[-1].err == 0
 
 
@@ -88,10 +88,10 @@ def test_a_client_s_names_do_not_part_its_member_from_the_leader(ensemble: Ensem
     """They go along with each request that a follower forwards."""
     leader = ensemble.leader()
     follower = next(member for member in ensemble.members if member is not leader)
-    with RawClient(follower.host, follower.client_port, patience=PATIENCE) as other:
+    with RawClient(follower.host, follower.client_port, timeout=PATIENCE) as other:
         with (
-            contextlib.suppress(Closed),
-            RawClient(follower.host, follower.client_port, patience=PATIENCE) as client,
+            contextlib.suppress(ServerClosedError),
+            RawClient(follower.host, follower.client_port, timeout=PATIENCE) as client,
         ):
             for number in range(count):
                 name = f"{number:0{length}}:x".encode()

@@ -28,7 +28,7 @@ from tests.faults.fuzz.targets import targets_of
 from tests.faults.fuzz.waves import Target, Waves
 from tests.support import soaking
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, path_version_body
+from tests.support.zookeeper_wire import RawClient, create_body, path_version_body
 
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.server.admin import SOCKET
@@ -102,7 +102,7 @@ class Watched:
             self._annex.check()
 
     def _write(self) -> None:
-        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], patience=PATIENCE) as client:
+        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], timeout=PATIENCE) as client:
             assert client.call(Op.CREATE, create_body("/judged"))[-1].err == 0
             assert client.call(Op.DELETE, path_version_body("/judged", -1))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0

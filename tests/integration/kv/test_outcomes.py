@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.support.cutting import Cutter
+from tests.support.flaky_proxy import FlakyProxy
 from tests.support.kvcluster import PATIENCE, KvCluster
 from tests.support.processes import wait_until
 
@@ -12,9 +12,9 @@ from quorate.kv.client import DeadlineExceededError
 
 
 @pytest.fixture
-def cut(tmp_path: Path) -> Iterator[tuple[Cutter, KvCluster]]:
+def cut(tmp_path: Path) -> Iterator[tuple[FlakyProxy, KvCluster]]:
     """A member that clients reach through a proxy alone."""
-    with Cutter(0.0) as cutter, KvCluster(tmp_path, 1, fronts={1: cutter.address}, started=False) as cluster:
+    with FlakyProxy(0.0) as cutter, KvCluster(tmp_path, 1, fronts={1: cutter.address}, started=False) as cluster:
         cutter.target = cluster.client_address(1)
         cluster.start(1)
         cluster.wait()
@@ -22,7 +22,7 @@ def cut(tmp_path: Path) -> Iterator[tuple[Cutter, KvCluster]]:
 
 
 def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_again(
-    cut: tuple[Cutter, KvCluster],
+    cut: tuple[FlakyProxy, KvCluster],
 ) -> None:
     """It goes out at once over the connection that is there; its answer is lost, and no other connection is to be had."""
     cutter, cluster = cut
@@ -36,7 +36,7 @@ def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_aga
         wait_until(lambda: (item := other.get("k")) is not None and item.value == b"after", PATIENCE, "it is done")
 
 
-def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[Cutter, KvCluster]) -> None:
+def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[FlakyProxy, KvCluster]) -> None:
     _, cluster = cut
     with cluster.client() as kv:
         assert kv.put("k", b"before") == 1

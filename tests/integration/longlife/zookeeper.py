@@ -6,7 +6,7 @@ from typing import Any
 from kazoo.client import KazooClient
 from tests.integration.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.raw import RawClient, create_body
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.constants import Op
@@ -110,7 +110,7 @@ class ZooKeeper(Workload):
     def _abandon(self, number: int, host: str, port: int) -> None:
         """Leave a session, a TTL node and an empty container behind. kazoo can create neither of the last two."""
         began = time.monotonic()
-        with RawClient(host, port, timeout_ms=_SESSION_MS, patience=TIMEOUT) as raw:
+        with RawClient(host, port, timeout_ms=_SESSION_MS, timeout=TIMEOUT) as raw:
             for request in (
                 requests.create(f"/short/ttl-{number}", ttl_ms=_TTL_MS),
                 requests.create(f"/short/container-{number}", container=True),

@@ -18,7 +18,7 @@ from tests.integration.cli.test_up import Up
 from tests.support import planted
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body, path_watch_body
+from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.cluster.data_dir import recorded_ports
 from quorate.kv.protocol import commands, wire
@@ -81,7 +81,7 @@ def test_kafka(platform: Platform) -> None:
 
 def test_zookeeper(platform: Platform) -> None:
     """The last failing read waits behind a write, and runs while that write is applied."""
-    with RawClient(HOST, platform.port("zookeeper"), patience=60) as client:
+    with RawClient(HOST, platform.port("zookeeper"), timeout=60) as client:
         for _ in range(2):
             assert client.call(GET_DATA, path_watch_body("/bug"))[-1].err == -5
         client.send(CREATE, create_body("/a", b""))

@@ -19,7 +19,7 @@ import pytest
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import NoNodeError
 from tests.support.processes import QUICK_JAVA, ROOT, wait_until
-from tests.support.raw import RawClient, create_body
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
@@ -255,10 +255,10 @@ def test_reset_and_expire_from_the_command_line() -> None:
         port = cluster.zookeeper[1].ports["client"]
 
         def create(path: str) -> int:
-            with RawClient("127.0.0.1", port, timeout_ms=40_000, patience=PATIENCE) as client:
+            with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=PATIENCE) as client:
                 return client.call(Op.CREATE, create_body(path))[-1].err
 
-        with RawClient("127.0.0.1", port, timeout_ms=40_000, patience=PATIENCE) as owner:
+        with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=PATIENCE) as owner:
             assert owner.call(Op.CREATE, create_body("/mine", flags=EPHEMERAL))[-1].err == 0
             fault("expire", str(owner.handshake.session), owner.handshake.password.hex())
         assert create("/mine") == 0

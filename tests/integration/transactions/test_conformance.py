@@ -12,7 +12,7 @@ import pymysql
 import pytest
 from tests.support.bank import until
 from tests.support.databases import MariaDB, Postgres
-from tests.support.losing import Losing
+from tests.support.dropping_proxy import DroppingProxy
 
 from quorate import transactions
 from quorate.transactions import Branch
@@ -36,7 +36,7 @@ class DatabaseHarness(Harness):
         self.foreigners: list[Any] = []
 
     def open(self) -> None:
-        self.proxy = Losing(("127.0.0.1", self.server.port))
+        self.proxy = DroppingProxy(("127.0.0.1", self.server.port))
         self.run("drop table if exists bag")
         self.run(self.table)
 

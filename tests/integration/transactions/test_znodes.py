@@ -11,8 +11,8 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.bank import START, Bank
-from tests.support.cutting import Cutter
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.flaky_proxy import FlakyProxy
 
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError
@@ -260,13 +260,13 @@ def test_znodes_do_not_ride_elsewhere(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def cutter(ensemble: Ensemble) -> Iterator[Cutter]:
-    with Cutter(0.0) as made:
+def cutter(ensemble: Ensemble) -> Iterator[FlakyProxy]:
+    with FlakyProxy(0.0) as made:
         made.target = ensemble.addresses
         yield made
 
 
-def test_a_lost_answer_is_no_second_try(client: KazooClient, root: str, cutter: Cutter) -> None:
+def test_a_lost_answer_is_no_second_try(client: KazooClient, root: str, cutter: FlakyProxy) -> None:
     """The decision is done and its answer lost, and before it is asked for again somebody changes what it read and wrote: it is committed, once."""
 
     def watch(when: str, point: str) -> None:
@@ -288,7 +288,7 @@ def test_a_lost_answer_is_no_second_try(client: KazooClient, root: str, cutter: 
     assert client.exists(root + "/sold")
 
 
-def test_counting_through_a_bad_network(client: KazooClient, root: str, cutter: Cutter) -> None:
+def test_counting_through_a_bad_network(client: KazooClient, root: str, cutter: FlakyProxy) -> None:
     """What is told committed is counted once, and what is told aborted not at all."""
     with Coordinator(f"zookeeper://{cutter.address}", sweep_every=None) as coordinator:
         cutter.chance = 0.04

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
-from tests.support.cutting import Cutter
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.flaky_proxy import FlakyProxy
 from tests.support.processes import in_a_child
 
 from quorate.errors import UsageError
@@ -221,7 +221,7 @@ def test_what_is_asked_together_is_answered_in_one_session(ensemble: Ensemble, m
 
 def test_an_answer_that_is_lost_is_asked_for_again(ensemble: Ensemble, space: str) -> None:
     """Asked again, the log answers with the decision that was written, not with a second one."""
-    with Cutter(0.0) as cutter:
+    with FlakyProxy(0.0) as cutter:
         cutter.target = ensemble.addresses
         with closing(ZooKeeperLog(f"zookeeper://{cutter.address}", space)) as log:
             do(log, "read", gtid_of(space))

@@ -9,7 +9,7 @@ import pytest
 from tests.support import corruption
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body, path_watch_body
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.common.jute import Reader
 from quorate.zookeeper.protocol.constants import Op
@@ -25,7 +25,7 @@ def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
 
 def create(member: Member, count: int, data: bytes = b"") -> Iterator[tuple[str, int]]:
     """Yields the name and the zxid of each znode once it is acknowledged."""
-    with RawClient(member.host, member.client_port, patience=60) as client:
+    with RawClient(member.host, member.client_port, timeout=60) as client:
         for number in range(count):
             response = client.call(Op.CREATE, create_body(f"/{number}", data))[-1]
             assert response.err == 0
@@ -33,7 +33,7 @@ def create(member: Member, count: int, data: bytes = b"") -> Iterator[tuple[str,
 
 
 def children(member: Member) -> set[str]:
-    with RawClient(member.host, member.client_port, patience=60) as client:
+    with RawClient(member.host, member.client_port, timeout=60) as client:
         reader = Reader(client.call(Op.GET_CHILDREN, path_watch_body("/"))[-1].body)
     return {reader.string() or "" for _ in range(reader.int32())} - {"zookeeper"}
 
@@ -92,7 +92,7 @@ def test_a_snapshot_that_cannot_be_written_loses_nothing(ensemble: Ensemble) -> 
     limit = 2 << 20  # more than any log reaches, and less than the tree
     resource.prlimit(member.process.pid, resource.RLIMIT_FSIZE, (limit, limit))
     written: list[str] = []
-    with pytest.raises(Closed):
+    with pytest.raises(ServerClosedError):
         written.extend(name for name, _ in create(member, 1000, bytes(50_000)))
     wait_until(lambda: not member.process.alive, 60, "the member stops")
     assert "tmp.snapshot" in member.process.output()

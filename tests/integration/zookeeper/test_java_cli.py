@@ -10,10 +10,10 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
+from tests.integration.zookeeper.java_cli import CommandLine, command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
-from tests.support.javacli import CommandLine, command_line
 from tests.support.processes import four_letter_word, why_no_apache
-from tests.support.raw import RawClient, create_body, path_version_body, set_body
+from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, set_body
 
 from quorate.zookeeper.protocol.constants import Op
 

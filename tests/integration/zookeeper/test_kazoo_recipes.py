@@ -15,7 +15,7 @@ from kazoo.recipe.cache import TreeCache, TreeEvent
 from kazoo.recipe.lock import CancelledError
 from tests.support.ensembles import Ensemble
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient, create_body
+from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 

@@ -10,8 +10,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import free_ports, wait_until
-from tests.support.raw import RawClient, create_body, path_watch_body, set_body
-from tests.support.trees import metrics
+from tests.support.zookeeper_trees import metrics
+from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body, set_body
 
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 

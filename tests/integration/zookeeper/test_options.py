@@ -16,9 +16,9 @@ from kazoo.exceptions import NoAuthError
 from kazoo.security import make_acl, make_digest_acl_credential
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import four_letter_word, free_ports, wait_until
-from tests.support.raw import Closed, RawClient, create_body, path_watch_body, set_body
 from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
 from tests.support.stores import PASSWORD, Holder, pkcs12_trust_store
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
 
 from quorate.zookeeper.protocol.constants import Code, Op
 
@@ -78,7 +78,7 @@ def metric(member: Member, name: str) -> float:
 
 def pipeline(member: Member, path: str, count: int, data: bytes = b"") -> None:
     """Create ``path``, and overwrite it ``count`` times without waiting for the responses."""
-    with RawClient(member.host, member.client_port, patience=TIMEOUT_S) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT_S) as client:
         client.send(Op.CREATE, create_body(path))
         sent = [client.send(Op.SET_DATA, set_body(path, data)) for _ in range(count)]
         assert {frame.err for frame in client.read_until(sent[-1])} == {0}
@@ -174,7 +174,7 @@ class TestStandalone:
     def test_a_request_beyond_the_buffer_ends_its_connection(self, member: Member) -> None:
         with RawClient(member.host, member.client_port) as client:
             assert client.call(Op.CREATE, create_body("/fits", bytes(16_000)))[-1].err == 0
-            with pytest.raises(Closed):
+            with pytest.raises(ServerClosedError):
                 client.call(Op.CREATE, create_body("/large", bytes(0x4000)))
 
     def test_clients_wait_beyond_the_outstanding_limit(self, member: Member) -> None:

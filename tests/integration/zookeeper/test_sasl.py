@@ -13,9 +13,9 @@ from kazoo.exceptions import AuthFailedError, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
+from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.javacli import command_line
-from tests.support.raw import Closed, RawClient, create_body, path_watch_body
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.cli.main import main
 from quorate.common.jute import Reader, pack_buffer, pack_string
@@ -194,7 +194,7 @@ def stays(client: RawClient) -> bool:
     """Whether the client may go on to ask."""
     try:
         return client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
-    except Closed:
+    except ServerClosedError:
         return False
 
 
@@ -280,12 +280,12 @@ def test_a_client_s_session_moves_to_its_new_connection_with_the_login(tmp_path:
     login = bytes(4) + pack_string("digest") + pack_string("bob:secret")
     with logins(OURS, tmp_path, {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}, 3) as servers:
         for member in servers.members:
-            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, patience=PATIENCE)
+            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, timeout=PATIENCE)
             with connect() as old:
                 old.call(Op.AUTH, login, AUTH_XID)
                 with connect(session=old.handshake.session, password=old.handshake.password) as new:
                     assert old.call(Op.CREATE, create_body(f"/old{member.sid}"))[-1].err == Code.OK
                     new.call(Op.AUTH, login, AUTH_XID)
                     assert new.call(Op.CREATE, create_body(f"/new{member.sid}"))[-1].err == Code.OK
-                    with pytest.raises(Closed):
+                    with pytest.raises(ServerClosedError):
                         old.read()

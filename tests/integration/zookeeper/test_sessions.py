@@ -9,7 +9,7 @@ from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
-from tests.support.raw import RawClient
+from tests.support.zookeeper_wire import RawClient
 
 from quorate.zookeeper.protocol.constants import Op
 

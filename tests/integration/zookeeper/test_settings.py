@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.raw import Closed, RawClient, create_body, path_version_body, path_watch_body
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_version_body, path_watch_body
 
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
@@ -15,7 +15,7 @@ from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL,
 def test_a_leader_may_be_kept_free_of_clients(tmp_path: Path) -> None:
     with Ensemble([OURS] * 3, tmp_path, settings={"leaderServes": "no"}) as ensemble:
         leader = ensemble.leader()
-        with pytest.raises(Closed):
+        with pytest.raises(ServerClosedError):
             RawClient(leader.host, leader.client_port)
         for member in ensemble.members:
             if member is not leader:
@@ -50,7 +50,7 @@ def test_connections_per_address_are_bounded(tmp_path: Path) -> None:
     with Ensemble([OURS], tmp_path, settings={"maxClientCnxns": "2"}) as ensemble:
         member = ensemble.members[0]
         where = (member.host, member.client_port)
-        with RawClient(*where), RawClient(*where), pytest.raises(Closed):
+        with RawClient(*where), RawClient(*where), pytest.raises(ServerClosedError):
             RawClient(*where)
         wait_until(lambda: bool(member.mode), 60, "there is room again")
 

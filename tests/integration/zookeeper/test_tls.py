@@ -14,8 +14,8 @@ import trustme
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, SessionClosedRequireSaslError
 from kazoo.security import ACL, Id, make_acl
+from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
-from tests.support.javacli import command_line
 from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
 from tests.support.stores import PASSWORD, Holder, replaced, trust_store
 

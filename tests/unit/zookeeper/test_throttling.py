@@ -6,7 +6,7 @@ from typing import cast
 
 from tests.support.clock import Clock
 from tests.support.line import Line
-from tests.support.raw import path_watch_body, set_body
+from tests.support.zookeeper_wire import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.config.request_settings import RequestSettings

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.fields import fields_of
-from tests.support.trees import STAT
+from tests.support.zookeeper_trees import STAT
 
 from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
 from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Event, Op

@@ -1,4 +1,4 @@
-"""A small synchronous ZooKeeper client on a raw socket: any request, any bytes, every frame in the order it came."""
+"""A small synchronous ZooKeeper client on a raw socket. It sends any bytes and returns frames in arrival order."""
 
 import contextlib
 import select
@@ -13,15 +13,19 @@ from quorate.zookeeper.protocol.constants import NOTIFICATION_XID, PING_XID, Op
 NO_PASSWORD = bytes(16)
 PING_SECONDS = 1.0
 STALL_SECONDS = 3.0
-"""After this time without an answer to a handshake, a member of Apache ZooKeeper is taken to sleep (``_wake``)."""
-OF_APACHES: set[int] = set()
-"""Client ports of Apache's members (``ensembles``). After a second without an answer to a request they get a ping, as every client sends them. Those of 3.8.0 need it:
-their CommitProcessor can miss that there is a read to be answered, and sleeps until anything else comes (three of Apache's alone do it once in some 30,000 reads on
-two cores). Ours get none: a read that they leave unanswered is to be seen."""
+"""Seconds without a handshake response after which an Apache member is considered stalled (see ``_wake``)."""
+APACHE_PORTS: set[int] = set()
+"""The client ports of Apache members, maintained by ``ensembles``.
+
+The client pings these members after a second without a response, as real clients do. Apache ZooKeeper 3.8.0 needs this:
+its CommitProcessor can miss a pending read and then sleeps until the next request arrives. An ensemble of three Apache
+members does so once in about 30,000 reads on two cores. Quorate members get no pings, so that a lost read fails the
+test.
+"""
 
 
 class Frame(NamedTuple):
-    """A reply (or notification, xid -1) as it came."""
+    """A response, or a notification (xid -1), as received."""
 
     xid: int
     zxid: int
@@ -34,15 +38,15 @@ class Handshake(NamedTuple):
     session: int
     password: bytes
     size: int
-    """Bytes of the response."""
+    """The size of the response in bytes."""
 
 
-class Closed(Exception):
-    """The server hung up."""
+class ServerClosedError(Exception):
+    """The server closed the connection."""
 
 
 class RawClient:
-    """One connection. Raises Closed when the server hangs up, TimeoutError when it says nothing."""
+    """One client connection. Methods raise ServerClosedError on a disconnect and TimeoutError on a timeout."""
 
     def __init__(
         self,
@@ -54,31 +58,31 @@ class RawClient:
         password: bytes = NO_PASSWORD,
         last_zxid: int = 0,
         read_only: bool | None = False,
-        patience: float = 60.0,
+        timeout: float = 60.0,
     ) -> None:
-        self._socket = socket.create_connection((host, port), patience)
+        self._socket = socket.create_connection((host, port), timeout)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._buffer = b""
-        self._needs_pings = port in OF_APACHES
+        self._needs_pings = port in APACHE_PORTS
         self._pings = 0
-        """Of our own, whose answers are nobody's business."""
-        # a client that comes back counts on: the numbers of one session do not repeat
+        """The number of outstanding internal pings, whose responses are hidden from the caller."""
+        # A resumed session starts at a higher xid, so that the xids of one session do not repeat.
         self.xid = 10_000 if session else 0
         body = struct.pack(">iqiq", 0, last_zxid, timeout_ms, session) + pack_buffer(password)
         if read_only is not None:
             body += b"\1" if read_only else b"\0"
         self.send_bytes(pack_buffer(body))
         try:
-            may_stall = self._needs_pings and not session and patience > STALL_SECONDS
+            may_stall = self._needs_pings and not session and timeout > STALL_SECONDS
             if may_stall and not select.select([self._socket], [], [], STALL_SECONDS)[0]:
-                _wake(host, port, patience)
-            answer = self.read_bytes()
+                _wake(host, port, timeout)
+            response = self.read_bytes()
         except BaseException:
             self._socket.close()
             raise
-        reader = Reader(answer)
+        reader = Reader(response)
         reader.int32()
-        self.handshake = Handshake(reader.int32(), reader.int64(), reader.buffer() or b"", len(answer))
+        self.handshake = Handshake(reader.int32(), reader.int64(), reader.buffer() or b"", len(response))
 
     def __enter__(self) -> "RawClient":
         return self
@@ -86,22 +90,22 @@ class RawClient:
     def __exit__(self, *_: object) -> None:
         self._socket.close()
 
-    def set_patience(self, seconds: float) -> None:
-        """How long to wait for the server from now on."""
+    def set_timeout(self, seconds: float) -> None:
+        """Set the socket timeout for all further calls."""
         self._socket.settimeout(seconds)
 
     def close(self) -> None:
-        """Hang up without a word."""
+        """Close the socket without closing the session."""
         self._socket.close()
 
     def send_bytes(self, data: bytes) -> None:
         try:
             self._socket.sendall(data)
         except OSError as error:
-            raise Closed(str(error)) from None
+            raise ServerClosedError(str(error)) from None
 
     def send(self, op: int, body: bytes = b"", xid: int | None = None) -> int:
-        """Send a request; its xid."""
+        """Send a request and return its xid."""
         if xid is None:
             self.xid += 1
             xid = self.xid
@@ -109,7 +113,7 @@ class RawClient:
         return xid
 
     def read_bytes(self) -> bytes:
-        """The next frame, without its length."""
+        """Return the next frame without its length prefix."""
         size = struct.unpack(">i", self._take(4))[0]
         return self._take(size)
 
@@ -120,9 +124,9 @@ class RawClient:
             except TimeoutError:
                 raise
             except OSError as error:
-                raise Closed(str(error)) from None
+                raise ServerClosedError(str(error)) from None
             if not data:
-                raise Closed("end of stream")
+                raise ServerClosedError("end of stream")
             self._buffer += data
         data, self._buffer = self._buffer[:size], self._buffer[size:]
         return data
@@ -136,10 +140,10 @@ class RawClient:
             self._pings -= 1
 
     def read_until(self, xid: int) -> list[Frame]:
-        """Frames up to and with the reply to ``xid``."""
+        """Return the frames up to and including the response to ``xid``."""
         frames = []
-        patience = self._socket.gettimeout()
-        deadline = None if patience is None else time.monotonic() + patience
+        timeout = self._socket.gettimeout()
+        deadline = None if timeout is None else time.monotonic() + timeout
         while True:
             self._await(deadline)
             frames.append(self.read())
@@ -147,7 +151,7 @@ class RawClient:
                 return frames
 
     def _await(self, deadline: float | None) -> None:
-        """Until there is something to be read, or the patience is at its end."""
+        """Ping an Apache member until data is readable or the deadline passes."""
         while self._needs_pings and not self._buffer:
             left = PING_SECONDS if deadline is None else min(PING_SECONDS, deadline - time.monotonic())
             if left <= 0 or select.select([self._socket], [], [], left)[0]:
@@ -156,19 +160,19 @@ class RawClient:
             self.send_bytes(pack_buffer(struct.pack(">ii", PING_XID, Op.PING)))
 
     def call(self, op: int, body: bytes = b"", xid: int | None = None) -> list[Frame]:
-        """Send a request and read up to its reply: notifications first, in their order."""
+        """Send a request and return the notifications that precede its response, followed by the response."""
         return self.read_until(self.send(op, body, xid))
 
     def ping(self) -> list[Frame]:
-        """Everything that came before the answer to a ping, and that answer."""
+        """Send a ping and return all frames up to and including its response."""
         return self.call(Op.PING, xid=PING_XID)
 
 
 def _wake(host: str, port: int, seconds: float) -> None:
     """Open and close another session, which wakes the CommitProcessor of Apache ZooKeeper 3.8.0.
 
-    It can miss the commit of a new session, as it can miss a read (``OF_APACHES``), and a client cannot ping before its
-    handshake is answered.
+    The processor can miss the commit of a new session, as it can miss a read (see ``APACHE_PORTS``), and a client
+    cannot ping before its handshake completes.
     """
     handshake = struct.pack(">iqiq", 0, 0, 30_000, 0) + pack_buffer(NO_PASSWORD) + b"\0"
     with contextlib.suppress(OSError), socket.create_connection((host, port), seconds) as other:

@@ -1,9 +1,11 @@
-"""A proxy that loses answers: it hands on everything that clients send, and now and then hangs up instead of handing on what comes back.
+"""A TCP proxy that forwards all requests, but randomly closes the connection instead of forwarding a response.
 
-    with Cutter("127.0.0.1:7002", chance=0.05) as cutter:
-        connect(cutter.address)
+    with FlakyProxy(chance=0.05) as proxy:
+        proxy.target = "127.0.0.1:7002"
+        connect(proxy.address)
 
-The server has done what it was asked to by then; the client cannot know. Connections are reset, as they are when a machine between fails.
+The server has executed the request by then, but the client cannot know that. Connections break as they do when a
+machine between client and server fails.
 """
 
 import random
@@ -17,8 +19,14 @@ from tests.support.processes import free_ports
 _CHUNK = 1 << 16
 
 
-class Cutter:
-    """``chance``: of each piece of an answer; it may be changed at any time. ``due``: so many pieces, the next ones, are lost in any case. ``cuts`` counts."""
+class FlakyProxy:
+    """A proxy that drops responses at random.
+
+    Attributes:
+        chance: the probability of dropping each chunk of a response. It may be changed at any time.
+        due: the number of upcoming chunks that are dropped regardless of ``chance``.
+        cuts: the number of connections cut so far.
+    """
 
     def __init__(self, chance: float, seed: int = 0) -> None:
         self.chance = chance
@@ -29,7 +37,7 @@ class Cutter:
         self._random = random.Random(seed)
         self._listener = socket.create_server(("127.0.0.1", self._port))
         self._sockets: set[socket.socket] = set()
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._closed = False
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
@@ -38,18 +46,18 @@ class Cutter:
     def address(self) -> str:
         return f"127.0.0.1:{self._port}"
 
-    def __enter__(self) -> "Cutter":
+    def __enter__(self) -> "FlakyProxy":
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._closed = True
-        # an accept that waits is ended by a connection, not by a close
+        # Closing the listener does not interrupt a blocked accept, but a connection does.
         with suppress(OSError), socket.create_connection(("127.0.0.1", self._port)):
             pass
         self._listener.close()
-        with self._guard:
+        with self._lock:
             for open_ in self._sockets:
                 with suppress(OSError):
                     open_.shutdown(socket.SHUT_RDWR)
@@ -66,21 +74,21 @@ class Cutter:
             except (OSError, ValueError):
                 client.close()
                 continue
-            with self._guard:
+            with self._lock:
                 self._sockets |= {client, server}
             pair = (client, server)
-            for run in (self._ask, self._answer):
+            for run in (self._forward_requests, self._forward_responses):
                 thread = threading.Thread(target=run, args=pair, daemon=True)
                 self._threads.append(thread)
                 thread.start()
 
-    def _ask(self, client: socket.socket, server: socket.socket) -> None:
+    def _forward_requests(self, client: socket.socket, server: socket.socket) -> None:
         with suppress(OSError):
             while data := client.recv(_CHUNK):
                 server.sendall(data)
-        self._hang_up(client, server)
+        self._disconnect(client, server)
 
-    def _answer(self, client: socket.socket, server: socket.socket) -> None:
+    def _forward_responses(self, client: socket.socket, server: socket.socket) -> None:
         with suppress(OSError):
             while data := server.recv(_CHUNK):
                 if self.due or self._random.random() < self.chance:
@@ -88,13 +96,13 @@ class Cutter:
                     self.cuts += 1
                     break
                 client.sendall(data)
-        self._hang_up(client, server)
+        self._disconnect(client, server)
 
-    def _hang_up(self, *sockets: socket.socket) -> None:
+    def _disconnect(self, *sockets: socket.socket) -> None:
         for one in sockets:
             with suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
-            with self._guard:
+            with self._lock:
                 known = one in self._sockets
                 self._sockets.discard(one)
             if known:

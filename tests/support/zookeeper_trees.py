@@ -1,11 +1,11 @@
-"""What a member holds, read through its client port, for comparing members with each other."""
+"""Reads a member's data tree through its client port, so that members can be compared."""
 
 from struct import Struct
 from typing import NamedTuple
 
 from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import four_letter_word
-from tests.support.raw import RawClient, path_watch_body
+from tests.support.zookeeper_wire import RawClient, path_watch_body
 
 from quorate.common.jute import Reader, pack_string
 from quorate.zookeeper.protocol.constants import Code, Op
@@ -17,7 +17,7 @@ SYSTEM = "/zookeeper"
 
 
 class NodeView(NamedTuple):
-    """A node as a client sees it; ``stat`` is the record's bytes, so that every field counts."""
+    """A node as a client sees it. ``stat`` is the raw record, so that every field is compared."""
 
     data: bytes | None
     stat: bytes
@@ -30,7 +30,7 @@ Tree = dict[str, NodeView]
 
 
 def read_tree(member: Member) -> Tree:
-    """Every node outside /zookeeper. The reading session is made before the first read and closed after the last."""
+    """Return every node outside /zookeeper. All reads use one session, which is closed at the end."""
     tree: Tree = {}
     with RawClient(member.host, member.client_port) as client:
         waiting = ["/"]
@@ -54,7 +54,7 @@ def read_tree(member: Member) -> Tree:
 
 
 def assert_equal_trees(ensemble: Ensemble) -> Tree:
-    """All running members hold the same nodes to the last field of their stats; that tree. Nobody may be writing."""
+    """Assert that all running members have the same nodes and stats, and return that tree. Writes must have stopped."""
     ensemble.wait_converged()
     running = [member for member in ensemble.members if member.process.alive]
     reference = read_tree(running[0])
@@ -69,7 +69,7 @@ def assert_equal_trees(ensemble: Ensemble) -> Tree:
 
 
 def metrics(member: Member) -> dict[str, str]:
-    """mntr's names (without ``zk_``) and values; empty while the member does not serve."""
+    """Return the output of mntr without the ``zk_`` prefixes. It is empty while the member is not serving."""
     lines = four_letter_word(member.host, member.client_port, "mntr").splitlines()
     pairs = [line.split("\t", 1) for line in lines]
     return {pair[0].removeprefix("zk_"): pair[1] for pair in pairs if len(pair) == 2}

@@ -1,4 +1,4 @@
-"""Apache's command-line client (ZooKeeperMain, Java), typed at by tests."""
+"""Drives Apache's Java command-line client (ZooKeeperMain) from tests."""
 
 import re
 import subprocess
@@ -10,7 +10,7 @@ from tests.support.processes import QUICK_JAVA, classpath, wait_until
 
 
 class CommandLine:
-    """One run of the client, typed at line by line; ``log`` takes what it prints."""
+    """One run of the client, which reads commands line by line and writes its output to ``log``."""
 
     def __init__(self, process: "subprocess.Popen[str]", log: Path) -> None:
         self._process = process
@@ -23,12 +23,12 @@ class CommandLine:
 
     @property
     def lines(self) -> list[str]:
-        """Without the event "Closed": the client tells that to itself at its end, unless its process ends sooner."""
+        """The output lines, without the "Closed" event, which the client prints only if it does not exit first."""
         lines = self._log.read_text().splitlines()
         return [line for line in lines if line and line != "WATCHER::" and "state:Closed" not in line]
 
     def wait_for(self, pattern: str, count: int = 1) -> None:
-        """Until ``count`` lines match."""
+        """Wait until ``count`` lines match ``pattern``."""
         wait_until(
             lambda: sum(bool(re.search(pattern, line)) for line in self.lines) >= count,
             30,
@@ -42,7 +42,7 @@ class CommandLine:
 
 @contextmanager
 def command_line(addresses: str, log: Path, properties: Mapping[str, str] | None = None) -> Iterator[CommandLine]:
-    """``properties``: the client's Java properties."""
+    """Start the client with the Java system properties ``properties``."""
     defines = {"org.slf4j.simpleLogger.defaultLogLevel": "off", **(properties or {})}
     options = ["-Xmx128m", *QUICK_JAVA, *[f"-D{key}={value}" for key, value in defines.items()], "-cp", classpath()]
     command = ["java", *options, "org.apache.zookeeper.ZooKeeperMain", "-server", addresses]

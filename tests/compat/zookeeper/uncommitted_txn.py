@@ -1,4 +1,4 @@
-"""An uncommitted tail: a transaction that a member has in its log and nobody else has, as a leader that died leaves it."""
+"""Writes an uncommitted transaction into one member's log, as a crashed leader would leave it."""
 
 import time
 from pathlib import Path
@@ -12,7 +12,7 @@ from quorate.zookeeper.protocol.txns import HEADER as TXN_HEADER
 
 
 def append_uncommitted_create(folder: Path, zxid: int, path: str) -> None:
-    """Write a log file whose first transaction, ``zxid``, creates ``path``, into the data folder of a stopped member."""
+    """Add a log file to a stopped member's data directory. Its only transaction, ``zxid``, creates ``path``."""
     header = TXN_HEADER.pack(0, 0, zxid, int(time.time() * 1000), Op.CREATE)
     body = pack_string(path) + pack_buffer(b"never committed") + PACKED_OPEN_ACL + b"\0" + (1).to_bytes(4, "big")
     payload = header + body

@@ -1,19 +1,20 @@
-"""Scripts of requests, run against a server and told as text that is the same for equal servers.
+"""Runs scripts of requests against a server and records a transcript that is identical for equivalent servers.
 
-A script is a list of steps over named connections. A step's telling has the events and the reply in the order they came, then
-the events that other connections got. Zxids are told relative to the script's start, session ids by the connection's name;
-times are left out. Children are sorted, for Apache keeps them in no order.
+A script is a list of steps on named connections. The transcript of a step has its events and its response in arrival
+order, followed by the events that other connections received. Zxids are relative to the start of the script, session
+ids are replaced by connection names, and times are omitted. Children are sorted because Apache ZooKeeper returns them
+in no fixed order.
 """
 
 import contextlib
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.support.raw import (
+from tests.support.zookeeper_wire import (
     NO_PASSWORD,
-    Closed,
     Frame,
     RawClient,
+    ServerClosedError,
     is_event,
 )
 
@@ -23,7 +24,7 @@ from quorate.zookeeper.protocol.constants import Event, KeeperState, Op
 
 
 class Step(NamedTuple):
-    """``connection`` sends ``op``; a special op is a word (see ``Run.special``)."""
+    """One request ``op`` on ``connection``. A string ``op`` is a special step (see ``Run.special``)."""
 
     connection: str
     op: int | str
@@ -37,7 +38,7 @@ SESSIONS = "abcdefgh"
 
 
 class Run:
-    """One script on one server."""
+    """The execution of one script on one server."""
 
     def __init__(self, host: str, port: int, script: Script) -> None:
         self.host, self.port = host, port
@@ -45,7 +46,7 @@ class Run:
         self.clients: dict[str, RawClient] = {}
         self.sessions: dict[int, str] = {}
         self.passwords: dict[str, tuple[int, bytes]] = {}
-        self.told: list[str] = []
+        self.transcript: list[str] = []
         self.base = 0
 
     def run(self) -> list[str]:
@@ -58,12 +59,12 @@ class Run:
                 self.step(step)
         finally:
             for client in self.clients.values():
-                with contextlib.suppress(Closed, OSError):
+                with contextlib.suppress(ServerClosedError, OSError):
                     client.call(Op.CLOSE_SESSION)
                 client.close()
             for name in sorted(self.passwords.keys() - self.clients.keys()):
                 self.end(name)
-        return self.told
+        return self.transcript
 
     def connect(self, name: str) -> None:
         client = RawClient(self.host, self.port)
@@ -72,10 +73,10 @@ class Run:
         self.passwords[name] = (client.handshake.session, client.handshake.password)
 
     def end(self, name: str) -> None:
-        """Close the session of a connection that was hung up on: left to expire, it would take a zxid in a later script."""
+        """Close the session of a closed connection. Its expiry would otherwise consume a zxid in a later script."""
         session, password = self.passwords[name]
         with (
-            contextlib.suppress(Closed, OSError),
+            contextlib.suppress(ServerClosedError, OSError),
             RawClient(self.host, self.port, session=session, password=password) as again,
         ):
             if again.handshake.session:
@@ -84,16 +85,16 @@ class Run:
     def step(self, step: Step) -> None:
         label = step.op if isinstance(step.op, str) else Op(step.op).name if step.op in set(Op) else str(step.op)
         if isinstance(step.op, str):
-            self.told.append(f"{step.connection}: {label} -> {self.special(step)}")
+            self.transcript.append(f"{step.connection}: {label} -> {self.special(step)}")
         else:
-            told = []
+            parts = []
             try:
                 for frame in self.clients[step.connection].call(step.op, step.body, step.xid):
-                    told.append(self.event(frame) if is_event(frame) else self.reply(step, frame))
-            except Closed:
-                told.append("closed")
+                    parts.append(self.event(frame) if is_event(frame) else self.reply(step, frame))
+            except ServerClosedError:
+                parts.append("closed")
                 del self.clients[step.connection]
-            self.told.append(f"{step.connection}: {label} {step.body[:60]!r} -> " + "; ".join(told))
+            self.transcript.append(f"{step.connection}: {label} {step.body[:60]!r} -> " + "; ".join(parts))
         for name, client in list(self.clients.items()):
             if name != step.connection or isinstance(step.op, str):
                 self.others(name, client)
@@ -101,14 +102,14 @@ class Run:
     def others(self, name: str, client: RawClient) -> None:
         try:
             events = [self.event(frame) for frame in client.ping()[:-1]]
-        except Closed:
+        except ServerClosedError:
             del self.clients[name]
             events = ["closed"]
         if events:
-            self.told.append(f"    {name} was told: " + "; ".join(events))
+            self.transcript.append(f"    {name} received: " + "; ".join(events))
 
     def special(self, step: Step) -> str:
-        """Words: ``reconnect`` (same session, new connection), ``drop`` (hang up), ``raw`` (bytes as they are)."""
+        """Run a special step: ``reconnect`` (resume the session), ``drop`` (disconnect) or ``raw`` (send bytes)."""
         client = self.clients[step.connection]
         if step.op == "drop":
             client.close()
@@ -124,11 +125,11 @@ class Run:
         try:
             client.send_bytes(step.body)
             return "; ".join(f"xid {frame.xid} err {frame.err}" for frame in client.ping())
-        except Closed:
+        except ServerClosedError:
             del self.clients[step.connection]
             return "closed"
 
-    # ---- telling
+    # ---- Formatting
 
     def zxid(self, zxid: int) -> str:
         return str(zxid) if zxid <= 0 else f"z{zxid - self.base:+d}"
@@ -216,10 +217,10 @@ DECODERS: dict[int, Decoder] = {
 
 
 def handshake(host: str, port: int, **options: Any) -> str:
-    """What a server says to a handshake: negotiated timeout, whether a session was given, the response's size."""
+    """Describe the handshake response: the negotiated timeout, whether a session was granted, and the size."""
     try:
         client = RawClient(host, port, **options)
-    except Closed:
+    except ServerClosedError:
         return "closed"
     with client:
         shake = client.handshake
