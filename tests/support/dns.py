@@ -16,7 +16,7 @@ from tests.support.processes import why_no_namespaces
 
 
 class NameServer:
-    """``records``: an IPv4 address by name. Queries for ``silent`` names get no answer; ``asked`` lists all names.
+    """``records``: an IPv4 address by name. Queries for ``silent`` names get no answer; ``queried`` lists all names.
 
     ``prefix`` runs a command in a mount namespace whose resolv.conf names this server.
     """
@@ -24,7 +24,7 @@ class NameServer:
     def __init__(self, folder: Path, listener: socket.socket, timeout_s: int) -> None:
         self.records: dict[str, str] = {}
         self.silent: set[str] = set()
-        self.asked: list[str] = []
+        self.queried: list[str] = []
         self._listener = listener
         file = folder / "resolv.conf"
         file.write_text(f"nameserver {listener.getsockname()[0]}\nsearch .\noptions timeout:{timeout_s} attempts:1\n")
@@ -39,7 +39,7 @@ class NameServer:
             query = dns.message.from_wire(data)
             (question,) = query.question
             name = question.name.to_text(omit_final_dot=True)
-            self.asked.append(name)
+            self.queried.append(name)
             if name in self.silent:
                 continue
             response = dns.message.make_response(query, recursion_available=True)

@@ -49,11 +49,11 @@ def test_a_sentinel_reconnects_while_the_look_up_hangs(tmp_path: Path) -> None:
             node.start()
         wait_connected(master)
         names.silent.add("master.test")
-        names.asked.clear()
+        names.queried.clear()
         for _ in range(3):
             drop_clients(master)
             wait_connected(master)
-        assert 1 <= len(names.asked) <= 2, "one look-up, for IPv4 and IPv6"
+        assert 1 <= len(names.queried) <= 2, "one look-up, for IPv4 and IPv6"
         assert "+sdown" not in sentinel.log()
         assert sentinel.stop() == 0, "the look-up does not hold up the end of the process"
 
@@ -70,9 +70,9 @@ def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: 
             node.start()
         wait_connected(old)
         names.silent.add("master.test")
-        names.asked.clear()
+        names.queried.clear()
         drop_clients(old)
-        wait_until(lambda: len(names.asked) > 2, PATIENCE, "a look-up has failed and is repeated")
+        wait_until(lambda: len(names.queried) > 2, PATIENCE, "a look-up has failed and is repeated")
         wait_connected(old)
         names.records["master.test"] = "127.0.0.2"
         names.silent.clear()
@@ -92,11 +92,11 @@ def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> N
 
         def register(name: str, host: str) -> None:
             check = {"TCP": f"{host}:{listener.getsockname()[1]}", "Interval": "1s", "Timeout": "20s"}
-            node.ask("PUT", "/v1/agent/service/register", {"Name": name, "Check": check})
+            node.request("PUT", "/v1/agent/service/register", {"Name": name, "Check": check})
 
         def wait_for(name: str, output: str) -> None:
             def check() -> Any:
-                return node.ask("GET", "/v1/agent/checks")[f"service:{name}"]
+                return node.request("GET", "/v1/agent/checks")[f"service:{name}"]
 
             wait_until(lambda: output in check()["Output"], PATIENCE, f"check {name} says {output}")
 
@@ -104,7 +104,7 @@ def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> N
         names.silent |= hanging
         for host in hanging:
             register(host, host)
-        wait_until(lambda: hanging <= set(names.asked), PATIENCE, "all these look-ups run")
+        wait_until(lambda: hanging <= set(names.queried), PATIENCE, "all these look-ups run")
         names.records |= {"web.test": "127.0.0.1", "gone.test": "127.0.0.1"}
         for name in ("web", "gone"):
             register(name, f"{name}.test")

@@ -51,7 +51,7 @@ class Instances:
         for id in [*self.ids, "dead"]:
             check = {"TTL": f"{TTL}s", "Status": "passing"}
             body = {"ID": id, "Name": "web", "Port": 80, "Check": check}
-            self._nodes[0].ask("PUT", "/v1/agent/service/register", body)
+            self._nodes[0].request("PUT", "/v1/agent/service/register", body)
             self._heard[id] = time.monotonic()
         for client in self._clients:
             client.start()
@@ -72,7 +72,7 @@ class Instances:
                 turn += 1
                 sent = time.monotonic()
                 with contextlib.suppress(OSError):
-                    self._nodes[turn % len(self._nodes)].ask(
+                    self._nodes[turn % len(self._nodes)].request(
                         "PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 6
                     )
                     self._heard[id] = sent
@@ -102,7 +102,7 @@ class Instances:
 def passing(node: RegistryNode, timeout: float = 30) -> set[str]:
     return {
         entry["Service"]["ID"]
-        for entry in node.ask("GET", "/v1/health/service/web?passing&consistent", timeout=timeout)
+        for entry in node.request("GET", "/v1/health/service/web?passing&consistent", timeout=timeout)
     }
 
 

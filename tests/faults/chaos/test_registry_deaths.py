@@ -37,7 +37,7 @@ HEARTBEATS = {"consul": "/v1/agent/check/pass/service:consul", "eureka": "/eurek
 def live(node: RegistryNode, sent: dict[str, float]) -> bool:
     """Register both instances and keep them for longer than a TTL. ``sent`` gets the times of their last heartbeats."""
     with contextlib.suppress(OSError):
-        node.ask("PUT", "/v1/agent/service/register", CHECK)
+        node.request("PUT", "/v1/agent/service/register", CHECK)
         body, headers = json.dumps({"instance": LEASE}).encode(), {"Content-Type": "application/json"}
         request = urllib.request.Request(f"http://{node.address}/eureka/apps/WEB", body, headers)
         urllib.request.urlopen(request, timeout=30).close()
@@ -45,7 +45,7 @@ def live(node: RegistryNode, sent: dict[str, float]) -> bool:
             time.sleep(TTL / 3)
             for id, path in HEARTBEATS.items():
                 sent[id] = time.monotonic()
-                node.ask("PUT", path)
+                node.request("PUT", path)
         return True
     return False
 

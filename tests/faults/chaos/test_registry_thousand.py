@@ -67,10 +67,10 @@ class Crowd:
         sent = time.monotonic()
         try:
             if id in self.heard:
-                node.ask("PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 8)
+                node.request("PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 8)
             else:
                 body = {"ID": id, "Name": "web", "Port": 80, "Check": {"TTL": f"{TTL}s", "Status": "passing"}}
-                node.ask("PUT", "/v1/agent/service/register", body)
+                node.request("PUT", "/v1/agent/service/register", body)
         except FAILURES:
             return False
         now = time.monotonic()

@@ -100,7 +100,7 @@ def test_all_of_them_are_answered(tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     with RegistryNodes(tmp_path) as nodes:
         node = nodes.nodes[0]
-        node.ask("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
+        node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
         with starved(node.process):
             answers = asyncio.run(asyncio.wait_for(wait_for_a_change(node.address), PATIENCE))
         assert len(answers) == 1, [answer[:200] for answer in answers]

@@ -10,13 +10,11 @@ import struct
 from collections.abc import Sequence
 from random import Random
 
-from tests.faults.fuzz.annex import SECRET
 from tests.faults.fuzz.commands import IDS, command
+from tests.faults.fuzz.extra_nodes import SECRET
 from tests.faults.fuzz.frames import mutated
+from tests.faults.fuzz.json_bodies import BODIES, INSTANCE, READS, mutate_json
 from tests.faults.fuzz.sentinel_requests import request as sentinel_request
-from tests.faults.fuzz.test_consul_services import BODIES, READS
-from tests.faults.fuzz.test_consul_services import spoilt as spoilt_json
-from tests.faults.fuzz.test_eureka import INSTANCE
 from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.consensus.paxos import wire as peers
@@ -74,7 +72,7 @@ def spoilt(random: Random, conversation: Sequence[bytes], sized: bool) -> bytes:
 
 
 def _json(random: Random, whole: object) -> str:
-    return NESTED if random.random() < 0.03 else json.dumps(spoilt_json(random, whole))
+    return NESTED if random.random() < 0.03 else json.dumps(mutate_json(random, whole))
 
 
 def cut(stream: bytes) -> list[bytes]:

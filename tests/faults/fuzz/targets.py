@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 from tests.faults.fuzz import frames, ports
-from tests.faults.fuzz.annex import Annex
+from tests.faults.fuzz.extra_nodes import Annex
 from tests.faults.fuzz.ports import GUEST, cut, spoilt
 from tests.faults.fuzz.recording import Streams, recorded
 from tests.faults.fuzz.waves import Line, Steps, Target

@@ -4,11 +4,11 @@ import http.client
 import json
 import random
 from collections.abc import Iterator
-from typing import Any
 from urllib.parse import quote, unquote
 
 import dns.message
 import pytest
+from tests.faults.fuzz.json_bodies import BODIES, READS, mutate_json
 from tests.support import soaking
 from tests.support.registry_nodes import RegistryNodes
 
@@ -16,28 +16,12 @@ from quorate.consul.dns.names import question
 from quorate.consul.dns.server import DnsServer
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
-ODD: list[Any] = [None, True, 0, -1, 1 << 70, 1.5, "", "x", "10s", "\x00\ud800é", "a/b c", [], ["x"], [None], {}, {"a": "b"}, {"a": {}}, [{}], "127.0.0.1", "::1", "passing"]  # fmt: skip
-CHECK = {"CheckID": "c", "Name": "n", "Status": "passing", "TTL": "900s", "Notes": "", "HTTP": "", "Header": {}, "Interval": "", "DeregisterCriticalServiceAfter": "90m"}  # fmt: skip
-SERVICE = {"ID": "s", "Name": "fuzz", "Tags": ["a"], "Port": 1, "Address": "", "Meta": {}, "Weights": {"Passing": 1, "Warning": 1}, "TaggedAddresses": {"lan": {"Address": "a", "Port": 1}}, "Proxy": {}, "Connect": {}, "Kind": "", "Ports": [], "Locality": {}, "AI": {}, "EnableTagOverride": False, "Check": CHECK, "Checks": [CHECK]}  # fmt: skip
-ENTRY = {"Node": "n", "Address": "a", "ID": "", "NodeMeta": {}, "TaggedAddresses": {}, "Service": {"ID": "s", "Service": "fuzz", "Tags": [], "Meta": {}, "Proxy": {}}, "Check": {"CheckID": "c", "Name": "n", "Status": "passing", "ServiceID": "s", "Definition": {}, "ServiceTags": []}, "Checks": [], "SkipNodeUpdate": False}  # fmt: skip
-QUERY = {"Name": "q", "Token": "", "Template": {"Type": "name_prefix_match", "Regexp": "(q)(.*)", "RemoveEmptyTags": True}, "Service": {"Service": "${match(1)}fuzz", "Failover": {"NearestN": 0, "Datacenters": []}, "OnlyPassing": False, "IgnoreCheckIDs": ["c"], "Near": "", "Tags": ["!${name.full}"], "NodeMeta": {}, "ServiceMeta": {}, "Connect": False}, "DNS": {"TTL": "10s"}}  # fmt: skip
-BODIES = {"query": QUERY, "agent/service/register": SERVICE, "agent/check/register": {"Name": "n", "ServiceID": "s", "TTL": "900s", "Notes": ""}, "catalog/register": ENTRY, "catalog/deregister": {"Node": "n", "ServiceID": "", "CheckID": ""}, "agent/check/update/c": {"Status": "passing", "Output": ""}}  # fmt: skip
-READS = ["agent/services", "agent/checks", "catalog/services", "catalog/nodes", "health/state/any", "catalog/node/n", "catalog/node/quorate", "health/node/quorate", "query"]  # fmt: skip
 
 
 @pytest.fixture(scope="module")
 def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client.HTTPConnection]:
     with RegistryNodes(tmp_path_factory.mktemp("registry")) as nodes:
         yield http.client.HTTPConnection(nodes.http[0], timeout=60)
-
-
-def spoilt(draw: random.Random, value: Any) -> Any:
-    """The same with something else in one place or a few."""
-    if draw.random() < 0.1:
-        return draw.choice(ODD)
-    if isinstance(value, dict):
-        return {name: spoilt(draw, item) for name, item in value.items() if draw.random() > 0.1}
-    return [spoilt(draw, item) for item in value] if isinstance(value, list) else value
 
 
 def ask(connection: http.client.HTTPConnection, method: str, path: str, body: str = "") -> tuple[int, bytes]:
@@ -50,7 +34,7 @@ def test_no_body_harms_what_others_read(connection: http.client.HTTPConnection) 
     draw = random.Random(SEED)
     for number in range(1500):
         path = draw.choice(list(BODIES))
-        body = json.dumps(spoilt(draw, BODIES[path]))
+        body = json.dumps(mutate_json(draw, BODIES[path]))
         status, text = ask(connection, "POST" if path == "query" else "PUT", path, body)
         if path == "query":
             for read in ("query/q/execute", "query/qq/explain"):

@@ -7,14 +7,11 @@ from collections.abc import Iterator
 from xml.etree import ElementTree
 
 import pytest
-from tests.faults.fuzz.test_consul_services import spoilt
+from tests.faults.fuzz.json_bodies import INSTANCE, mutate_json
 from tests.support import soaking
 from tests.support.registry_nodes import RegistryNodes
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
-CENTER = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon", "metadata": {"instance-id": "i"}}
-LEASE = {"renewalIntervalInSecs": 30, "durationInSecs": 90, "registrationTimestamp": 0}
-INSTANCE = {"instanceId": "i", "hostName": "h", "app": "FUZZ", "ipAddr": "1.1.1.1", "sid": "na", "status": "UP", "overriddenstatus": "UNKNOWN", "port": {"$": 80, "@enabled": "true"}, "securePort": {"$": 443, "@enabled": "false"}, "countryId": 1, "dataCenterInfo": CENTER, "leaseInfo": LEASE, "metadata": {"a": "b", "c d": "<"}, "homePageUrl": "http://h/", "vipAddress": "v", "lastDirtyTimestamp": "1", "asgName": "g"}  # fmt: skip
 CALL = {"appName": "FUZZ", "id": "i", "lastDirtyTimestamp": 5, "status": "UP", "overriddenStatus": "UP"}
 ACTIONS = ("Register", "Heartbeat", "StatusUpdate", "DeleteStatusOverride", "Cancel")
 LARGE = 600_000
@@ -38,10 +35,10 @@ def test_no_body_harms_what_others_read(connection: http.client.HTTPConnection) 
     draw = random.Random(SEED)
     for number in range(1500):
         if draw.random() < 0.7:
-            path, body = "apps/FUZZ", json.dumps(spoilt(draw, {"instance": INSTANCE}))
+            path, body = "apps/FUZZ", json.dumps(mutate_json(draw, {"instance": INSTANCE}))
         else:
             calls = [CALL | {"action": action, "instanceInfo": INSTANCE} for action in ACTIONS]
-            path, body = "peerreplication/batch/", json.dumps(spoilt(draw, {"replicationList": calls}))
+            path, body = "peerreplication/batch/", json.dumps(mutate_json(draw, {"replicationList": calls}))
         status, text = ask(connection, "POST", path, body)
         # Eureka, too, fails for a batch without calls
         may_fail = path != "apps/FUZZ" and "replicationList" not in body

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.faults.fuzz.conftest import MEBIBYTE, resident, unharmed, works
+from tests.faults.fuzz.health import MEBIBYTE, resident, unharmed, works
 from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import (

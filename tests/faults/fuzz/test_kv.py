@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from tests.faults.fuzz.commands import command
-from tests.faults.fuzz.conftest import MEBIBYTE
+from tests.faults.fuzz.health import MEBIBYTE
 from tests.support import soaking
 from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
 from tests.support.processes import wait_until

@@ -20,8 +20,8 @@ import pytest
 import redis
 from kafka import KafkaProducer
 from kafka.admin import KafkaAdminClient, NewTopic
-from tests.faults.fuzz.annex import SECRET, Annex
-from tests.faults.fuzz.conftest import MEBIBYTE
+from tests.faults.fuzz.extra_nodes import SECRET, Annex
+from tests.faults.fuzz.health import MEBIBYTE
 from tests.faults.fuzz.ports import NESTED
 from tests.faults.fuzz.recording import PATIENCE
 from tests.faults.fuzz.targets import targets_of

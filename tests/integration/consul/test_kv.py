@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import shutil
 import signal
 import subprocess
 import threading
@@ -17,10 +16,10 @@ import consul
 import pytest
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
+from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.kvcluster import KvCluster
-from tests.support.processes import ROOT, wait_until
+from tests.support.processes import wait_until
 
-CONSUL_TEMPLATE = "github.com/hashicorp/consul-template@v0.41.1"
 Consuls = list[consul.Consul]
 
 
@@ -223,24 +222,10 @@ def test_a_missing_key_has_an_index_and_bodies_are_as_documented(cluster: KvClus
     assert (item["Key"], item["Value"], item["Flags"]) == ("a/b", "/wA=", 1)
 
 
-def built(name: str, command: list[str], folder: Path = ROOT) -> str:
-    """A program in Go, built where the next run finds it; skips the test where that cannot be done."""
-    if shutil.which("go") is None:
-        pytest.skip("Go is not installed")
-    target = ROOT / "build"
-    target.mkdir(exist_ok=True)
-    ended = subprocess.run(
-        command, cwd=folder, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False
-    )
-    if ended.returncode:
-        pytest.skip(f"{name} cannot be built here: {ended.stderr.strip().splitlines()[-1]}")
-    return str(target / name)
-
-
 def test_programs_in_go(cluster: KvCluster) -> None:
     """Consul's own client library for Go: keys, transactions, blocking reads, locks, semaphores and keys of sessions, against all members; and what
     Terraform's and Vault's backends ask by it."""
-    program = built("consulgo", ["go", "install", "."], Path(__file__).with_name("consulgo"))
+    program = build_go_program("consulgo", ["go", "install", "."], Path(__file__).with_name("consulgo"))
     ended = subprocess.run(
         [program, *[cluster.http(sid) for sid in (1, 2, 3)]], capture_output=True, text=True, timeout=90, check=False
     )
@@ -259,7 +244,7 @@ def test_programs_in_go(cluster: KvCluster) -> None:
 
 def test_consul_template_writes_a_file_anew_whenever_a_key_changes(members: Consuls, tmp_path: Path) -> None:
     """The real program: it reads with ?stale, and waits by index for each key, for a folder's keys and for all below it."""
-    program = built("consul-template", ["go", "install", CONSUL_TEMPLATE])
+    program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
     source, target = tmp_path / "in", tmp_path / "out"
     source.write_text(
         '{{ keyOrDefault "ct/mode" "none" }}|{{ range ls "ct/hosts" }}{{ .Key }}={{ .Value }} {{ end }}|{{ range tree "ct" }}{{ .Key }} {{ end }}'

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.integration.consul.test_kv import CONSUL_TEMPLATE, built
 from tests.support.ensembles import THEIRS_IN_SOAK
+from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import ROOT, wait_until
 from tests.support.registry_nodes import RegistryNodes, node_with_store
 
@@ -34,7 +34,7 @@ def members(nodes: RegistryNodes) -> list[consul.Consul]:
 def test_programs_in_go(nodes: RegistryNodes) -> None:
     """Consul's own client library: registration, heartbeats, filters, watches, maintenance, hosts without agents, events."""
     folder = Path(__file__).with_name("consulgo")
-    program = built("consulservices", ["go", "install", "./consulservices"], folder)
+    program = build_go_program("consulservices", ["go", "install", "./consulservices"], folder)
     ended = subprocess.run([program, *nodes.http], capture_output=True, text=True, timeout=90, check=False)
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == ["register", "watching", "maintenance", "catalog", "events", "ending"]
@@ -101,7 +101,7 @@ def test_any_member_takes_the_next_call(members: list[consul.Consul]) -> None:
 
 def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path) -> None:
     """The real program: it lists services, and waits for the healthy instances of one."""
-    program = built("consul-template", ["go", "install", CONSUL_TEMPLATE])
+    program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
     source, target = tmp_path / "in", tmp_path / "out"
     source.write_text(
         '{{ range service "ct-web" }}{{ .Address }}:{{ .Port }} {{ end }}|{{ range services }}{{ if eq .Name "ct-web" }}{{ .Tags | join "," }}{{ end }}{{ end }}'
@@ -137,7 +137,7 @@ def test_prometheus_finds_its_targets(
     api: str, members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path
 ) -> None:
     """Its own discovery, by either API, of what Consul's client registers."""
-    program = built("prometheussd", ["go", "install", "."], Path(__file__).with_name("prometheussd"))
+    program = build_go_program("prometheussd", ["go", "install", "."], Path(__file__).with_name("prometheussd"))
     address = nodes.http[0] if api == "consul" else f"http://{nodes.http[0]}/eureka"
     label = {"consul": "__meta_consul_service", "eureka": "__meta_eureka_app_name"}[api]
     out = tmp_path / "targets"

@@ -212,10 +212,10 @@ def test_an_instance_that_dies_without_goodbye(nodes: RegistryNodes) -> None:
     """Its lease ends after its duration, which Eureka itself doubles after the first heartbeat."""
     one, two = nodes.nodes
     register(one.address, "d", 5)
-    two.ask("PUT", "/eureka/apps/DYING/d")
+    two.request("PUT", "/eureka/apps/DYING/d")
     index, found = consul_at(nodes, 1).health.service("dying")
     assert len(found) == 1
-    assert two.ask("GET", f"/v1/health/service/dying?index={index}&wait=60s") == []
+    assert two.request("GET", f"/v1/health/service/dying?index={index}&wait=60s") == []
 
 
 def test_an_instance_that_fails_after_it_was_put_back_into_service(nodes: RegistryNodes) -> None:
@@ -227,15 +227,15 @@ def test_an_instance_that_fails_after_it_was_put_back_into_service(nodes: Regist
 
     register(one.address, "f", 60)
     assert passing() == 1
-    one.ask("PUT", "/eureka/apps/DYING/f/status?value=OUT_OF_SERVICE")
+    one.request("PUT", "/eureka/apps/DYING/f/status?value=OUT_OF_SERVICE")
     assert passing() == 0
-    one.ask("PUT", "/eureka/apps/DYING/f/status?value=UP")
+    one.request("PUT", "/eureka/apps/DYING/f/status?value=UP")
     assert passing() == 1
     register(one.address, "f", 60, "DOWN")
     assert passing() == 0
     register(one.address, "f", 60)
     assert passing() == 1
-    one.ask("DELETE", "/eureka/apps/DYING/f")
+    one.request("DELETE", "/eureka/apps/DYING/f")
 
 
 def test_self_preservation(tmp_path: Path) -> None:

@@ -14,7 +14,6 @@ import kafka
 import pytest
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from tests.integration.consul.test_kv import built
 from tests.integration.kafka.group_members import (
     MEMBERS,
     Aiokafka,
@@ -26,6 +25,7 @@ from tests.integration.kafka.group_members import (
     Member,
     place_of,
 )
+from tests.support.go import build_go_program
 from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
 from tests.support.processes import wait_until
 
@@ -379,7 +379,7 @@ def test_transactions_of_every_library(cluster: Cluster, admin: AdminClient, wri
 
 def test_what_exporters_of_lag_ask(cluster: Cluster, admin: AdminClient) -> None:
     """With Sarama, the library of kafka_exporter and of Burrow, and their requests."""
-    program = built("kafkalag", ["go", "install", "."], Path(__file__).with_name("kafkalag"))
+    program = build_go_program("kafkalag", ["go", "install", "."], Path(__file__).with_name("kafkalag"))
     topic = make(cluster, admin, "behind", 1)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     for number in range(10):

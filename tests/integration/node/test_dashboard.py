@@ -27,7 +27,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
 
 def register(node: RegistryNode, number: int, **more: Any) -> None:
     service = {"ID": f"web{number}", "Name": "web", "Address": "10.0.0.1", "Port": 8000 + number, **more}
-    node.ask("PUT", "/v1/agent/service/register", service)
+    node.request("PUT", "/v1/agent/service/register", service)
 
 
 def test_services_change_while_somebody_looks(node: RegistryNode, tmp_path: Path) -> None:
@@ -42,11 +42,11 @@ def test_services_change_while_somebody_looks(node: RegistryNode, tmp_path: Path
             page.press("Tab", 9)
         page.press("Enter", 13)
         page.until("document.querySelector('#services table')?.innerText.includes('10.0.0.1:8002')")
-        node.ask("PUT", "/v1/agent/check/pass/service:web2")
+        node.request("PUT", "/v1/agent/check/pass/service:web2")
         page.until("!document.querySelector('#services table').innerText.includes('critical')")
         assert page.run("document.documentElement.scrollWidth <= innerWidth"), "wider than a phone"
         for number in (1, 2):
-            node.ask("PUT", f"/v1/agent/service/deregister/web{number}")
+            node.request("PUT", f"/v1/agent/service/deregister/web{number}")
         page.until("byId('services').innerText.includes('No service is registered yet')")
 
 

@@ -75,7 +75,7 @@ def test_a_registry_listens_everywhere_and_shows_spring_its_instances(tmp_path: 
         stack.callback(node.process.stop)
         node.start()
         assert list(listeners(port)) == ["*"]
-        node.ask("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Meta": {"zone": "a"}})
+        node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Meta": {"zone": "a"}})
         client = stack.enter_context(closing(KazooClient(ensemble.addresses)))
         client.start(TIMEOUT_S)
         stack.callback(client.stop)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import FunctionType
 
-from tests.integration.consul.test_hosts import WEB, Member
+from tests.support.consul_api import WEB, ConsulApi
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
@@ -40,18 +40,18 @@ def no_cycles() -> Iterator[None]:
 def test_writes_through_consuls_api() -> None:
     with VirtualConsul() as consul, no_cycles():
         for sid in MEMBERS:
-            assert consul.ask(sid, "PUT", "/v1/kv/key", "value").status == 200
-            assert consul.ask(sid, "PUT", f"/v1/session/renew/{consul.session(sid, TTL='10s')}").status == 200
+            assert consul.request(sid, "PUT", "/v1/kv/key", "value").status == 200
+            assert consul.request(sid, "PUT", f"/v1/session/renew/{consul.session(sid, TTL='10s')}").status == 200
 
 
 def test_registrations(tmp_path: Path) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        member = Member(one)
+        member = ConsulApi(one)
         entry = {"Node": "outside", "Address": "10.0.0.9", "Service": {"Service": "db"}}
         with no_cycles():
-            await member.ask("10.0.0.5", "PUT", "agent/service/register", WEB)
-            await member.ask("10.0.0.5", "PUT", "catalog/register", entry)
-            await member.ask("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
+            await member.request("10.0.0.5", "PUT", "agent/service/register", WEB)
+            await member.request("10.0.0.5", "PUT", "catalog/register", entry)
+            await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
 
     with Ensemble([OURS], tmp_path) as ensemble:
         run(ensemble, main)

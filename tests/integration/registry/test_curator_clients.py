@@ -59,14 +59,14 @@ def test_curator_and_consul_see_one_another(place: tuple[Ensemble, RegistryNode]
     curator = Curator(ensemble, payload)
     try:
         body = {"ID": "w1", "Name": "web", "Address": "10.0.0.5", "Port": 80}
-        node.ask("PUT", "/v1/agent/service/register", body)
+        node.request("PUT", "/v1/agent/service/register", body)
         shown = "w1=http://10.0.0.5:80"
         wait_until(lambda: curator.ask("find web") == shown, PATIENCE, "Curator finds the instance")
         wait_until(lambda: curator.ask("cached web") == shown, PATIENCE, "Curator's cache has the instance")
         assert curator.ask("names") == "web"
 
         def seen() -> list[tuple[str, int]]:
-            entries = node.ask("GET", "/v1/health/service/web?passing")
+            entries = node.request("GET", "/v1/health/service/web?passing")
             return sorted((entry["Service"]["ID"], entry["Service"]["Port"]) for entry in entries)
 
         assert curator.ask("register web c1 10.0.0.7 81") == "done"
@@ -77,7 +77,7 @@ def test_curator_and_consul_see_one_another(place: tuple[Ensemble, RegistryNode]
         assert curator.ask("unregister c1") == "done"
         wait_until(lambda: seen() == [("w1", 80)], PATIENCE, "the registry forgets Curator's instance")
 
-        node.ask("PUT", "/v1/agent/service/deregister/w1")
+        node.request("PUT", "/v1/agent/service/deregister/w1")
         wait_until(lambda: curator.ask("cached web") == "", PATIENCE, "the cache forgets the registry's instance")
     finally:
         curator.close()
@@ -88,7 +88,7 @@ def test_spring_s_clients_find_metadata(tmp_path: Path) -> None:
         curator = Curator(nodes.ensemble, "spring")
         try:
             instance = {"ID": "m1", "Name": "meta", "Port": 80, "Meta": {"zone": "a"}}
-            nodes.nodes[0].ask("PUT", "/v1/agent/service/register", instance)
+            nodes.nodes[0].request("PUT", "/v1/agent/service/register", instance)
             wait_until(lambda: curator.ask("find meta").startswith("m1="), PATIENCE, "Curator finds the instance")
             assert curator.ask("metadata meta") == "{instance_status=UP, zone=a}"
         finally:

@@ -131,7 +131,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
         stack.enter_context(nodes)
         for name, (definition, _, _) in CASES.items():
             check = {key: value.format(**places) if type(value) is str else value for key, value in definition.items()}
-            node.ask("PUT", "/v1/agent/service/register", {"Name": name, "Check": {**check, "Interval": "1s"}})
+            node.request("PUT", "/v1/agent/service/register", {"Name": name, "Check": {**check, "Interval": "1s"}})
         yield node
     assert "Traceback" not in node.process.output()
 
@@ -139,7 +139,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
 @pytest.mark.parametrize("name", CASES)
 def test_a_check_reports_the_state_of_its_server(node: RegistryNode, name: str) -> None:
     def check() -> Any:
-        return node.ask("GET", "/v1/agent/checks")[f"service:{name}"]
+        return node.request("GET", "/v1/agent/checks")[f"service:{name}"]
 
     wait_until(lambda: bool(check()["Output"]), 60, "the check has run")
     _, status, output = CASES[name]
@@ -150,6 +150,6 @@ def test_a_check_reports_the_state_of_its_server(node: RegistryNode, name: str) 
 @pytest.mark.parametrize("definition", [{"TCP": "127.0.0.1:1", "TCPUseTLS": True}, {"H2PING": "127.0.0.1:1"}])
 def test_kinds_of_tls_checks_that_do_not_exist_are_refused(node: RegistryNode, definition: dict[str, Any]) -> None:
     with pytest.raises(HTTPError) as raised:
-        node.ask("PUT", "/v1/agent/service/register", {"Name": "other", "Check": {**definition, "Interval": "1s"}})
+        node.request("PUT", "/v1/agent/service/register", {"Name": "other", "Check": {**definition, "Interval": "1s"}})
     with raised.value as response:
         assert response.code == 400

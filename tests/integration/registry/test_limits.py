@@ -5,7 +5,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from tests.integration.registry.test_tokens import ACL, ask
+from tests.integration.registry.acl import ACL, send_request
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
@@ -20,12 +20,12 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def put(node: str, token: str, path: str, body: object = None) -> int:
-    return ask(node, "PUT", f"/v1/{path}", body, token)[0]
+    return send_request(node, "PUT", f"/v1/{path}", body, token)[0]
 
 
 def statuses(node: str, id_: str) -> dict[str, str]:
     """Of the checks with that name, by their services."""
-    found = json.loads(ask(node, "GET", "/v1/health/state/any", None)[1])
+    found = json.loads(send_request(node, "GET", "/v1/health/state/any", None)[1])
     return {check["ServiceName"]: check["Status"] for check in found if check["Name"] == id_}
 
 
@@ -76,7 +76,7 @@ def test_a_client_with_both_rights_moves_a_check_to_a_service(node: str) -> None
 
 def test_the_name_of_a_template_is_bounded(node: str) -> None:
     query = {"Name": "a" * 1025, "Template": {"Type": "name_prefix_match"}, "Service": {"Service": "web"}}
-    assert b"Name has 1025 characters, expected at most 1024" in ask(node, "POST", "/v1/query", query)[1]
+    assert b"Name has 1025 characters, expected at most 1024" in send_request(node, "POST", "/v1/query", query)[1]
 
 
 @pytest.mark.parametrize(
@@ -89,6 +89,6 @@ def test_the_name_of_a_template_is_bounded(node: str) -> None:
     ids=["limit", "timestamp", "index"],
 )
 def test_an_odd_number_gets_a_proper_answer(node: str, method: str, path: str, status: int, text: bytes) -> None:
-    found, body = ask(node, method, path, None)
+    found, body = send_request(node, method, path, None)
     assert found == status
     assert text in body

@@ -13,7 +13,7 @@ import trustme
 from tests.support.authority import issue
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode, refusals
+from tests.support.registry_nodes import RegistryNode, rejected_request_lines
 
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client
@@ -52,11 +52,11 @@ class Secured:
     def _serves(self, node: RegistryNode) -> bool:
         assert node.process.alive, node.process.output()[-2000:]
         try:
-            return bool(self.ask(node, "GET", "/v1/status/leader"))
+            return bool(self.request(node, "GET", "/v1/status/leader"))
         except OSError:
             return False
 
-    def ask(self, node: RegistryNode, method: str, path: str, body: object = None) -> Any:
+    def request(self, node: RegistryNode, method: str, path: str, body: object = None) -> Any:
         """Raises OSError."""
         host, _, port = node.address.partition(":")
         connection = http.client.HTTPSConnection(host, int(port), context=self.context, timeout=PATIENCE)
@@ -89,21 +89,21 @@ def test_all_see_what_a_client_registers(secured: Secured) -> None:
         with client.register("web", port=80, address="10.0.0.5"):
             with Client(secured.addresses[1], tls=secured.context) as other:
                 assert [one.port for one in other.instances("web")] == [80]
-            found = secured.ask(second, "GET", "/eureka/apps/WEB")
+            found = secured.request(second, "GET", "/eureka/apps/WEB")
             assert found["application"]["instance"][0]["ipAddr"] == "10.0.0.5"
-        assert secured.ask(first, "GET", "/v1/health/service/web") == []
+        assert secured.request(first, "GET", "/v1/health/service/web") == []
 
 
 def test_members_tell_one_another_of_heartbeats(secured: Secured) -> None:
     first, second = secured.nodes
     check = {"TTL": f"{TTL}s", "Status": "passing"}
-    secured.ask(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": check})
+    secured.request(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": check})
     until = time.monotonic() + 2.5 * TTL
     while time.monotonic() < until:
-        secured.ask(second, "PUT", "/v1/agent/check/pass/service:beats")
-        assert len(secured.ask(second, "GET", "/v1/health/service/beats?passing")) == 1
-    assert not refusals(second.process)
-    secured.ask(first, "PUT", "/v1/agent/service/deregister/beats")
+        secured.request(second, "PUT", "/v1/agent/check/pass/service:beats")
+        assert len(secured.request(second, "GET", "/v1/health/service/beats?passing")) == 1
+    assert not rejected_request_lines(second.process)
+    secured.request(first, "PUT", "/v1/agent/service/deregister/beats")
 
 
 def test_nobody_without_a_certificate_is_served(secured: Secured) -> None:

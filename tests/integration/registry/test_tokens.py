@@ -1,7 +1,6 @@
 """Members with access control lists: clients of each API have a token where their protocols put it, and members have one for one another."""
 
 import http.client
-import json
 import subprocess
 import time
 import urllib.error
@@ -12,27 +11,16 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.integration.consul.test_kv import built
+from tests.integration.registry.acl import ACL, send_request
 from tests.support.ensembles import THEIRS_IN_SOAK
+from tests.support.go import build_go_program
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes, refusals
+from tests.support.registry_nodes import RegistryNodes, rejected_request_lines
 
 from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.sync import Client
 
 TTL = 4
-
-
-ACL = """credentials = "registry:password"
-[acl.tokens]
-initial_management = "secret"
-[acl.tokens.reader]
-secret = "look"
-rules = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
-[acl.tokens.web]
-secret = "other"
-rules = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
-"""
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
@@ -52,16 +40,6 @@ def opened(nodes: RegistryNodes, path: str, password: str = "", method: str = "G
         # a browser asks for the password only with that header
         asked = refused.headers["WWW-Authenticate"] == 'Basic realm="quorate"'
         return refused.code if asked == (refused.code == 401) else 0
-
-
-def ask(address: str, method: str, path: str, body: object, token: str = "secret") -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection(address, timeout=30)
-    try:
-        connection.request(method, path, json.dumps(body), {"X-Consul-Token": token})
-        answer = connection.getresponse()
-        return answer.status, answer.read()
-    finally:
-        connection.close()
 
 
 def test_nobody_without_a_token_is_served(nodes: RegistryNodes) -> None:
@@ -109,7 +87,7 @@ def test_members_have_it_for_one_another(nodes: RegistryNodes) -> None:
     while time.monotonic() < until:
         two.agent.check.ttl_pass("service:beats")
         assert len(two.health.service("beats", passing=True)[1]) == 1
-    assert not refusals(nodes.nodes[1].process)
+    assert not rejected_request_lines(nodes.nodes[1].process)
 
 
 def test_pages_of_other_people_reach_nothing(nodes: RegistryNodes) -> None:
@@ -136,19 +114,22 @@ def test_programs_are_run_only_where_that_is_allowed(
     nodes: RegistryNodes, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     check = {"Args": ["sh", "-c", "echo from a program"], "Interval": "1s"}
-    refused = ask(nodes.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})
+    refused = send_request(nodes.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})
     assert refused == (500, b"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true")  # fmt: skip
     with RegistryNodes(tmp_path_factory.mktemp("scripts"), extra="enable_script_checks = true\n") as allowed:
-        assert ask(allowed.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})[0] == 200
+        assert (
+            send_request(allowed.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})[0]
+            == 200
+        )
         node = allowed.nodes[0]
-        wait_until(lambda: node.ask("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
-        found = node.ask("GET", "/v1/health/service/web")
+        wait_until(lambda: node.request("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
+        found = node.request("GET", "/v1/health/service/web")
         assert found[0]["Checks"][1]["Output"] == "from a program\n"
 
 
 def test_programs_in_go_make_tokens(nodes: RegistryNodes) -> None:
     """Consul's own client library."""
-    program = built(
+    program = build_go_program(
         "consultokens", ["go", "install", "./consultokens"], Path(__file__).parents[1] / "consul" / "consulgo"
     )
     ended = subprocess.run([program, nodes.http[0], "secret"], capture_output=True, text=True, timeout=90, check=False)

@@ -9,27 +9,27 @@ GET = [{"KV": {"Verb": "get", "Key": "a"}}]
 
 def test_reads_add_nothing_to_the_log() -> None:
     with VirtualConsul() as store:
-        store.ask(1, "PUT", "/v1/kv/a", "old")
-        store.passes(1)
+        store.request(1, "PUT", "/v1/kv/a", "old")
+        store.advance(1)
         leader = store.world.service(store.world.leader(), 1)
         assert leader is not None
         before = leader.replica.applied
         for sid in MEMBERS:
             for verb, status in {"get": 200, "get-tree": 200, "check-not-exists": 409, "unknown": 409}.items():
-                assert store.ask(sid, "PUT", "/v1/txn", [{"KV": {"Verb": verb, "Key": "a"}}]).status == status
+                assert store.request(sid, "PUT", "/v1/txn", [{"KV": {"Verb": verb, "Key": "a"}}]).status == status
         assert leader.replica.applied == before
 
 
 def test_a_leader_that_is_cut_off_reads_nothing_old() -> None:
     with VirtualConsul() as store:
         old = store.world.leader()
-        store.ask(old, "PUT", "/v1/kv/a", "old")
+        store.request(old, "PUT", "/v1/kv/a", "old")
         store.cut_off(old)
-        store.passes(5)
-        assert store.ask(old % 3 + 1, "PUT", "/v1/kv/a", "new").json is True
-        assert store.ask(old, "PUT", "/v1/txn", GET).status == 500
+        store.advance(5)
+        assert store.request(old % 3 + 1, "PUT", "/v1/kv/a", "new").json is True
+        assert store.request(old, "PUT", "/v1/txn", GET).status == 500
         held = store.send(old, "PUT", "/v1/txn", GET)
-        store.passes(2)
+        store.advance(2)
         store.world.network.heal()
         store.until(lambda: held.status != 0, "the held read is answered")
         assert b64decode(held.json["Results"][0]["KV"]["Value"]) == b"new"

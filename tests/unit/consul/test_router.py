@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.support.virtual_consul import Asked, VirtualConsul
+from tests.support.virtual_consul import Exchange, VirtualConsul
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
@@ -88,33 +88,33 @@ def both() -> Iterator[VirtualConsul]:
         yield running
 
 
-def index_of(asked: Asked) -> int:
-    assert asked.answer is not None
-    return int(dict(asked.answer.headers)["X-Consul-Index"])
+def index_of(asked: Exchange) -> int:
+    assert asked.response is not None
+    return int(dict(asked.response.headers)["X-Consul-Index"])
 
 
 def test_each_service_has_its_own_index(both: VirtualConsul) -> None:
-    both.ask(1, "PUT", "/v1/kv/key", "1")
+    both.request(1, "PUT", "/v1/kv/key", "1")
     index, revision = (
-        index_of(both.ask(1, "GET", "/v1/catalog/service/web")),
-        index_of(both.ask(1, "GET", "/v1/kv/key")),
+        index_of(both.request(1, "GET", "/v1/catalog/service/web")),
+        index_of(both.request(1, "GET", "/v1/kv/key")),
     )
     services = both.send(1, "GET", f"/v1/catalog/service/web?index={index}")
     key = both.send(1, "GET", f"/v1/kv/key?index={revision}")
-    both.ask(1, "PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
-    both.until(lambda: services.answer is not None, "the catalog has changed")
-    assert (services.json, index_of(services), key.answer) == ([80], index + 1, None)
+    both.request(1, "PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
+    both.until(lambda: services.response is not None, "the catalog has changed")
+    assert (services.json, index_of(services), key.response) == ([80], index + 1, None)
     services = both.send(1, "GET", f"/v1/catalog/service/web?index={index + 1}&wait=16s")
-    both.ask(1, "PUT", "/v1/kv/key", "2")
-    both.until(lambda: key.answer is not None, "the key has changed")
+    both.request(1, "PUT", "/v1/kv/key", "2")
+    both.until(lambda: key.response is not None, "the key has changed")
     assert index_of(key) > revision
-    assert services.answer is None
-    both.until(lambda: services.answer is not None, "the wait is over")
+    assert services.response is None
+    both.until(lambda: services.response is not None, "the wait is over")
     assert index_of(services) == index + 1
 
 
 def test_a_read_waits_for_a_leader_from_when_it_missed_one(both: VirtualConsul) -> None:
-    assert both.ask(1, "GET", "/v1/catalog/late").json == "read"
+    assert both.request(1, "GET", "/v1/catalog/late").json == "read"
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_a_read_waits_for_a_leader_from_when_it_missed_one(both: VirtualConsul) 
 def test_the_router_answers_for_every_service(
     method: str, target: str, status: int, body: str, both: VirtualConsul
 ) -> None:
-    found = both.ask(1, method, target).answer
+    found = both.request(1, method, target).response
     assert found is not None
     assert (found.status, found.body.decode()) == (status, body)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
-from tests.integration.consul.test_blocking_queries import Member, index_of, ports
+from tests.support.consul_api import ConsulApi, index_of, ports
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import PATIENCE, call, fresh, member, stop
 
@@ -58,7 +58,7 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
         server = ensemble.members[0]
         env, servers = AsyncioEnvironment(asyncio.get_running_loop()), [(server.host, server.client_port)]
         old = member(env, servers, "m1", "/services")
-        first = Member(old)
+        first = ConsulApi(old)
 
         async def write(number: int) -> None:
             await asyncio.to_thread(register_as_curator, ensemble, number)
@@ -89,7 +89,7 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
 
         # the watchers move to a member that never saw the lost changes
         new = member(env, servers, "m2", "/services")
-        second = Member(new)
+        second = ConsulApi(new)
         await fresh(new)
         await write(3)
         web, db, events, queries = [

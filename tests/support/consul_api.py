@@ -1,0 +1,54 @@
+"""Calls Consul's API of a registry member that runs in the test process."""
+
+import asyncio
+import json
+from typing import Any
+
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.http.router import Router
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.registry_endpoints import endpoints
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import Registry
+
+WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}
+
+
+class ConsulApi:
+    """Consul's HTTP endpoints on one registry member, called without a socket."""
+
+    def __init__(self, registry: Registry) -> None:
+        backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
+        self._router = Router(endpoints(backend, QueryEndpoints(backend)))
+
+    def send(self, method: str, path: str, body: object = None, **query: str) -> tuple[Pending, asyncio.Future[Response]]:  # fmt: skip
+        data = b"" if body is None else json.dumps(body).encode()
+        found = self._router(Request(method, f"/v1/{path}", [*query.items()], {}, data, ("10.0.0.5", 1)))
+        assert isinstance(found, Pending)
+        answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+        found.attach(answer.set_result)
+        return found, answer
+
+    async def request(self, host: str, method: str, path: str, body: object = None) -> Any:
+        """By a client on that host."""
+        data = b"" if body is None else json.dumps(body).encode()
+        found = self._router(Request(method, f"/v1/{path}", [], {}, data, (host, 1)))
+        if not isinstance(found, Response):
+            answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+            found.attach(answer.set_result)
+            found = await answer
+        assert found.status == 200, found.body
+        return json.loads(found.body) if found.body else None
+
+    async def register(self, port: int) -> None:
+        _, answer = self.send("PUT", "agent/service/register", {"Name": "web", "Port": port})
+        assert (await answer).status == 200
+
+
+def index_of(response: Response) -> int:
+    return int(dict(response.headers)["X-Consul-Index"])
+
+
+def ports(response: Response) -> list[int]:
+    return [one["Service"]["Port"] for one in json.loads(response.body)]

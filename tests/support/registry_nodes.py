@@ -1,0 +1,135 @@
+"""Nodes of the service registry as processes, on an ensemble of servers (``tests.support.ensembles``)."""
+
+import contextlib
+import json
+import sys
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from types import TracebackType
+from typing import Any
+
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.processes import ServerProcess, free_ports, wait_until
+
+START_SECONDS = 30
+WITH_STORE = """[node]
+id = 1
+data_dir = "{folder}"
+
+[[kv.members]]
+id = 1
+peer = "127.0.0.1:{peer}"
+client = "127.0.0.1:{client}"
+http = "127.0.0.1:{http}"
+
+[registry]
+ensemble = "{ensemble}"
+"""
+
+
+class RegistryNode:
+    """One node without a store."""
+
+    def __init__(
+        self,
+        folder: Path,
+        sid: int,
+        ensemble: Ensemble,
+        extra: str = "",
+        host: str = "127.0.0.1",
+        prefix: list[str] | None = None,
+    ) -> None:
+        """``host`` and ``prefix`` put the node into a network namespace."""
+        (port,) = free_ports(1)
+        self.address = f"{host}:{port}"
+        file = folder / f"node{sid}.toml"
+        file.write_text(
+            f'[node]\nid = {sid}\nhosts = ["registry.example"]\n[registry]\nensemble = "{ensemble.addresses}"\nhttp = "{self.address}"\n{extra}'
+        )
+        self.process = ServerProcess(
+            [sys.executable, "-m", "quorate", "serve", str(file)], folder / f"node{sid}.log", prefix
+        )
+
+    def request(self, method: str, path: str, body: object = None, timeout: float = 30) -> Any:
+        """The JSON of an answer, None for an empty one. Raises OSError."""
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"http://{self.address}{path}", data, method=method)
+        with urllib.request.urlopen(request, timeout=timeout) as answer:
+            text = answer.read()
+        return json.loads(text) if text else None
+
+    def start(self) -> None:
+        self.process.start()
+        wait_until(self._serves, START_SECONDS, f"{self.address} serves")
+
+    def _serves(self) -> bool:
+        assert self.process.alive, self.process.output()[-2000:]
+        try:
+            return bool(self.request("GET", "/v1/status/leader"))
+        except OSError:
+            return False
+
+
+def rejected_request_lines(process: ServerProcess) -> list[str]:
+    """The lines of a node's log about requests that another member refused. A timeout is none: this machine may be busy."""
+    lines = process.output().splitlines()
+    return [line for line in lines if "does not respond to /quorate" in line and "time" not in line.rpartition("/")[2]]
+
+
+@contextlib.contextmanager
+def node_with_store(folder: Path, extra: str = "", token: str = "") -> Iterator[str]:
+    """One node whose address serves a store and the registry, with an ensemble of one server. ``extra``: further lines of its file; ``token``: to see that it serves."""
+    peer, client, port = free_ports(3)
+    with Ensemble([OURS], folder / "ensemble") as ensemble:
+        file = folder / "node.toml"
+        file.write_text(
+            WITH_STORE.format(folder=folder / "data", peer=peer, client=client, http=port, ensemble=ensemble.addresses)
+            + extra
+        )
+        node = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], folder / "log")
+        node.start()
+
+        def works() -> bool:
+            assert node.alive, node.output()[-2000:]
+            with contextlib.suppress(OSError):
+                for method, path in (("PUT", "kv/works"), ("DELETE", "kv/works"), ("GET", "catalog/services")):
+                    request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/{path}?token={token}", method=method)
+                    urllib.request.urlopen(request, timeout=30).close()
+                return True
+            return False
+
+        try:
+            wait_until(works, 60, f"port {port} serves both")
+            yield f"127.0.0.1:{port}"
+        finally:
+            node.stop()
+
+
+class RegistryNodes:
+    """Some of them, with an ensemble of one server; ``http``: their addresses; ``extra``: further lines of their files."""
+
+    def __init__(self, folder: Path, count: int = 1, kind: str = OURS, extra: str = "") -> None:
+        self.ensemble = Ensemble([kind], folder / "ensemble")
+        self.nodes = [RegistryNode(folder, sid, self.ensemble, extra) for sid in range(1, count + 1)]
+        self.http = [node.address for node in self.nodes]
+
+    def __enter__(self) -> "RegistryNodes":
+        try:
+            self.ensemble.start()
+            for node in self.nodes:
+                node.start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        for node in self.nodes:
+            node.process.stop()
+        self.ensemble.close()

@@ -1,0 +1,162 @@
+"""A cluster of the store with Consul's API, on virtual machines with a virtual clock: hours pass in milliseconds, and nothing in it is a stand-in."""
+
+import json
+from collections.abc import Callable
+from types import TracebackType
+from typing import Any
+from urllib.parse import parse_qsl
+
+from quorate.common.environment import Environment
+from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.forwarder import Forwarder
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.store_endpoints import endpoints
+from quorate.kv.server.server import KvServer
+from quorate.kv.server.service import KvService
+from quorate.net.http.message import Pending, Request, Response
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.paxos.options import complete
+from quorate.simulation.paxos.world import World
+
+CLIENTS = 7002
+MEMBERS = (1, 2, 3)
+SPLIT = b"m"
+"""The first key of the second shard, if the option ``groups`` is 2."""
+OPTIONS = {
+    "members": len(MEMBERS),
+    "groups": 1,
+    "accept_quorum": 0,
+    # few heartbeats, for a fast test
+    "heartbeat": 300 * MILLISECOND,
+    "election_timeout": 1000 * MILLISECOND,
+    "lease": 0,
+    "drift_ppm": 0,
+    "history": 10_000,
+    "delay": MILLISECOND // 4,
+    "disk_latency": MILLISECOND,
+}
+
+
+class Exchange:
+    """A request on its way. ``response`` is there once it is answered, at ``at`` seconds."""
+
+    def __init__(self) -> None:
+        self.response: Response | None = None
+        self.at = 0.0
+
+    @property
+    def status(self) -> int:
+        return 0 if self.response is None else self.response.status
+
+    @property
+    def json(self) -> Any:
+        assert self.response is not None, "not answered yet"
+        return json.loads(self.response.body)
+
+
+class VirtualConsul:
+    """``others``: makes further endpoints for each member; ``options``: of the simulation, besides OPTIONS."""
+
+    def __init__(
+        self, seed: int = 1, others: Callable[[Environment], dict[str, Endpoint]] = lambda env: {}, **options: int
+    ) -> None:
+        self._others = others
+        self.world = World(seed, complete(seed, OPTIONS | options), keep_trace=False)
+        self.routers: dict[int, Router] = {}
+        for sid in MEMBERS:
+            self.start(sid)
+        self.until(lambda: self.world.leader() != 0, "somebody leads")
+
+    def __enter__(self) -> "VirtualConsul":
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None:
+            assert not self.world.failure, self.world.failure
+
+    def start(self, sid: int) -> None:
+        self.world.start(sid)
+        self.world.enter(sid, self._serve, sid)
+
+    def _serve(self, sid: int) -> None:
+        """What node.kv does besides the host: in the member's process."""
+        life = self.world.incarnations[sid]
+        host = life.host
+        assert host is not None
+        env = life.env
+        clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
+        members = [{"id": member, "client": address} for member, address in clients.items()]
+        front = KvServer(env, lambda: {"id": sid, "members": members})
+        shards: list[KvService] = []
+        for group in self.world.groups:
+            shard = self.world.service(sid, group)
+            assert shard is not None
+            if shards:
+                shard.start = shards[-1].end = SPLIT
+            shards.append(shard)
+        front.serve(shards)
+        env.listen("", CLIENTS, front.accept)
+        backend = KvBackend(env, front, Forwarder(env, lambda: clients), f"node-{sid}")
+        self.routers[sid] = Router({**endpoints(backend, ConsulSettings()), **self._others(env)})
+
+    def cut_off(self, sid: int) -> None:
+        """From the other members, until the network is healed."""
+        machines = self.world.machines
+        for other in MEMBERS:
+            if other != sid:
+                self.world.network.block(machines[sid], machines[other])
+                self.world.network.block(machines[other], machines[sid])
+
+    # ---- time
+
+    @property
+    def now(self) -> float:
+        return self.world.scheduler.now / SECOND
+
+    def until(self, condition: Callable[[], bool], what: str, seconds: float = 100_000.0) -> None:
+        end = self.now + seconds
+        while not condition():
+            assert self.world.scheduler.step(), f"{what}: nothing happens any more"
+            assert self.now < end, f"{what}: not within {seconds:g} s"
+
+    def advance(self, seconds: float) -> None:
+        self.sleep_until(self.now + seconds)
+
+    def sleep_until(self, when: float) -> None:
+        awake: list[bool] = []
+        self.world.scheduler.at(int(when * SECOND), awake.append, True)
+        self.until(lambda: bool(awake), "the time passes")
+
+    # ---- requests
+
+    def send(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
+        """To member ``sid``; the answer comes as time passes."""
+        path, _, query = target.partition("?")
+        data = b"" if body is None else body.encode() if isinstance(body, str) else json.dumps(body).encode()
+        request = Request(method, path, parse_qsl(query, keep_blank_values=True), {}, data, ("10.0.1.1", 1))
+        asked = Exchange()
+
+        def on_response(response: Response) -> None:
+            asked.response = response
+            asked.at = self.now
+
+        def dispatch() -> None:
+            found = self.routers[sid](request)
+            if isinstance(found, Pending):
+                found.attach(on_response)
+            else:
+                on_response(found)
+
+        self.world.enter(sid, dispatch)
+        return asked
+
+    def request(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
+        asked = self.send(sid, method, target, body)
+        self.until(lambda: asked.response is not None, f"{method} {target} is answered")
+        return asked
+
+    def session(self, sid: int, **fields: object) -> str:
+        return str(self.request(sid, "PUT", "/v1/session/create", fields).json["ID"])
