@@ -462,7 +462,7 @@ def test_the_command_line(cluster: KvCluster, kv: Client) -> None:
     assert quorate(cluster, "kv", "get", "k") == (1, "", "quorate: there is no key k\n")
     assert quorate(cluster, "kv", "delete", "l") == (0, "", "")
     for text, message in (
-        ("nothing", "standard input: no JSON: Expecting value: line 1 column 1 (char 0)"),
+        ("nothing", "standard input: invalid JSON: Expecting value: line 1 column 1 (char 0)"),
         (
             '{"then": [{"put": "k"}]}',
             'standard input: then[0]: expected {"put": key, "value": text}, {"delete": key} or {"delete_prefix": prefix}',

@@ -34,7 +34,10 @@ class InvalidRequestError(Exception):
 
 
 class RequestParser:
-    """The parser of one connection. It rejects a body of more than ``max_body`` bytes unless ``on_oversize`` accepts it."""
+    """The parser of one connection.
+
+    It rejects a body of more than ``max_body`` bytes unless ``on_oversize`` accepts it.
+    """
 
     __slots__ = ("_body", "_chunks", "_h11", "_max_body", "_on_oversize", "_peer", "_request")
 
