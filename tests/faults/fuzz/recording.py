@@ -26,14 +26,14 @@ class _Recorder(FlakyProxy):
         self.target = target
         self.streams: list[list[bytes]] = []
 
-    def _ask(self, client: socket.socket, server: socket.socket) -> None:
+    def _forward_requests(self, client: socket.socket, server: socket.socket) -> None:
         pieces: list[bytes] = []
         self.streams.append(pieces)
         with contextlib.suppress(OSError):
             while data := client.recv(1 << 16):
                 pieces.append(data)
                 server.sendall(data)
-        self._hang_up(client, server)
+        self._disconnect(client, server)
 
 
 def _zookeeper(address: str) -> None:
