@@ -16,15 +16,15 @@ from io import BytesIO
 
 from aiokafka.protocol.admin import DescribeGroupsRequest_v3, DescribeGroupsResponse_v3
 
-NOT_ASKED_FOR = -(1 << 31)
+NOT_REQUESTED = -(1 << 31)
 
 
 def read(state, kind):
-    """The states of two groups, as aiokafka reads them out of the answer that it would write itself."""
-    groups = [(0, name, state, kind, "", [], NOT_ASKED_FOR) for name in ("one", "two")]
-    answer = BytesIO(DescribeGroupsResponse_v3(0, groups).encode())
+    """Return the states of two groups, as aiokafka decodes them from a response that it encoded itself."""
+    groups = [(0, name, state, kind, "", [], NOT_REQUESTED) for name in ("one", "two")]
+    response = BytesIO(DescribeGroupsResponse_v3(0, groups).encode())
     try:
-        return {group[1]: group[2] for group in DescribeGroupsRequest_v3.RESPONSE_TYPE.decode(answer).groups}
+        return {group[1]: group[2] for group in DescribeGroupsRequest_v3.RESPONSE_TYPE.decode(response).groups}
     except ValueError as error:
         return error
 

@@ -143,6 +143,9 @@ class MemoryDisk:
     def list(self, folder: str) -> list[str]:
         return []
 
+    def exists(self, path: str) -> bool:
+        return False
+
     def make_folder(self, folder: str) -> None:
         """Do nothing: this disk has no directories."""
 

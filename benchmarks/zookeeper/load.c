@@ -224,11 +224,11 @@ static void open_sessions(int *fds, int count, int first) {
         int batch = count - done < HANDSHAKES ? count - done : HANDSHAKES;
         for (int i = done; i < done + batch; i++) {
             int one = 1;
-            struct timeval patience = {120, 0};
+            struct timeval timeout = {120, 0};
             fds[i] = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
             if (fds[i] < 0) die("socket %d: %s", i, strerror(errno));
             setsockopt(fds[i], IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-            setsockopt(fds[i], SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
+            setsockopt(fds[i], SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
             if (connect(fds[i], (struct sockaddr *)&addresses[(first + i) % address_count], sizeof *addresses))
                 die("connect %d: %s", i, strerror(errno));
             send_all(fds[i], shake, size);
