@@ -196,7 +196,7 @@ class BaseTransaction:
         self._txn.check_active()
         client = log_for("kv", KvLog, self.coordinator.engine.log).client
         if not isinstance(client, kind):
-            raise UsageError("the decision log's client is of the other kind than the coordinator")
+            raise UsageError("the decision log's client and the coordinator must both be asyncio or both be blocking")
         return client
 
     def _ensemble(self) -> Ensemble:

@@ -150,7 +150,7 @@ class Engine:
             if all(participant is not own for own in self.participants.values()):
                 raise _unregistered_error(participant)
             if isinstance(participant, DatabaseParticipant) and participant.kind != kind:
-                raise UsageError(f"the connection is of {kind}, and {participant.name!r} is {participant.kind}")
+                raise UsageError(f"the connection is to {kind}, and {participant.name!r} is {participant.kind}")
             return participant, session
         fitting = self._of_kind(kind)
         if not fitting:

@@ -627,7 +627,7 @@ def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None
         item = kv.get("k")
         assert item is not None
         assert item.value == b"child 2"
-        with pytest.raises(RequestRejectedError, match="begun by the process that this one was forked from"):
+        with pytest.raises(RequestRejectedError, match="belongs to the process that this one was forked from"):
             next(changes)
         with lease:
             """It is the parent's, and stays."""

@@ -183,7 +183,7 @@ _WITNESS = "select, insert, delete on test.quorate_txn"
 def test_recovery_needs_its_rights_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
     lacks = "recovery's user lacks SELECT, INSERT and DELETE on the witness table test.quorate_txn"
     for user, rights, expected in (
-        ("none", "select on test.accounts", "the witness table test.quorate_txn is not there and cannot be made"),
+        ("none", "select on test.accounts", "the witness table test.quorate_txn is missing and cannot be created"),
         ("some", "select, insert on test.quorate_txn", lacks),
         ("more", "insert, delete on test.quorate_txn", lacks),
     ):
@@ -236,7 +236,7 @@ def test_a_witness_table_that_cannot_be_made(bank: Bank, decisions: Path, grants
     try:
         connection = grants("second", "select on second.*")
         said = told(decisions, [stock(bank.mariadb, "second", database="second")], connection, "stock")
-        assert "the witness table second.quorate_txn is not there and cannot be made" in said
+        assert "the witness table second.quorate_txn is missing and cannot be created" in said
     finally:
         with administrator.cursor() as cursor:
             cursor.execute("drop database second")
@@ -247,7 +247,7 @@ def test_an_engine_that_is_not_transactional(bank: Bank, decisions: Path) -> Non
     bank.my_run("create table notes (id int) engine = MyISAM")
     try:
         said = told(decisions, [stock(bank.mariadb)], "stock", "stock")
-        assert "the table notes is of the engine MyISAM" in said
+        assert "the table notes uses the engine MyISAM" in said
         enlists(decisions, [stock(bank.mariadb, ignore_tables=["notes"])], "stock", "stock")
     finally:
         bank.my_run("drop table notes")
@@ -284,7 +284,7 @@ def test_clocks_that_differ_too_much(bank: Bank, decisions: Path) -> None:
             cursor.execute("set timestamp = unix_timestamp() + 90")
         with Coordinator(decisions, [stock(bank.mariadb)], sweep_every=None) as coordinator:
             tx = coordinator.transaction()
-            with pytest.raises(transactions.ParticipantError, match="its clock and ours differ by more than a minute"):
+            with pytest.raises(transactions.ParticipantError, match="the clocks of server and coordinator differ by more than a minute"):
                 tx.enlist(connection, resource="stock")
             tx.rollback()
         with connection.cursor() as cursor:

@@ -183,7 +183,7 @@ def test_hooks_are_called_after_the_commit_and_dropped_by_an_abort(
         order.objects.create(item="apples", amount=1)
         assert called == []
     assert called == ["first", "second"]
-    assert [record.levelname for record in caplog.records if "is committed, and" in record.message] == ["ERROR"]
+    assert [record.levelname for record in caplog.records if "its on_commit hook" in record.message] == ["ERROR"]
     with contextlib.suppress(KeyError), coordinator.transaction() as tx:
         enlist(tx)
         transaction.on_commit(hook("third"))

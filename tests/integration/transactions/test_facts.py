@@ -99,7 +99,7 @@ def test_the_vote_is_read_from_the_answer_and_not_from_the_drivers_state(bank: B
         session.execute = fails_first
 
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
-        assert "answered 'ROLLBACK' where 'PREPARE TRANSACTION' was expected" in aborted(coordinator, fails_late)
+        assert "returned 'ROLLBACK' where 'PREPARE TRANSACTION' was expected" in aborted(coordinator, fails_late)
     bank.check(moved=0)
 
 

@@ -142,7 +142,7 @@ def test_a_connection_that_does_not_answer_in_time_answers_nothing_wrong_later(
             cursor.execute(MY_IN)
             cursor.execute(LONG_LOCK_WAIT)
         in_the_way.insert(tx.gtid)
-        with pytest.raises(AbortedError, match="no answer in time"):
+        with pytest.raises(AbortedError, match="no response in time"):
             tx.commit()
         with contextlib.suppress(pymysql.Error, OSError), connection.cursor() as cursor:
             cursor.execute("select 42")
@@ -170,7 +170,7 @@ async def _nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way:
             await cursor.execute(MY_IN)
             await cursor.execute(LONG_LOCK_WAIT)
         await asyncio.to_thread(in_the_way.insert, tx.gtid)
-        with pytest.raises(AbortedError, match="no answer in time"):
+        with pytest.raises(AbortedError, match="no response in time"):
             await tx.commit()
         with contextlib.suppress(pymysql.Error, OSError, RuntimeError):
             async with connection.cursor() as cursor:

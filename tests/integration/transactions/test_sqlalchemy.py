@@ -299,7 +299,7 @@ def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> N
         coordinator.transaction().enlist(asynchronous)
     with pytest.raises(UsageError, match="there is no participant 'nobody'"):
         coordinator.bind(shop.orders, "nobody")
-    with pytest.raises(UsageError, match="the engine is of PostgreSQL, and 'stock' is MariaDB"):
+    with pytest.raises(UsageError, match="the engine is for PostgreSQL, and 'stock' is MariaDB"):
         coordinator.bind(shop.orders, "stock")
     with pytest.raises(UsageError, match="sqlite cannot be bound"):
         coordinator.bind(sqlalchemy.create_engine("sqlite://"))
@@ -656,7 +656,7 @@ def test_by_hand_all_branches_follow(shop: Shop, decision: str) -> None:
         for end in (other.commit_prepared, other.rollback_prepared):
             with pytest.raises(UsageError, match="unknown transaction"):
                 end(f"{shop.coordinator.engine.new_gtid(None)}/stock", recover=True)
-            with pytest.raises(UsageError, match="is of the space 'another'"):
+            with pytest.raises(UsageError, match="belongs to the space 'another'"):
                 end(f"{new('another', time.time(), 5.0, 1)}/stock", recover=True)
     (record,) = shop.records
     assert record.done

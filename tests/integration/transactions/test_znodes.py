@@ -252,7 +252,7 @@ def test_znodes_do_not_ride_elsewhere(tmp_path: Path) -> None:
                 getattr(coordinator.transaction(), attribute)
     with Coordinator("127.0.0.1:1", sweep_every=None) as coordinator:
         assert isinstance(coordinator.engine.log, KvLog)
-        with pytest.raises(UsageError, match=r"no tx\.znodes, .* lie in the key-value store: use tx\.kv"):
+        with pytest.raises(UsageError, match=r"no tx\.znodes, .* is in the key-value store: use tx\.kv"):
             coordinator.transaction().znodes  # noqa: B018
 
 

@@ -145,7 +145,7 @@ def test_a_log_that_lost_its_horizon_is_not_taken_for_a_new_one(ensemble: Ensemb
     with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
         for method in ("decide", "read"):
             gtid = gtid_of(space)
-            with pytest.raises(EnsembleError, match="there is no horizon"):
+            with pytest.raises(EnsembleError, match="the horizon is missing"):
                 do(log, method, commit(gtid) if method == "decide" else gtid)
 
 

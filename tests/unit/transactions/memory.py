@@ -231,7 +231,7 @@ class World:
                 except Exception as raised:
                     results.append(Failed(raised))
                 if step.seconds is not None and self.time - started > step.seconds:
-                    results[-1] = Failed(StepTimeoutError("no answer in time"))
+                    results[-1] = Failed(StepTimeoutError("no response in time"))
             return results
         if isinstance(step, Sleep):
             self.time += step.seconds

@@ -17,6 +17,8 @@ _SETTINGS = ("_charset", "_encoding", "cursorclass")
 
 
 class AiomysqlSession:
+    """The ``Session`` of an aiomysql or asyncmy connection."""
+
     kind = sessions.MARIADB
     blocks = False
 

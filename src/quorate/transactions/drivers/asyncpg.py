@@ -43,6 +43,8 @@ def _guarded_class(kind: Any) -> type[Any]:
 
 
 class AsyncpgSession:
+    """The ``Session`` of an asyncpg connection."""
+
     kind = sessions.POSTGRES
     blocks = False
 

@@ -13,6 +13,8 @@ from quorate.transactions.errors import ConnectionBrokenError
 
 
 class MysqlclientSession:
+    """The ``Session`` of a mysqlclient connection."""
+
     kind = sessions.MARIADB
     blocks = True
 

@@ -55,6 +55,8 @@ _FIRST_RESULTS = _RESET_SETTINGS.count(";")
 
 
 class PsycopgSession:
+    """The ``Session`` of a psycopg connection."""
+
     kind = sessions.POSTGRES
     blocks = False
     is_own = False
@@ -129,7 +131,7 @@ class PsycopgSession:
     def reset(self) -> None:
         connection = self.connection
         if _begins_of(connection) != self._begins:
-            raise ConnectionBrokenError("the program changed how its transactions begin")
+            raise ConnectionBrokenError("the application changed the connection's transaction settings")
         if _makes_of(connection) != self._makes:
             for name, value in zip(_MAKES, self._makes, strict=True):
                 setattr(connection, name, value)
@@ -159,6 +161,8 @@ class PsycopgSession:
 
 
 class PsycopgRequest:
+    """A statement in flight on a libpq connection."""
+
     def __init__(self, pgconn: Any, statement: str, resetting: "PsycopgRequest | None" = None, first: int = 0) -> None:
         """Send a statement.
 

@@ -28,6 +28,8 @@ _SETTINGS = ("charset", "collation", "encoding", "cursorclass")
 
 
 class PyMySQLSession:
+    """The ``Session`` of a PyMySQL connection."""
+
     kind = sessions.MARIADB
     blocks = False
 

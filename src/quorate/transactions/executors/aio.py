@@ -104,7 +104,7 @@ async def _wait_for(awaitable: Any, until: float | None) -> Any:
         # The task is not awaited, because a driver may insist on finishing its statement first.
         task.cancel()
         task.add_done_callback(discard_result)
-        raise StepTimeoutError("no answer in time")
+        raise StepTimeoutError("no response in time")
     return task.result()
 
 
@@ -145,7 +145,7 @@ async def _wait_for_request(request: Any, until: float | None) -> Any:
     loop.add_reader(descriptor, readable)
     if hasattr(request, "on_cut"):
         request.on_cut = lambda: end(ConnectionBrokenError("the connection is lost"))
-    timer = None if until is None else loop.call_at(until, end, StepTimeoutError("no answer in time"))
+    timer = None if until is None else loop.call_at(until, end, StepTimeoutError("no response in time"))
     try:
         await waiter
     finally:

@@ -281,7 +281,7 @@ class _Run:
         if hasattr(awaited, "advance"):
             del self._requests[awaited.fileno()]
             self._poll.unregister(awaited.fileno())
-        self._resume(task, None, None if awaited is None else StepTimeoutError("no answer in time"))
+        self._resume(task, None, None if awaited is None else StepTimeoutError("no response in time"))
 
     def _thread_over(self, task: _Task, future: "Future[Any]") -> None:
         if task.awaited is not future:

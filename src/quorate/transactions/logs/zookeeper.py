@@ -275,7 +275,7 @@ class ZooKeeperLog:
             (found,) = yield from self._synced("horizon", get(path))
         if isinstance(found, Rejection):
             raise EnsembleError(
-                f"there is no horizon, so that nothing can be decided: {describe_rejection(check(path), found)}"
+                f"the horizon is missing, so no decision can be written: {describe_rejection(check(path), found)}"
             )
         value, stat = found
         self._horizon = (stat.version, float(value))
@@ -296,7 +296,7 @@ class ZooKeeperLog:
                         f"the ensemble has no {self.ensemble.connection.chroot}, the path in the address; create it "
                         "first"
                     )
-                raise EnsembleError(f"no decision log can be made: {message}")
+                raise EnsembleError(f"the decision log cannot be created: {message}")
         whole = [
             create(self.root),
             create(self.root + "/horizon", b"0.0"),
@@ -306,7 +306,9 @@ class ZooKeeperLog:
         ]
         refused = yield from self._call("make", self.ensemble.multi, whole)
         if refused is not None and refused.code != Code.NODE_EXISTS:
-            raise EnsembleError(f"no decision log can be made: {describe_rejection(whole[refused.index], refused)}")
+            raise EnsembleError(
+                f"the decision log cannot be created: {describe_rejection(whole[refused.index], refused)}"
+            )
 
     def _all_there(self, point: str, operations: Sequence[Operation]) -> Flow[list[str]]:
         """Apply the operations in batches, skipping missing znodes. Return the paths whose version did not match.

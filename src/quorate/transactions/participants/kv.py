@@ -99,7 +99,7 @@ class Kv(Participant):
             opens = AsyncClient if asynchronous else Client
             self._opened = opens(self._addresses, key=self._key)
         if self._decisions is None and isinstance(self._opened, Client if asynchronous else AsyncClient):
-            raise UsageError(f"{self.name}: its client is of the other kind than the coordinator")
+            raise UsageError(f"{self.name}: its client and the coordinator must both be asyncio or both be blocking")
 
     def close(self) -> Any:
         """Close the client, if ``open`` created it."""
@@ -127,7 +127,7 @@ class Kv(Participant):
     def begin(self, branch: Branch) -> "AsyncKv | SyncKv":
         """Return the object through which the application reads and writes. Raises UsageError."""
         if self._decisions is not None:
-            raise UsageError(f"{self.name} takes part by itself: read and write with the transaction's kv")
+            raise UsageError(f"{self.name} takes part automatically: read and write with the transaction's kv")
         keys = SyncKv(self.client) if isinstance(self.client, Client) else AsyncKv(self.client)
         self._branches[branch.gtid.text] = _BranchState(keys.write_set)
         return keys

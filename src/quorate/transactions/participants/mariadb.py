@@ -130,7 +130,8 @@ class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
             yield from self._execute(
                 session,
                 f"BEGIN NOT ATOMIC {again}IF ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS} THEN "
-                "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'its clock and ours differ by more than a minute'; "
+                "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'the clocks of server and coordinator differ by more "
+                "than a minute'; "
                 f"ELSEIF GET_LOCK({lock_name(branch)}, 0) = 1 THEN {chosen}"
                 f"XA START {xid(branch)}; SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION "
                 f"innodb_lock_wait_timeout = {wait}; "

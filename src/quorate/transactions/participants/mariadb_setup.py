@@ -103,7 +103,7 @@ class MariaDBSetup:
         if str(read_only) not in ("0", "OFF"):
             raise ConfigurationError(f"{self._name}: the server is read only")
         if str(cluster) in ("1", "ON"):
-            raise ConfigurationError(f"{self._name}: the server is of a Galera Cluster, which has no XA")
+            raise ConfigurationError(f"{self._name}: the server is part of a Galera Cluster, which has no XA")
         yield from self._check_engines()
         yield from self._check_witness()
         grants = yield from self._execute_pooled("SHOW GRANTS", "check grants")
@@ -144,7 +144,7 @@ class MariaDBSetup:
             table, engine = wrong[0]
             more = f" (and {len(wrong) - 1} more)" if len(wrong) > 1 else ""
             raise ConfigurationError(
-                f"{self._name}: the table {table}{more} is of the engine {engine}, which is not transactional: its "
+                f"{self._name}: the table {table}{more} uses the engine {engine}, which is not transactional: its "
                 "rows would survive a rollback; "
                 "make it InnoDB, or name it in ignore_tables"
             )
@@ -165,7 +165,7 @@ class MariaDBSetup:
                 )
         except SqlError as error:
             raise ConfigurationError(
-                f"{self._name}: the witness table {self._database}.quorate_txn is not there and cannot be made "
+                f"{self._name}: the witness table {self._database}.quorate_txn is missing and cannot be created "
                 f"({error})"
             ) from error
         # These statements test only the privileges. They touch no row, because even the first may be locked by a

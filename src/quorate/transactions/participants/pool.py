@@ -48,7 +48,7 @@ class Pool:
             yield from self._open.acquire(f"{self.name}: wait for a connection")
         except StepTimeoutError as error:
             message = f"all {self._open.most} connections are in use" + (f" ({self._limit})" if self._limit else "")
-            raise StepTimeoutError(f"{message}, and none came free in time") from error
+            raise StepTimeoutError(f"{message}, and none became free in time") from error
         try:
             while self._idle:
                 session = self._kept()

@@ -138,6 +138,8 @@ def _describe(error: SqlError) -> str:
 
 
 class PostgresBranch(ActiveBranch):
+    """A PostgreSQL branch whose session is in this process."""
+
     __slots__ = ("ended", "prepared", "vote_requested")
 
     def __init__(self, session: Session, read_only: bool) -> None:

@@ -271,7 +271,7 @@ def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) 
             raise UsageError(f"the participant {chosen.name!r} is not one of the coordinator's")
         if not isinstance(chosen, DatabaseParticipant) or chosen.kind != kind:
             raise UsageError(
-                f"the engine is of {kind}, and {chosen.name!r} is {getattr(chosen, 'kind', 'no database')}"
+                f"the engine is for {kind}, and {chosen.name!r} is {getattr(chosen, 'kind', 'no database')}"
             )
         return chosen
     # Whether it is on the same server is checked when a connection is enlisted.

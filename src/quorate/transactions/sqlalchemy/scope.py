@@ -194,7 +194,7 @@ class TransactionScope:
         """
         if enlistment.scope is not None:
             raise UsageError(
-                "the connection worked before its Session took it up, so that it is in a transaction of its own; "
+                "the connection ran a statement before its Session enlisted it, so it is in a transaction of its own; "
                 "let no listener of after_begin come before Quorate's"
             )
         check_kind(self.coordinator, connection.dialect)
@@ -287,7 +287,7 @@ class JoinedScope(TransactionScope):
         if not self.ending:
             self.rollback(enlistment)
             raise UsageError(
-                "what was enlisted is committed with the coordinator's transaction, at the end of its block, and not "
+                "an enlisted object is committed with the coordinator's transaction, at the end of its block, and not "
                 "by itself"
             )
         following, self.next = self.next, None
@@ -311,7 +311,7 @@ class JoinedScope(TransactionScope):
 
 
 def check_kind(coordinator: CoordinatorApi, dialect: sqlalchemy.Dialect) -> None:
-    """Raises UsageError if one has an event loop and the other has none."""
+    """Raise UsageError unless the coordinator and the dialect are both asynchronous or both blocking."""
     if dialect.is_async != coordinator.engine.asynchronous:
         raise UsageError(
             "an asynchronous engine needs quorate.transactions.Coordinator, and this one is quorate.transactions.sync's"

@@ -1,0 +1,34 @@
+"""The names that earlier documentation showed still work."""
+
+from typing import Any
+
+import pytest
+
+from quorate import optimistic, transactions
+from quorate.kv import client
+from quorate.transactions import conformance
+from quorate.transactions.conformance.harness import Harness, offers
+
+
+@pytest.mark.parametrize(
+    ("package", "old", "new"),
+    [
+        *[(client, name, f"{name}Error") for name in ("Compacted", "Conflict", "DeadlineExceeded", "LeaseExpired")],
+        *[(client, name, f"{name}Error") for name in ("Locked", "OutcomeUnknown")],
+        (client, "Refused", "RequestRejectedError"),
+        *[(transactions, name, f"{name}Error") for name in ("Aborted", "ConnectionBroken", "HeuristicOutcome")],
+        *[(transactions, name, f"{name}Error") for name in ("InDoubt", "NotYetApplied", "UnknownBranch", "VotedNo")],
+        (optimistic, "GaveUp", "RetriesExhaustedError"),
+        (conformance, "Broken", "BrokenRuleError"),
+    ],
+)
+def test_an_exception_keeps_its_earlier_name(package: Any, old: str, new: str) -> None:
+    assert getattr(package, old) is getattr(package, new)
+
+
+def test_a_harness_may_define_the_earlier_names() -> None:
+    body = {"look": lambda *_: "read", "lose_answer": lambda *_: "lost", "patience": 0.5}
+    kind: Any = type("Earlier", (Harness,), body)
+    assert offers(kind, "read")
+    assert offers(kind, "lose_response")
+    assert (kind().read(None, None), kind().lose_response(None, "commit"), kind().timeout) == ("read", "lost", 0.5)
