@@ -1,4 +1,4 @@
-"""Real Consul 1.8.7, the last that Debian carried: one server in a folder of the test's, ended by id."""
+"""Runs one real Consul server in a test's folder. The version is 1.8.7, the last that Debian packaged."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from types import MappingProxyType, TracebackType
 from tests.support.processes import ROOT, free_ports
 
 PROGRAM = ROOT / ".deps" / "consul" / "usr" / "bin" / "consul"
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SESSION_TTL_MIN = "1s"
 
 
@@ -27,7 +27,15 @@ def why_no_consul() -> str:
 
 
 class Consul:
-    """``host``: where it listens; ``prefix``: what puts a command into that host's namespace; ``settings``: further ones of its file; ``token``: to see that it serves."""
+    """A Consul server process.
+
+    Args:
+        folder: a new folder for the configuration, data and log.
+        host: the address to listen on.
+        prefix: the command prefix that enters the host's network namespace.
+        settings: additional settings for the configuration file.
+        token: the ACL token for the readiness check.
+    """
 
     def __init__(
         self,
@@ -53,7 +61,7 @@ class Consul:
             "ports": {"http": http, "dns": dns, "serf_lan": lan, "serf_wan": -1, "server": server, "grpc": grpc},
             "performance": {"raft_multiplier": 1},
             "log_level": "warn",
-            # so that a test sees sessions end
+            # A short minimum lets tests see sessions expire.
             "session_ttl_min": SESSION_TTL_MIN,
             **settings,
         }
@@ -70,13 +78,13 @@ class Consul:
         return self._process.pid
 
     def __enter__(self) -> "Consul":
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while True:
             try:
-                # it can write once there is a leader, and sessions once its node is known
+                # Consul accepts writes once it has a leader, and sessions once its node is in the catalog.
                 request = urllib.request.Request(f"http://{self.http}/v1/catalog/nodes", headers=self._headers)
-                with urllib.request.urlopen(request, timeout=5) as answer:
-                    if json.loads(answer.read()):
+                with urllib.request.urlopen(request, timeout=5) as response:
+                    if json.loads(response.read()):
                         return self
             except (OSError, urllib.error.HTTPError):
                 if self._process.poll() is not None:
@@ -85,7 +93,7 @@ class Consul:
                 break
             time.sleep(0.05)
         self.close()
-        raise AssertionError(f"Consul does not serve: {self._log.read_text()[-2000:]}")
+        raise AssertionError(f"Consul did not become ready: {self._log.read_text()[-2000:]}")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -95,7 +103,7 @@ class Consul:
     def close(self) -> None:
         self._process.terminate()
         try:
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

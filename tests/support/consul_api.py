@@ -22,28 +22,30 @@ class ConsulApi:
         backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
         self._router = Router(endpoints(backend, QueryEndpoints(backend)))
 
-    def send(self, method: str, path: str, body: object = None, **query: str) -> tuple[Pending, asyncio.Future[Response]]:  # fmt: skip
+    def send(
+        self, method: str, path: str, body: object = None, **query: str
+    ) -> tuple[Pending, asyncio.Future[Response]]:
         data = b"" if body is None else json.dumps(body).encode()
         found = self._router(Request(method, f"/v1/{path}", [*query.items()], {}, data, ("10.0.0.5", 1)))
         assert isinstance(found, Pending)
-        answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        found.attach(answer.set_result)
-        return found, answer
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+        found.attach(future.set_result)
+        return found, future
 
     async def request(self, host: str, method: str, path: str, body: object = None) -> Any:
-        """By a client on that host."""
+        """Send a request from a client on ``host``, expect status 200, and return the JSON body."""
         data = b"" if body is None else json.dumps(body).encode()
         found = self._router(Request(method, f"/v1/{path}", [], {}, data, (host, 1)))
         if not isinstance(found, Response):
-            answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-            found.attach(answer.set_result)
-            found = await answer
+            future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+            found.attach(future.set_result)
+            found = await future
         assert found.status == 200, found.body
         return json.loads(found.body) if found.body else None
 
     async def register(self, port: int) -> None:
-        _, answer = self.send("PUT", "agent/service/register", {"Name": "web", "Port": port})
-        assert (await answer).status == 200
+        _, future = self.send("PUT", "agent/service/register", {"Name": "web", "Port": port})
+        assert (await future).status == 200
 
 
 def index_of(response: Response) -> int:

@@ -1,4 +1,4 @@
-"""A real name server on a loopback address, which can stop answering, and processes that use it. Needs root."""
+"""A real DNS server on a loopback address that can drop queries, and a way to make processes use it. Needs root."""
 
 import os
 import socket
@@ -16,9 +16,13 @@ from tests.support.processes import why_no_namespaces
 
 
 class NameServer:
-    """``records``: an IPv4 address by name. Queries for ``silent`` names get no answer; ``queried`` lists all names.
+    """A DNS server for tests.
 
-    ``prefix`` runs a command in a mount namespace whose resolv.conf names this server.
+    Attributes:
+        records: the IPv4 address of each name.
+        silent: the names whose queries get no response.
+        queried: the names of all queries received.
+        prefix: a command prefix that enters a mount namespace whose resolv.conf names this server.
     """
 
     def __init__(self, folder: Path, listener: socket.socket, timeout_s: int) -> None:
@@ -31,7 +35,7 @@ class NameServer:
         self.prefix = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec "$@"', str(file)]
 
     def serve(self) -> None:
-        """Until an empty datagram arrives."""
+        """Serve queries until an empty datagram arrives."""
         while True:
             data, sender = self._listener.recvfrom(4096)
             if not data:
@@ -52,11 +56,11 @@ class NameServer:
 
 @contextmanager
 def name_server(folder: Path, timeout_s: int = 30) -> Iterator[NameServer]:
-    """``timeout_s``: how long the system's resolver waits for an answer, at most 30."""
+    """Run a name server. ``timeout_s`` is the timeout of the system resolver, at most 30 seconds."""
     if reason := why_no_namespaces():
         pytest.skip(reason)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
-        # resolv.conf cannot name a port, so each test process takes its own address
+        # resolv.conf cannot name a port, so each test process uses its own address.
         pid = os.getpid()
         listener.bind((f"127.{64 + (pid >> 16)}.{pid >> 8 & 255}.{pid & 255}", 53))
         server = NameServer(folder, listener, timeout_s)

@@ -1,4 +1,6 @@
-"""A real Eureka server (Spring Cloud's), made by scripts/eureka: alone, with reads that are current and leases that end on time."""
+"""Runs a real Spring Cloud Eureka server, built by scripts/eureka: standalone, with uncached reads and prompt
+expiry.
+"""
 
 import subprocess
 import time
@@ -11,12 +13,12 @@ from types import TracebackType
 from tests.support.processes import ROOT, SMALL_JAVA, free_ports
 
 FOLDER = ROOT / ".deps" / "eureka"
-PATIENCE = 180.0
-ALONE = (
+TIMEOUT = 180.0
+STANDALONE = (
     "--eureka.client.register-with-eureka=false",
     "--eureka.client.fetch-registry=false",
 )
-CURRENT = (
+NO_DELAYS = (
     "--eureka.server.use-read-only-response-cache=false",
     "--eureka.server.enable-self-preservation=false",
     "--eureka.server.eviction-interval-timer-in-ms=1000",
@@ -32,7 +34,7 @@ def why_no_eureka() -> str:
 
 
 class Eureka:
-    """``address``: "host:port". ``settings``: besides ALONE."""
+    """A Eureka server process at ``address`` ("host:port"). ``settings`` are added to STANDALONE and NO_DELAYS."""
 
     def __init__(
         self, folder: Path, settings: Sequence[str] = (), port: int = 0, java_options: Sequence[str] = SMALL_JAVA
@@ -44,7 +46,7 @@ class Eureka:
         own = (f"--server.port={port}", "--server.address=127.0.0.1")
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen(
-                [*command, *own, *ALONE, *CURRENT, *settings],
+                [*command, *own, *STANDALONE, *NO_DELAYS, *settings],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -56,7 +58,7 @@ class Eureka:
         return self._process.pid
 
     def __enter__(self) -> "Eureka":
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while self._process.poll() is None and time.monotonic() < deadline:
             try:
                 with urllib.request.urlopen(f"http://{self.address}/eureka/apps", timeout=5):
@@ -64,7 +66,7 @@ class Eureka:
             except (OSError, urllib.error.HTTPError):
                 time.sleep(0.1)
         self.close()
-        raise AssertionError(f"Eureka does not serve: {self._log.read_text()[-2000:]}")
+        raise AssertionError(f"Eureka did not become ready: {self._log.read_text()[-2000:]}")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -74,7 +76,7 @@ class Eureka:
     def close(self) -> None:
         self._process.terminate()
         try:
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

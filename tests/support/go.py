@@ -12,7 +12,7 @@ CONSUL_TEMPLATE = "github.com/hashicorp/consul-template@v0.41.1"
 
 
 def build_go_program(name: str, command: list[str], folder: Path = ROOT) -> str:
-    """A program in Go, built where the next run finds it; skips the test where that cannot be done."""
+    """Build a Go program into build/ and return its path. Skip the test if it cannot be built."""
     if shutil.which("go") is None:
         pytest.skip("Go is not installed")
     target = ROOT / "build"

@@ -1,7 +1,7 @@
-"""PostgreSQL servers that Patroni keeps, one in each network namespace; ended by id.
+"""Runs PostgreSQL servers under Patroni, one in each network namespace.
 
-Neither PostgreSQL nor Patroni works as root, and another account may not get to this Python. So each runs as root in a user namespace where it has
-another number: it sees what root sees, and the files are root's.
+Neither PostgreSQL nor Patroni runs as root, and another account may have no access to this Python. Each server
+therefore runs in a user namespace that maps root to another user ID. It has root's access, and root owns its files.
 """
 
 import json
@@ -23,31 +23,34 @@ from tests.support.databases import Postgres
 from tests.support.namespaces import Network
 from tests.support.processes import wait_until
 
-PATIENCE = 300.0
+TIMEOUT = 300.0
 SCOPE = "test"
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 20, 10, 5
-"""Seconds: the shortest TTL that Patroni takes, and the longest others that it takes with it, so that a leader that is cut off gives up as late as it may."""
-_AS_ANOTHER = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
+"""Times in seconds: Patroni's minimum TTL, and the longest other values that it accepts with that TTL.
+
+These values make a partitioned primary demote itself as late as possible.
+"""
+_AS_NON_ROOT = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
 
 
 def why_no_patroni() -> str:
-    """Why it cannot be run here; empty if it can."""
+    """Return the reason why Patroni cannot run here, or an empty string if it can."""
     if not Postgres.program("postgres"):
         return "PostgreSQL is not installed"
-    tried = subprocess.run([*_AS_ANOTHER, "true"], capture_output=True, text=True, check=False)
+    tried = subprocess.run([*_AS_NON_ROOT, "true"], capture_output=True, text=True, check=False)
     return f"user namespaces cannot be made here: {tried.stderr.strip()}" if tried.returncode else ""
 
 
 class Patroni:
-    """``index``: its namespace; ``consul``: host:port of the store."""
+    """A Patroni process in the network namespace ``index``. ``consul`` is the host:port of the store."""
 
     def __init__(self, network: Network, index: int, consul: str) -> None:
         self.index = index
         self.name = f"pg{index}"
-        # a socket's path may have 107 bytes
+        # The path of a Unix socket is limited to 107 bytes.
         self.folder = Path(tempfile.mkdtemp(prefix="quorate-"))
         self.host = host = network.host(index)
-        host_of_store, port = consul.split(":")
+        store_host, port = consul.split(":")
         authentication = {role: {"username": "postgres"} for role in ("superuser", "replication", "rewind")}
         parameters = {
             "unix_socket_directories": str(self.folder),
@@ -59,7 +62,7 @@ class Patroni:
             "scope": SCOPE,
             "name": self.name,
             "restapi": {"listen": f"{host}:8008", "connect_address": f"{host}:8008"},
-            "consul": {"host": host_of_store, "port": int(port)},
+            "consul": {"host": store_host, "port": int(port)},
             "bootstrap": {
                 "dcs": {
                     "ttl": TTL,
@@ -82,24 +85,24 @@ class Patroni:
             },
         }
         file = self.folder / "patroni.yml"
-        # JSON is YAML
+        # JSON is valid YAML.
         file.write_text(json.dumps(configuration))
-        command = [*network.prefix(index), *_AS_ANOTHER, sys.executable, "-m", "patroni", str(file)]
+        command = [*network.prefix(index), *_AS_NON_ROOT, sys.executable, "-m", "patroni", str(file)]
         with open(self.folder / "log", "ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     @property
     def log(self) -> str:
-        """The latest lines of Patroni's own; PostgreSQL's are between them, and tell the time with a point."""
+        """Patroni's latest log lines. PostgreSQL's lines are omitted; their timestamps have a decimal point."""
         lines = (self.folder / "log").read_text().splitlines()
         return "\n".join([line for line in lines if line[19:20] == ","][-40:])
 
     def connect(self) -> psycopg.Connection[tuple[object, ...]]:
-        """Past the network: it may be cut. Raises psycopg.Error."""
+        """Connect through the Unix socket, which works during a partition. Raises psycopg.Error."""
         return psycopg.connect(f"host={self.folder} user=postgres dbname=postgres connect_timeout=2", autocommit=True)
 
-    def asked(self, query: str) -> object:
-        """What a query finds; None if the server does not answer."""
+    def query_value(self, query: str) -> object:
+        """Return the first value of the query's result, or None if the server does not respond."""
         try:
             with self.connect() as connection:
                 row = connection.execute(query).fetchone()
@@ -107,14 +110,14 @@ class Patroni:
         except psycopg.Error:
             return None
 
-    def end(self) -> None:
-        """Ask it to stop; ``close`` waits."""
+    def terminate(self) -> None:
+        """Send SIGTERM. ``close`` waits for the exit."""
         self._process.terminate()
 
     def close(self) -> None:
-        self.end()
+        self.terminate()
         try:
-            self._process.wait(PATIENCE)
+            self._process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -127,7 +130,10 @@ class Patroni:
 
 
 class PatroniCluster:
-    """``members``: the namespace of each, and the address of the store that it uses. Ready once one leads and the others follow it."""
+    """A Patroni cluster, which is ready once one member is the primary and the others replicate from it.
+
+    ``members`` maps each member's namespace to the address of the store that it uses.
+    """
 
     def __init__(self, network: Network, members: Mapping[int, str]) -> None:
         self.network = network
@@ -135,12 +141,12 @@ class PatroniCluster:
         try:
             for index, consul in members.items():
                 self.members.append(Patroni(network, index, consul))
-                # one that comes before there is a leader looks for it every ten seconds
+                # A member that starts before there is a primary polls for one only every ten seconds.
                 self.wait()
-            # quick until here; from now on a leader looks at the store as seldom as it may
+            # The short loop sped up the start. From now on, the primary polls the store as rarely as allowed.
             self._change({"loop_wait": LOOP_WAIT})
         except BaseException as error:
-            self._explain(error)
+            self._attach_logs(error)
             self.close()
             raise
 
@@ -151,10 +157,10 @@ class PatroniCluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if error is not None:
-            self._explain(error)
+            self._attach_logs(error)
         self.close()
 
-    def _explain(self, error: BaseException) -> None:
+    def _attach_logs(self, error: BaseException) -> None:
         for member in self.members:
             error.add_note(f"{member.name}:\n{member.log}")
 
@@ -162,38 +168,41 @@ class PatroniCluster:
         request = urllib.request.Request(
             f"http://{self.primary().host}:8008/config", json.dumps(settings).encode(), method="PATCH"
         )
-        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
-            answer.read()
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
+            response.read()
 
     def primary(self) -> Patroni:
-        found = [member for member in self.members if member.asked("select not pg_is_in_recovery()") is True]
+        found = [member for member in self.members if member.query_value("select not pg_is_in_recovery()") is True]
         assert len(found) == 1, f"primaries: {[member.name for member in found]}"
         return found[0]
 
     def wait(self) -> None:
-        """Until one leads and the others follow it. A member that still copies the leader's files streams, too, but replays nothing."""
+        """Wait until all other members replicate from the primary.
+
+        A member that is still copying its base backup also streams, but it replays nothing.
+        """
         following = "select count(*) from pg_stat_replication where state = 'streaming' and replay_lsn is not null"
         others = len(self.members) - 1
         wait_until(
-            lambda: any(member.asked(following) == others for member in self.members),
-            PATIENCE,
+            lambda: any(member.query_value(following) == others for member in self.members),
+            TIMEOUT,
             "one member leads and the others follow it",
         )
 
     def close(self) -> None:
         for member in self.members:
-            member.end()
+            member.terminate()
         for member in self.members:
             member.close()
 
 
 class Writers:
-    """One for each member: writes to it as often as it can, whoever leads, and notes when that worked."""
+    """One thread per member, which writes as often as it can, primary or not, and records each success."""
 
     def __init__(self, cluster: PatroniCluster) -> None:
         self.writes: dict[str, list[tuple[float, float]]] = {member.name: [] for member in cluster.members}
-        """By member: when each successful write began and ended."""
-        self._over = threading.Event()
+        """The start and end time of each successful write, by member."""
+        self._stopped = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(member,)) for member in cluster.members]
         with cluster.primary().connect() as connection:
             connection.execute("create table if not exists written (at timestamptz)")
@@ -206,26 +215,26 @@ class Writers:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stopped.set()
         for thread in self._threads:
             thread.join()
 
     def _write(self, member: Patroni) -> None:
         writes = self.writes[member.name]
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             try:
                 with member.connect() as connection:
-                    while not self._over.wait(0.01):
+                    while not self._stopped.wait(0.01):
                         began = time.monotonic()
                         connection.execute("insert into written values (now())")
                         writes.append((began, time.monotonic()))
             except psycopg.Error:
-                self._over.wait(0.05)
+                self._stopped.wait(0.05)
 
     def last(self, member: Patroni) -> float:
-        """When its last successful write began; 0 if none did."""
+        """Return the start time of the member's last successful write, or 0 if there is none."""
         return max((began for began, _ in self.writes[member.name]), default=0.0)
 
     def first(self, member: Patroni, after: float) -> float:
-        """When the first successful write that began after ``after`` ended; 0 if there is none."""
+        """Return the end time of the first successful write that began after ``after``, or 0 if there is none."""
         return min((ended for began, ended in self.writes[member.name] if began > after), default=0.0)

@@ -1,4 +1,4 @@
-"""Members of the service registry in a test's own process, on an ensemble of servers (``tests.support.ensembles``)."""
+"""Registry members that run in the test process, on an ensemble from ``tests.support.ensembles``."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -15,32 +15,36 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
 
-PATIENCE = 60
+TIMEOUT = 60
 
 
-async def call(ask: Callable[..., None], *arguments: Any) -> Any:
-    """What ``ask`` tells the callback that it gets behind ``arguments``."""
-    answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    ask(*arguments, answer.set_result)
-    return await answer
+async def call(function: Callable[..., None], *arguments: Any) -> Any:
+    """Call ``function`` with ``arguments`` and a callback, and return the value that the callback receives."""
+    result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    function(*arguments, result.set_result)
+    return await result
 
 
 async def fresh(registry: Registry) -> None:
-    """Wait until the member's catalogue has all that was written before."""
+    """Wait until the member's catalog contains all earlier writes."""
     while not await call(registry.sync_read):  # noqa: ASYNC110
         await asyncio.sleep(0.01)
 
 
 def hold_write(registry: Registry, after: int = 0) -> asyncio.Future[Callable[[], None]]:
-    """Hold back the next request of the member's changes, once ``after`` others have passed. The future gets the call that sends it."""
+    """Hold back one ensemble request of the member, after letting ``after`` requests pass.
+
+    Returns:
+        A future for the function that sends the held request.
+    """
     held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
-    ask, numbers = registry._ensemble.submit, count()
+    submit, numbers = registry._ensemble.submit, count()
 
     def holding(request: Request, done: Done) -> None:
         if next(numbers) == after:
-            held.set_result(partial(ask, request, done))
+            held.set_result(partial(submit, request, done))
         else:
-            ask(request, done)
+            submit(request, done)
 
     registry._ensemble.submit = holding  # type: ignore[method-assign]
     return held
@@ -57,7 +61,7 @@ def member(
     curator: str = "",
     credentials: str = "",
 ) -> Registry:
-    """One that is started, and listens to the others."""
+    """Start a member that listens for requests from the other members."""
     (port,) = free_ports(1)
     registry = Registry(environment, servers, name, f"127.0.0.1:{port}", curator=curator, credentials=credentials)
     environment.listen("127.0.0.1", port, HttpServer(environment, registry.health.witnesses.route).accept)
@@ -66,9 +70,9 @@ def member(
 
 
 def run(ensemble: Ensemble, main: Callable[[Registry, Registry], Coroutine[Any, Any, None]], curator: str = "") -> None:
-    """With two members that have read everything. Their instances are removed in the end."""
+    """Run ``main`` with two members that are up to date, and remove their instances afterwards."""
 
-    async def whole() -> None:
+    async def scenario() -> None:
         environment = AsyncioEnvironment(asyncio.get_running_loop())
         servers = [(member.host, member.client_port) for member in ensemble.members]
         registries = [member(environment, servers, name, curator) for name in ("m1", "m2")]
@@ -85,4 +89,4 @@ def run(ensemble: Ensemble, main: Callable[[Registry, Registry], Coroutine[Any, 
             for registry in running:
                 await stop(registry)
 
-    asyncio.run(asyncio.wait_for(whole(), PATIENCE))
+    asyncio.run(asyncio.wait_for(scenario(), TIMEOUT))

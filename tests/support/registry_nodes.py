@@ -1,4 +1,4 @@
-"""Nodes of the service registry as processes, on an ensemble of servers (``tests.support.ensembles``)."""
+"""Registry nodes that run as processes, on an ensemble from ``tests.support.ensembles``."""
 
 import contextlib
 import json
@@ -29,7 +29,7 @@ ensemble = "{ensemble}"
 
 
 class RegistryNode:
-    """One node without a store."""
+    """A registry node without a key-value store."""
 
     def __init__(
         self,
@@ -45,18 +45,19 @@ class RegistryNode:
         self.address = f"{host}:{port}"
         file = folder / f"node{sid}.toml"
         file.write_text(
-            f'[node]\nid = {sid}\nhosts = ["registry.example"]\n[registry]\nensemble = "{ensemble.addresses}"\nhttp = "{self.address}"\n{extra}'
+            f'[node]\nid = {sid}\nhosts = ["registry.example"]\n[registry]\nensemble = "{ensemble.addresses}"\nhttp '
+            f'= "{self.address}"\n{extra}'
         )
         self.process = ServerProcess(
             [sys.executable, "-m", "quorate", "serve", str(file)], folder / f"node{sid}.log", prefix
         )
 
     def request(self, method: str, path: str, body: object = None, timeout: float = 30) -> Any:
-        """The JSON of an answer, None for an empty one. Raises OSError."""
+        """Send a request and return its JSON body, or None if the body is empty. Raises OSError on failure."""
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"http://{self.address}{path}", data, method=method)
-        with urllib.request.urlopen(request, timeout=timeout) as answer:
-            text = answer.read()
+        with urllib.request.urlopen(request, timeout=timeout) as response:
+            text = response.read()
         return json.loads(text) if text else None
 
     def start(self) -> None:
@@ -72,14 +73,20 @@ class RegistryNode:
 
 
 def rejected_request_lines(process: ServerProcess) -> list[str]:
-    """The lines of a node's log about requests that another member refused. A timeout is none: this machine may be busy."""
+    """Return the log lines about requests that another member rejected. Timeouts on a busy machine do not count."""
     lines = process.output().splitlines()
     return [line for line in lines if "does not respond to /quorate" in line and "time" not in line.rpartition("/")[2]]
 
 
 @contextlib.contextmanager
 def node_with_store(folder: Path, extra: str = "", token: str = "") -> Iterator[str]:
-    """One node whose address serves a store and the registry, with an ensemble of one server. ``extra``: further lines of its file; ``token``: to see that it serves."""
+    """Run one node that serves a store and the registry on a one-server ensemble, and yield its address.
+
+    Args:
+        folder: the folder for the configuration, data and logs.
+        extra: additional lines for node.toml.
+        token: the ACL token for the readiness check.
+    """
     peer, client, port = free_ports(3)
     with Ensemble([OURS], folder / "ensemble") as ensemble:
         file = folder / "node.toml"
@@ -107,7 +114,10 @@ def node_with_store(folder: Path, extra: str = "", token: str = "") -> Iterator[
 
 
 class RegistryNodes:
-    """Some of them, with an ensemble of one server; ``http``: their addresses; ``extra``: further lines of their files."""
+    """Several registry nodes on a one-server ensemble.
+
+    ``http`` lists their addresses. ``extra`` has additional lines for each node.toml.
+    """
 
     def __init__(self, folder: Path, count: int = 1, kind: str = OURS, extra: str = "") -> None:
         self.ensemble = Ensemble([kind], folder / "ensemble")

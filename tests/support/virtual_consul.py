@@ -1,4 +1,4 @@
-"""A cluster of the store with Consul's API, on virtual machines with a virtual clock: hours pass in milliseconds, and nothing in it is a stand-in."""
+"""A key-value cluster with Consul's API in virtual time. It runs the real code, and hours pass in milliseconds."""
 
 import json
 from collections.abc import Callable
@@ -27,7 +27,7 @@ OPTIONS = {
     "members": len(MEMBERS),
     "groups": 1,
     "accept_quorum": 0,
-    # few heartbeats, for a fast test
+    # Infrequent heartbeats keep the tests fast.
     "heartbeat": 300 * MILLISECOND,
     "election_timeout": 1000 * MILLISECOND,
     "lease": 0,
@@ -39,7 +39,7 @@ OPTIONS = {
 
 
 class Exchange:
-    """A request on its way. ``response`` is there once it is answered, at ``at`` seconds."""
+    """A request in flight. When it completes, ``response`` is set and ``at`` is the time in seconds."""
 
     def __init__(self) -> None:
         self.response: Response | None = None
@@ -51,12 +51,18 @@ class Exchange:
 
     @property
     def json(self) -> Any:
-        assert self.response is not None, "not answered yet"
+        assert self.response is not None, "the request has not completed"
         return json.loads(self.response.body)
 
 
 class VirtualConsul:
-    """``others``: makes further endpoints for each member; ``options``: of the simulation, besides OPTIONS."""
+    """A simulated cluster of three members.
+
+    Args:
+        seed: the seed of the simulation.
+        others: returns additional endpoints for each member.
+        options: simulation options that extend or override OPTIONS.
+    """
 
     def __init__(
         self, seed: int = 1, others: Callable[[Environment], dict[str, Endpoint]] = lambda env: {}, **options: int
@@ -66,7 +72,7 @@ class VirtualConsul:
         self.routers: dict[int, Router] = {}
         for sid in MEMBERS:
             self.start(sid)
-        self.until(lambda: self.world.leader() != 0, "somebody leads")
+        self.until(lambda: self.world.leader() != 0, "a leader is elected")
 
     def __enter__(self) -> "VirtualConsul":
         return self
@@ -82,14 +88,14 @@ class VirtualConsul:
         self.world.enter(sid, self._serve, sid)
 
     def _serve(self, sid: int) -> None:
-        """What node.kv does besides the host: in the member's process."""
-        life = self.world.incarnations[sid]
-        host = life.host
+        """Set up, inside the member's process, what ``node.kv`` adds to the Paxos host."""
+        incarnation = self.world.incarnations[sid]
+        host = incarnation.host
         assert host is not None
-        env = life.env
+        env = incarnation.env
         clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
         members = [{"id": member, "client": address} for member, address in clients.items()]
-        front = KvServer(env, lambda: {"id": sid, "members": members})
+        server = KvServer(env, lambda: {"id": sid, "members": members})
         shards: list[KvService] = []
         for group in self.world.groups:
             shard = self.world.service(sid, group)
@@ -97,20 +103,20 @@ class VirtualConsul:
             if shards:
                 shard.start = shards[-1].end = SPLIT
             shards.append(shard)
-        front.serve(shards)
-        env.listen("", CLIENTS, front.accept)
-        backend = KvBackend(env, front, Forwarder(env, lambda: clients), f"node-{sid}")
+        server.serve(shards)
+        env.listen("", CLIENTS, server.accept)
+        backend = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{sid}")
         self.routers[sid] = Router({**endpoints(backend, ConsulSettings()), **self._others(env)})
 
     def cut_off(self, sid: int) -> None:
-        """From the other members, until the network is healed."""
+        """Partition the member from the others until the network is healed."""
         machines = self.world.machines
         for other in MEMBERS:
             if other != sid:
                 self.world.network.block(machines[sid], machines[other])
                 self.world.network.block(machines[other], machines[sid])
 
-    # ---- time
+    # ---- Time
 
     @property
     def now(self) -> float:
@@ -119,7 +125,7 @@ class VirtualConsul:
     def until(self, condition: Callable[[], bool], what: str, seconds: float = 100_000.0) -> None:
         end = self.now + seconds
         while not condition():
-            assert self.world.scheduler.step(), f"{what}: nothing happens any more"
+            assert self.world.scheduler.step(), f"{what}: no events are left"
             assert self.now < end, f"{what}: not within {seconds:g} s"
 
     def advance(self, seconds: float) -> None:
@@ -130,18 +136,18 @@ class VirtualConsul:
         self.world.scheduler.at(int(when * SECOND), awake.append, True)
         self.until(lambda: bool(awake), "the time passes")
 
-    # ---- requests
+    # ---- Requests
 
     def send(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
-        """To member ``sid``; the answer comes as time passes."""
+        """Send a request to member ``sid``. The response arrives as virtual time advances."""
         path, _, query = target.partition("?")
         data = b"" if body is None else body.encode() if isinstance(body, str) else json.dumps(body).encode()
         request = Request(method, path, parse_qsl(query, keep_blank_values=True), {}, data, ("10.0.1.1", 1))
-        asked = Exchange()
+        exchange = Exchange()
 
         def on_response(response: Response) -> None:
-            asked.response = response
-            asked.at = self.now
+            exchange.response = response
+            exchange.at = self.now
 
         def dispatch() -> None:
             found = self.routers[sid](request)
@@ -151,12 +157,12 @@ class VirtualConsul:
                 on_response(found)
 
         self.world.enter(sid, dispatch)
-        return asked
+        return exchange
 
     def request(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
-        asked = self.send(sid, method, target, body)
-        self.until(lambda: asked.response is not None, f"{method} {target} is answered")
-        return asked
+        exchange = self.send(sid, method, target, body)
+        self.until(lambda: exchange.response is not None, f"{method} {target} completes")
+        return exchange
 
     def session(self, sid: int, **fields: object) -> str:
         return str(self.request(sid, "PUT", "/v1/session/create", fields).json["ID"])

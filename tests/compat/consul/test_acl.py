@@ -1,6 +1,6 @@
-"""Tokens with the same rules at our node and at real Consul: each may do the same, and sees the same.
+"""Tokens with the same rules have the same permissions on Quorate and on real Consul.
 
-The bodies themselves are compared elsewhere. Here it is which entries a client sees, and how it is refused.
+These tests compare which entries a client sees and which errors it gets. Other tests compare the full bodies.
 """
 
 import contextlib
@@ -25,8 +25,11 @@ from quorate.consul.store_endpoints import endpoints as store_endpoints
 
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 RULES = {
-    "reader": 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } key_prefix "" { policy = "read" }\nsession_prefix "" { policy = "read" } acl = "read"',
-    "web": 'service_prefix "web-" { policy = "write" }\nkey_prefix "web/" { policy = "write" }\nsession_prefix "" { policy = "write" }',
+    "reader": 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } '
+    'key_prefix "" { policy = "read" }\n'
+    'session_prefix "" { policy = "read" } acl = "read"',
+    "web": 'service_prefix "web-" { policy = "write" }\nkey_prefix "web/" { policy = "write" }\nsession_prefix "" { '
+    'policy = "write" }',
     "web-with-nodes": """
         # the exact name counts more than the longest prefix
         service_prefix "web-" { policy = "write" }
@@ -37,8 +40,9 @@ RULES = {
         event_prefix "web" { policy = "write" }
         query_prefix "web" { policy = "write" }""",
     "operator": 'agent_prefix "" { policy = "write" } node_prefix "" { policy = "write" } operator = "write"',
-    "json": '{"service_prefix": {"": {"policy": "write"}}, "node_prefix": {"": {"policy": "read"}}, "key": {"db/a": {"policy": "read"}}}',
-}  # fmt: skip
+    "json": '{"service_prefix": {"": {"policy": "write"}}, "node_prefix": {"": {"policy": "read"}}, "key": {"db/a": '
+    '{"policy": "read"}}}',
+}
 SECRETS = {name: f"30a5b1f0-0000-4000-8000-0000000001{at:02}" for at, name in enumerate(RULES)}
 TOKENS = {"nobody": "", "unknown": "30a5b1f0-0000-4000-8000-000000000099", **SECRETS}
 NODE = """
@@ -75,10 +79,12 @@ SETUP = [
     put("agent/service/register", {"Name": "web-1", "Port": 80, "Check": {"TTL": "900s"}}),
     put("agent/service/register", {"Name": "db", "Port": 81, "Check": {"TTL": "900s"}}),
     put("agent/check/register", {"Name": "host", "TTL": "900s"}),
-    put("catalog/register", {"Node": "ext", "Address": "1.2.3.4", "Service": {"Service": "db", "ID": "dbx", "Port": 1}}),
+    put(
+        "catalog/register", {"Node": "ext", "Address": "1.2.3.4", "Service": {"Service": "db", "ID": "dbx", "Port": 1}}
+    ),
     put("catalog/register", {"Node": "ext", "SkipNodeUpdate": True, "Check": {"Name": "c", "Status": "passing"}}),
     *[put(f"kv/{key}", "1") for key in ("web/a", "web/secret", "db/a")],
-]  # fmt: skip
+]
 CALLS = [
     *reads("agent/self", "agent/services", "agent/service/web-1", "agent/service/db", "agent/service/none"),
     *reads("agent/checks", "agent/members", "agent/health/service/name/web-1", "agent/health/service/name/none"),
@@ -129,10 +135,10 @@ CALLS = [
     txn({"Verb": "check-not-exists", "Key": "web/none"}),
     txn({"Verb": "delete-tree", "Key": "web/"}),
     txn({"Verb": "check-index", "Key": "web/a", "Index": 0}, {"Verb": "get", "Key": "none"}),
-    # Consul, too, tells whether a key exists that the token may not read
+    # Consul also reveals whether a key exists that the token may not read.
     txn({"Verb": "get", "Key": "db/a"}),
     txn({"Verb": "get", "Key": "db/none"}),
-    # and a query without a name needs no right, only the id of a session
+    # An unnamed query needs no permission, only a session ID.
     ("POST", "query", json.dumps({"Session": "{session}", "Service": {"Service": "db"}})),
     *reads("query", "query/{query}", "query/db-query/execute", "query/db-query/explain"),
     ("POST", "query", json.dumps({"Name": "web-query", "Service": {"Service": "web-1"}})),
@@ -151,62 +157,62 @@ _DB_QUERY = json.dumps(
 
 
 class Server:
-    """Set up anew for each call, so that what one token may do does not change what the next one sees."""
+    """A client of one server. It resets the server's state after each write, so that calls are independent."""
 
     def __init__(self, address: str) -> None:
         self._connection = http.client.HTTPConnection(address, timeout=30)
         self._session = ""
         self._query = ""
         self._bound = ""
-        """One that ends with the session, and has no name."""
-        self.node = json.loads(self.ask("GET", "agent/self", "", ROOT)[1])["Config"]["NodeName"]
+        """The ID of an unnamed query that is bound to the session."""
+        self.node = json.loads(self.send("GET", "agent/self", "", ROOT)[1])["Config"]["NodeName"]
         for name in ("web-2", "db2", "web-9"):
-            self.ask("PUT", f"agent/service/deregister/{name}", "", ROOT)
+            self.send("PUT", f"agent/service/deregister/{name}", "", ROOT)
 
     def close(self) -> None:
         self._connection.close()
 
-    def ask(self, method: str, path: str, body: str, token: str) -> tuple[int, str]:
+    def send(self, method: str, path: str, body: str, token: str) -> tuple[int, str]:
         headers = {"X-Consul-Token": token} if token else {}
         target = f"/v1/{path}".replace("{session}", self._session).replace("{query}", self._query)
         target = target.replace("{bound}", self._bound)
         self._connection.request(method, target, body.replace("{session}", self._session).encode(), headers)
-        answer = self._connection.getresponse()
-        return answer.status, answer.read().decode()
+        response = self._connection.getresponse()
+        return response.status, response.read().decode()
 
     def prepare(self) -> None:
         for request in SETUP:
-            status, text = self.ask(*request, ROOT)
+            status, text = self.send(*request, ROOT)
             assert status == 200, (request, text)
-        for query in json.loads(self.ask("GET", "query", "", ROOT)[1]):
-            self.ask("DELETE", f"query/{query['ID']}", "", ROOT)
-        self._query = json.loads(self.ask("POST", "query", _DB_QUERY, ROOT)[1])["ID"]
-        self._session = json.loads(self.ask("PUT", "session/create", "{}", ROOT)[1])["ID"]
+        for query in json.loads(self.send("GET", "query", "", ROOT)[1]):
+            self.send("DELETE", f"query/{query['ID']}", "", ROOT)
+        self._query = json.loads(self.send("POST", "query", _DB_QUERY, ROOT)[1])["ID"]
+        self._session = json.loads(self.send("PUT", "session/create", "{}", ROOT)[1])["ID"]
         bound = json.dumps({"Session": self._session, "Service": {"Service": "db"}})
-        self._bound = json.loads(self.ask("POST", "query", bound, ROOT)[1])["ID"]
+        self._bound = json.loads(self.send("POST", "query", bound, ROOT)[1])["ID"]
 
-    def answer(self, request: Request, token: str) -> tuple[int, Any]:
-        status, text = self.ask(*request, token)
+    def outcome(self, request: Request, token: str) -> tuple[int, Any]:
+        status, text = self.send(*request, token)
         body: Any = re.sub("current modify index [0-9]+", "current modify index", text.replace(self.node, "NODE"))
         if text == "ACL not found":
-            # an event is refused with another status there
+            # Consul rejects an event with a different status.
             status = 403
         with contextlib.suppress(ValueError):
-            body = seen(json.loads(body))
+            body = visible_entries(json.loads(body))
         return status, body
 
 
-def seen(found: Any) -> Any:
-    """What an answer tells of."""
+def visible_entries(found: Any) -> Any:
+    """Reduce a response body to the entries that it reveals."""
     if isinstance(found, list):
-        return sorted((seen(item) for item in found), key=json.dumps)
+        return sorted((visible_entries(item) for item in found), key=json.dumps)
     if not isinstance(found, dict):
         return found
     if "Results" in found:
-        return [[seen(item["KV"]) for item in found["Results"] or []], found["Errors"]]
+        return [[visible_entries(item["KV"]) for item in found["Results"] or []], found["Errors"]]
     for name in ("Key", "CheckID", "ServiceID", "Services", "Name", "Service", "Checks", "Node"):
         if name in found:
-            return [name, seen(found[name])]
+            return [name, visible_entries(found[name])]
     return sorted(name for name in found if name != "consul")
 
 
@@ -218,7 +224,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
     settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
     with contextlib.ExitStack() as stack:
         ensemble = stack.enter_context(Ensemble([OURS], folder / "ensemble"))
-        ours = started(folder, ensemble)
+        ours = start_node(folder, ensemble)
         stack.callback(ours[0].stop)
         real = stack.enter_context(Consul(folder / "consul", settings=settings, token=ROOT))
         theirs = Server(real.http)
@@ -227,7 +233,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
                 ("acl/policy", {"Name": name, "Rules": rules}),
                 ("acl/token", {"SecretID": SECRETS[name], "Policies": [{"Name": name}]}),
             ):
-                status, text = theirs.ask("PUT", path, json.dumps(body), ROOT)
+                status, text = theirs.send("PUT", path, json.dumps(body), ROOT)
                 assert status == 200, text
         pair = Server(ours[1]), theirs
         for server in pair:
@@ -236,8 +242,8 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
         yield pair
 
 
-def started(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
-    """The node, and where it answers."""
+def start_node(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
+    """Start the node, and return its process and HTTP address."""
     ports = free_ports(3)
     tokens = "".join(
         f"[acl.tokens.{json.dumps(name)}]\nsecret = \"{SECRETS[name]}\"\nrules = '''{rules}'''\n"
@@ -254,7 +260,7 @@ def started(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
         with contextlib.suppress(OSError, KeyError, ValueError):
             server = Server(address)
             try:
-                return all(server.ask(*request, ROOT)[0] == 200 for request in SETUP)
+                return all(server.send(*request, ROOT)[0] == 200 for request in SETUP)
             finally:
                 server.close()
         return False
@@ -264,40 +270,42 @@ def started(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
 
 
 @pytest.mark.parametrize("name", TOKENS)
-def test_a_token_may_do_what_it_may_at_consul(name: str, servers: tuple[Server, Server]) -> None:
+def test_token_permissions_match_consul(name: str, servers: tuple[Server, Server]) -> None:
     different = {}
     for request in CALLS:
-        ours, theirs = (server.answer(request, TOKENS[name]) for server in servers)
+        ours, theirs = (server.outcome(request, TOKENS[name]) for server in servers)
         if request[0] != "GET" and 200 in (ours[0], theirs[0]):
             for server in servers:
                 server.prepare()
         if ours != theirs:
             different[request] = (ours, theirs)
-    assert not different, "\n".join(f"{request}\n  ours {ours}\n  real {theirs}" for request, (ours, theirs) in different.items())  # fmt: skip
+    assert not different, "\n".join(
+        f"{request}\n  ours {ours}\n  real {theirs}" for request, (ours, theirs) in different.items()
+    )
 
 
-def test_no_path_tells_a_client_without_rights_anything(servers: tuple[Server, Server]) -> None:
-    """Also one that is added later and looks at no rights."""
-    nothing = MagicMock()
-    paths = {**registry_endpoints(nothing, QueryEndpoints(nothing)), **store_endpoints(nothing, ConsulSettings())}
+def test_no_endpoint_leaks_data_to_an_anonymous_client(servers: tuple[Server, Server]) -> None:
+    """This also covers an endpoint that is added later without an ACL check."""
+    stub = MagicMock()
+    paths = {**registry_endpoints(stub, QueryEndpoints(stub)), **store_endpoints(stub, ConsulSettings())}
     names = ("db", "dbx", "ext", "any", "db/a", "?recurse", "db-query/execute", "{query}", "{session}")
-    told = {}
+    leaks = {}
     for path, endpoint in paths.items():
         if "GET" in endpoint.methods.split(",") and not endpoint.public:
             for name in names if path.endswith("/") else ("",):
-                _, text = servers[0].ask("GET", path.removeprefix("/v1/") + name, "", "")
+                _, text = servers[0].send("GET", path.removeprefix("/v1/") + name, "", "")
                 if any(secret in text for secret in ("1.2.3.4", '"dbx"', '"MQ=="', '"serfHealth"', '"db"')):
-                    told[path + name] = text
-    assert told == {"/v1/query/db-query/execute": ANY}, "the name of its service is told, as by Consul"
+                    leaks[path + name] = text
+    assert leaks == {"/v1/query/db-query/execute": ANY}, "only the query's service name is revealed, as in Consul"
 
 
-def test_queries_of_a_client_without_a_token_leave_room_for_named_ones(servers: tuple[Server, Server]) -> None:
+def test_anonymous_queries_leave_room_for_named_queries(servers: tuple[Server, Server]) -> None:
     ours = servers[0]
     service = {"Service": "db", "Tags": ["t" * 50_000]}
     unnamed = json.dumps({"Session": "{session}", "Service": service})
-    answers = [ours.ask("POST", "query", unnamed, "") for _ in range(11)]
-    named = ours.ask("POST", "query", json.dumps({"Name": "large", "Service": service}), ROOT)
+    responses = [ours.send("POST", "query", unnamed, "") for _ in range(11)]
+    named = ours.send("POST", "query", json.dumps({"Name": "large", "Service": service}), ROOT)
     ours.prepare()
     assert named[0] == 200, named
-    assert [status for status, _ in answers] == [200] * 5 + [500] * 6
-    assert "expected at most 262144" in answers[-1][1]
+    assert [status for status, _ in responses] == [200] * 5 + [500] * 6
+    assert "expected at most 262144" in responses[-1][1]

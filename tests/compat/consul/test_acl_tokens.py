@@ -1,4 +1,4 @@
-"""Tokens and policies that are made over HTTP: the same calls to our nodes and to real Consul, and its own command line against ours."""
+"""Tokens and policies managed over HTTP: the same calls to Quorate and to real Consul, and Consul's CLI on Quorate."""
 
 import http.client
 import json
@@ -16,49 +16,49 @@ from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes, node_with_store
 
-PATIENCE = 60
+TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-OURS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
-NOBODY = "11111111-1111-1111-1111-111111111111"
+NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
+UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
-EVERYTHING = "00000000-0000-0000-0000-000000000001"
+GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
 ID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 WEB = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
 ROWS: tuple[tuple[str, str, str, object], ...] = (
-    # a name for the id that the answer has, the method, the path, and the body; a name in {} stands for its id
+    # Each row has a name for the ID in the response, the method, the path and the body. {name} stands for that ID.
     ("web", "PUT", "acl/policy", {"Name": "web", "Description": "d", "Rules": WEB}),
     ("", "PUT", "acl/policy", {"Name": "web"}),
     ("", "PUT", "acl/policy", {"Rules": ""}),
     ("", "PUT", "acl/policy", {"Name": "a b"}),
     ("", "PUT", "acl/policy", {"Name": "bad", "Rules": "nonsense {"}),
-    ("", "PUT", "acl/policy", {"Name": "x", "ID": NOBODY}),
+    ("", "PUT", "acl/policy", {"Name": "x", "ID": UNKNOWN_ID}),
     ("", "PUT", "acl/policy", {"Name": "x", "Foo": 1}),
     ("dc", "PUT", "acl/policy", {"Name": "dc", "Datacenters": ["dc1"]}),
     ("", "GET", "acl/policies", None),
     ("", "GET", "acl/policy/{web}", None),
     ("", "GET", "acl/policy/name/web", None),
     ("", "GET", "acl/policy/name/none", None),
-    ("", "GET", f"acl/policy/{NOBODY}", None),
+    ("", "GET", f"acl/policy/{UNKNOWN_ID}", None),
     ("", "GET", "acl/policy/x", None),
     ("", "GET", "acl/policy/", None),
     ("", "PUT", "acl/policy/{web}", {"Name": "web2", "Rules": 'node_prefix "" { policy = "read" }'}),
     ("", "PUT", "acl/policy/{web}", {"Name": "dc"}),
-    ("", "PUT", "acl/policy/{web}", {"Name": "web2", "ID": NOBODY}),
-    ("", "PUT", f"acl/policy/{NOBODY}", {"Name": "web3"}),
-    ("", "PUT", f"acl/policy/{EVERYTHING}", {"Name": "global-management", "Rules": ""}),
-    ("", "DELETE", f"acl/policy/{EVERYTHING}", None),
+    ("", "PUT", "acl/policy/{web}", {"Name": "web2", "ID": UNKNOWN_ID}),
+    ("", "PUT", f"acl/policy/{UNKNOWN_ID}", {"Name": "web3"}),
+    ("", "PUT", f"acl/policy/{GLOBAL_MANAGEMENT}", {"Name": "global-management", "Rules": ""}),
+    ("", "DELETE", f"acl/policy/{GLOBAL_MANAGEMENT}", None),
     ("one", "PUT", "acl/token", {"Description": "d", "Policies": [{"Name": "web2"}, {"ID": "{web}"}]}),
     ("plain", "PUT", "acl/token", {}),
     ("", "PUT", "acl/token", {"Policies": [{"Name": "none"}]}),
-    ("", "PUT", "acl/token", {"Policies": [{"ID": NOBODY}]}),
+    ("", "PUT", "acl/token", {"Policies": [{"ID": UNKNOWN_ID}]}),
     ("", "PUT", "acl/token", {"SecretID": "x"}),
     ("", "PUT", "acl/token", {"AccessorID": "x"}),
     ("", "PUT", "acl/token", {"SecretID": ROOT}),
     ("", "PUT", "acl/token", {"AccessorID": "{one}"}),
     ("", "PUT", "acl/token", {"Foo": 1}),
-    ("", "PUT", "acl/token", {"AccessorID": NOBODY, "SecretID": NOBODY, "Local": True}),
-    ("", "PUT", "acl/token", {"SecretID": NOBODY}),
+    ("", "PUT", "acl/token", {"AccessorID": UNKNOWN_ID, "SecretID": UNKNOWN_ID, "Local": True}),
+    ("", "PUT", "acl/token", {"SecretID": UNKNOWN_ID}),
     ("", "GET", "acl/tokens?policy={web}", None),
     ("", "GET", "acl/token/{one}", None),
     ("", "GET", "acl/token/none", None),
@@ -66,7 +66,7 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "GET", "acl/token/", None),
     ("", "PUT", "acl/token/{one}", {"Description": "new", "Policies": [{"Name": "dc"}]}),
     ("", "PUT", "acl/token/{one}", {"SecretID": OTHER}),
-    ("", "PUT", "acl/token/{one}", {"AccessorID": NOBODY}),
+    ("", "PUT", "acl/token/{one}", {"AccessorID": UNKNOWN_ID}),
     ("", "PUT", "acl/token/{one}", {"Local": True}),
     ("", "PUT", f"acl/token/{OTHER}", {}),
     ("", "PUT", "acl/token/none", {}),
@@ -89,26 +89,26 @@ class Server:
         self.address = address
         self._ids: dict[str, str] = {}
 
-    def ask(self, method: str, path: str, body: object = None, token: str = ROOT) -> tuple[int, str]:
+    def send(self, method: str, path: str, body: object = None, token: str = ROOT) -> tuple[int, str]:
         connection = http.client.HTTPConnection(self.address, timeout=30)
         text = "" if body is None else json.dumps(body)
         for name, id_ in self._ids.items():
             path, text = path.replace(f"{{{name}}}", id_), text.replace(f"{{{name}}}", id_)
         try:
             connection.request(method, f"/v1/{path}", text, {"X-Consul-Token": token} if token else {})
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
         finally:
             connection.close()
 
-    def made(self, path: str, body: object) -> Any:
-        status, text = self.ask("PUT", path, body)
+    def create(self, path: str, body: object) -> Any:
+        status, text = self.send("PUT", path, body)
         assert status == 200, text
         return json.loads(text)
 
-    def answers(self) -> Iterator[object]:
+    def responses(self) -> Iterator[object]:
         for name, method, path, body in ROWS:
-            status, text = self.ask(method, path, body)
+            status, text = self.send(method, path, body)
             if name:
                 found = json.loads(text)
                 self._ids[name] = found.get("AccessorID") or found["ID"]
@@ -116,11 +116,11 @@ class Server:
 
 
 def comparable(text: str, created: bool) -> object:
-    """Ours tells a secret only to the client that makes the token."""
+    """Normalize a response. Quorate returns a secret only to the client that creates the token."""
     try:
         found = json.loads(text)
     except ValueError:
-        # what is wrong with rules is each parser's own to say
+        # Each parser has its own wording for invalid rules.
         return re.sub("(parse ACL rules|decoding failed|reset index): .*", r"\1", ID.sub("id", text.strip()))
     if isinstance(found, list):
         return sorted((comparable(json.dumps(item), created) for item in found), key=json.dumps)
@@ -132,79 +132,79 @@ def comparable(text: str, created: bool) -> object:
 
 @pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
 def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=OURS, kind=request.param) as running:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=NODE_SETTINGS, kind=request.param) as running:
         yield running
 
 
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul())
-def test_answers_are_those_of_consul(nodes: RegistryNodes, tmp_path: Path) -> None:
-    ours = list(Server(nodes.http[0]).answers())
+def test_responses_match_consul(nodes: RegistryNodes, tmp_path: Path) -> None:
+    ours = list(Server(nodes.http[0]).responses())
     with consul.Consul(tmp_path / "consul", settings=SETTINGS, token=ROOT) as real:
-        theirs = list(Server(real.http).answers())
+        theirs = list(Server(real.http).responses())
     different = [f"ours {mine}\nreal {other}" for mine, other in zip(ours, theirs, strict=True) if mine != other]
     assert not different, "\n".join(different)
 
 
-def test_a_token_has_the_rights_of_its_policies_at_every_member(nodes: RegistryNodes) -> None:
+def test_token_has_its_policies_permissions_on_every_member(nodes: RegistryNodes) -> None:
     one, two = map(Server, nodes.http)
-    policy = one.made("acl/policy", {"Name": "shop", "Rules": 'service "shop" { policy = "write" }'})
-    token = one.made("acl/token", {"Policies": [{"Name": "shop"}]})
+    policy = one.create("acl/policy", {"Name": "shop", "Rules": 'service "shop" { policy = "write" }'})
+    token = one.create("acl/token", {"Policies": [{"Name": "shop"}]})
     secret = token["SecretID"]
     service, read = ("PUT", "agent/service/register", {"Name": "shop", "Port": 80}), ("GET", "health/service/shop")
 
     def seen(server: Server) -> int:
-        status, text = server.ask(*read, token=secret)
+        status, text = server.send(*read, token=secret)
         return len(json.loads(text)) if status == 200 else -status
 
-    wait_until(lambda: seen(two) >= 0, PATIENCE, "the other member knows the token")
-    assert two.ask(*service, token=secret) == (200, "")
-    assert two.ask("PUT", "agent/service/register", {"Name": "other"}, secret)[0] == 403
-    assert seen(one) == 0, "it may not read the node"
+    wait_until(lambda: seen(two) >= 0, TIMEOUT, "the other member knows the token")
+    assert two.send(*service, token=secret) == (200, "")
+    assert two.send("PUT", "agent/service/register", {"Name": "other"}, secret)[0] == 403
+    assert seen(one) == 0, "the token may not read the node"
     rules = 'service "shop" { policy = "write" } node_prefix "" { policy = "read" }'
-    assert one.ask("PUT", f"acl/policy/{policy['ID']}", {"Name": "shop", "Rules": rules})[0] == 200
+    assert one.send("PUT", f"acl/policy/{policy['ID']}", {"Name": "shop", "Rules": rules})[0] == 200
     assert seen(one) == 1
-    wait_until(lambda: seen(two) == 1, PATIENCE, "the other member knows the new rules")
+    wait_until(lambda: seen(two) == 1, TIMEOUT, "the other member knows the new rules")
 
-    # a client that waits while its token is deleted sees nothing of the next change
-    index = dict(json.loads(one.ask("GET", "health/service/shop")[1])[0]["Service"])["ModifyIndex"]
+    # A blocking query whose token is deleted does not see the next change.
+    index = dict(json.loads(one.send("GET", "health/service/shop")[1])[0]["Service"])["ModifyIndex"]
     with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(one.ask, "GET", f"health/service/shop?stale&index={index}&wait=60s", token=secret)
-        wait_until(waiting.running, PATIENCE, "the client waits")
-        assert one.ask("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
-        assert one.ask("PUT", "agent/service/register", {"Name": "shop", "Port": 81})[0] == 200
+        waiting = pool.submit(one.send, "GET", f"health/service/shop?stale&index={index}&wait=60s", token=secret)
+        wait_until(waiting.running, TIMEOUT, "the client waits")
+        assert one.send("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
+        assert one.send("PUT", "agent/service/register", {"Name": "shop", "Port": 81})[0] == 200
         assert waiting.result() in ((200, "[]"), (403, "ACL not found"))
-    assert one.ask(*read, token=secret) == (403, "ACL not found")
+    assert one.send(*read, token=secret) == (403, "ACL not found")
 
 
-def test_the_store_knows_the_tokens(tmp_path: Path) -> None:
-    with node_with_store(tmp_path, OURS, ROOT) as address:
+def test_kv_api_enforces_managed_tokens(tmp_path: Path) -> None:
+    with node_with_store(tmp_path, NODE_SETTINGS, ROOT) as address:
         server = Server(address)
-        server.made("acl/policy", {"Name": "a", "Rules": 'key "a" { policy = "write" }'})
-        token = server.made("acl/token", {"Policies": [{"Name": "a"}]})
+        server.create("acl/policy", {"Name": "a", "Rules": 'key "a" { policy = "write" }'})
+        token = server.create("acl/token", {"Policies": [{"Name": "a"}]})
         secret = token["SecretID"]
-        assert server.ask("PUT", "kv/a", 1, secret) == (200, "true")
-        assert server.ask("PUT", "kv/b", 1, secret) == (403, "Permission denied")
-        index = json.loads(server.ask("GET", "kv/a", token=secret)[1])[0]["ModifyIndex"]
+        assert server.send("PUT", "kv/a", 1, secret) == (200, "true")
+        assert server.send("PUT", "kv/b", 1, secret) == (403, "Permission denied")
+        index = json.loads(server.send("GET", "kv/a", token=secret)[1])[0]["ModifyIndex"]
         with ThreadPoolExecutor(1) as pool:
-            waiting = pool.submit(server.ask, "GET", f"kv/a?index={index}&wait=60s", token=secret)
-            wait_until(waiting.running, PATIENCE, "the client waits")
-            assert server.ask("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
-            assert server.ask("PUT", "kv/a", 2) == (200, "true")
+            waiting = pool.submit(server.send, "GET", f"kv/a?index={index}&wait=60s", token=secret)
+            wait_until(waiting.running, TIMEOUT, "the client waits")
+            assert server.send("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
+            assert server.send("PUT", "kv/a", 2) == (200, "true")
             assert waiting.result()[0] == 403
 
 
-def test_no_client_reaches_the_record_of_tokens_as_a_node(nodes: RegistryNodes) -> None:
+def test_token_record_is_not_reachable_as_a_node(nodes: RegistryNodes) -> None:
     server = Server(nodes.http[0])
-    token = server.made("acl/token", {"Description": "kept"})
+    token = server.create("acl/token", {"Description": "kept"})
     for path in ("catalog/register", "catalog/deregister"):
-        status, text = server.ask("PUT", path, {"Node": "_consul_acl", "Address": "10.0.0.1"})
+        status, text = server.send("PUT", path, {"Node": "_consul_acl", "Address": "10.0.0.1"})
         assert (status, text[:27]) == (500, "Invalid node name '_consul_")
-    assert server.ask("GET", f"acl/token/{token['AccessorID']}")[0] == 200
-    assert "_consul_acl" not in "".join(server.ask("GET", path)[1] for path in ("health/state/any", "catalog/nodes"))
+    assert server.send("GET", f"acl/token/{token['AccessorID']}")[0] == 200
+    assert "_consul_acl" not in "".join(server.send("GET", path)[1] for path in ("health/state/any", "catalog/nodes"))
 
 
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul())
-def test_consuls_own_command_line(nodes: RegistryNodes) -> None:
+def test_consul_acl_cli(nodes: RegistryNodes) -> None:
     environment = {**os.environ, "CONSUL_HTTP_ADDR": nodes.http[0], "CONSUL_HTTP_TOKEN": ROOT}
 
     def run(*words: str) -> Any:

@@ -1,6 +1,7 @@
-"""The same calls for services to our registry and to real Consul: the answers must be the same, field by field.
+"""The same service calls go to Quorate's registry and to real Consul, and the responses must match field by field.
 
-What two systems cannot have in common is left out or made comparable: indexes, hashes, the name and id of the agent's node, and the service ``consul``.
+Values that must differ are omitted or normalized: indexes, hashes, the name and ID of the agent's node, and the service
+``consul``.
 """
 
 import contextlib
@@ -17,74 +18,85 @@ from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.registry_nodes import RegistryNodes
 
 Request = tuple[str, str, str]
-"""(method, path below /v1/, body); ``{node}`` stands for the name of the agent's node."""
-HEADERS = ("Allow", "Location", "X-Consul-KnownLeader", "X-Consul-LastContact", "X-Consul-Reason", "X-Consul-Effective-Consistency")  # fmt: skip
-"""Those that must be the same; so must Content-Type, where there is a body."""
-DIFFERENT = ("CreateIndex", "ModifyIndex", "ContentHash", "LTime")
+"""The method, the path below /v1/ and the body. ``{node}`` stands for the name of the agent's node."""
+HEADERS = (
+    "Allow",
+    "Location",
+    "X-Consul-KnownLeader",
+    "X-Consul-LastContact",
+    "X-Consul-Reason",
+    "X-Consul-Effective-Consistency",
+)
+"""The headers that must match. Content-Type must also match if there is a body."""
+IGNORED_FIELDS = ("CreateIndex", "ModifyIndex", "ContentHash", "LTime")
 SERVERS = re.compile("consul(-node-[0-9]+)?")
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
-class Asked:
-    """A script carried out on one of the two."""
+class ScriptRun:
+    """Runs a script against one server and records the responses."""
 
     def __init__(self, address: str, script: Sequence[Request]) -> None:
         self._connection = http.client.HTTPConnection(address, timeout=30)
         self._created = ""
-        """The id of the latest prepared query."""
+        """The ID of the latest prepared query."""
         try:
-            self.node = json.loads(self._ask("GET", "agent/self", "")[1])["Config"]["NodeName"]
+            self.node = json.loads(self._send("GET", "agent/self", "")[1])["Config"]["NodeName"]
             self._clear()
-            self.answers = [self._comparable(*self._ask(*request)) for request in script]
+            self.responses = [self._comparable(*self._send(*request)) for request in script]
         finally:
             self._connection.close()
 
-    def _ask(self, method: str, path: str, body: str) -> tuple[int, str, dict[str, str]]:
+    def _send(self, method: str, path: str, body: str) -> tuple[int, str, dict[str, str]]:
         path = path.replace("{node}", getattr(self, "node", "")).replace("{created}", self._created)
         self._connection.request(method, f"/v1/{path}", body.encode())
-        answer = self._connection.getresponse()
-        text = answer.read().decode()
-        if (method, path, answer.status) == ("POST", "query", 200):
+        response = self._connection.getresponse()
+        text = response.read().decode()
+        if (method, path, response.status) == ("POST", "query", 200):
             self._created = json.loads(text)["ID"]
-        headers = {name: answer.headers[name] for name in HEADERS if name in answer.headers}
-        headers["Index"] = "X-Consul-Index" in answer.headers
-        if answer.status == 500:
-            # Consul tells of an index and a leader in some of its refusals
+        headers = {name: response.headers[name] for name in HEADERS if name in response.headers}
+        headers["Index"] = "X-Consul-Index" in response.headers
+        if response.status == 500:
+            # Consul sends index and leader headers with some of its errors.
             headers = {}
         if text:
-            headers["Content-Type"] = answer.headers["Content-Type"]
-        return answer.status, text, headers
+            headers["Content-Type"] = response.headers["Content-Type"]
+        return response.status, text, headers
 
     def _clear(self) -> None:
-        """What other scripts have left."""
-        for query in json.loads(self._ask("GET", "query", "")[1]):
-            self._ask("DELETE", f"query/{query['ID']}", "")
-        for service in json.loads(self._ask("GET", "agent/services", "")[1]):
-            self._ask("PUT", f"agent/service/deregister/{quote(service)}", "")
-        for check in json.loads(self._ask("GET", "agent/checks", "")[1]):
-            self._ask("PUT", f"agent/check/deregister/{quote(check)}", "")
-        for node in json.loads(self._ask("GET", "catalog/nodes", "")[1]):
+        """Delete the state that earlier scripts left behind."""
+        for query in json.loads(self._send("GET", "query", "")[1]):
+            self._send("DELETE", f"query/{query['ID']}", "")
+        for service in json.loads(self._send("GET", "agent/services", "")[1]):
+            self._send("PUT", f"agent/service/deregister/{quote(service)}", "")
+        for check in json.loads(self._send("GET", "agent/checks", "")[1]):
+            self._send("PUT", f"agent/check/deregister/{quote(check)}", "")
+        for node in json.loads(self._send("GET", "catalog/nodes", "")[1]):
             if node["Node"] != self.node:
-                self._ask("PUT", "catalog/deregister", json.dumps({"Node": node["Node"]}))
+                self._send("PUT", "catalog/deregister", json.dumps({"Node": node["Node"]}))
 
     def _comparable(self, status: int, text: str, headers: dict[str, str]) -> tuple[int, Any, dict[str, str]]:
         body: Any = text
         with contextlib.suppress(ValueError):
-            body = self._plain(json.loads(text))
+            body = self._normalize(json.loads(text))
         if isinstance(body, str):
             body = ID.sub("id", body)
-            # what is wrong with a text that is no JSON or no filter is each parser's own to say
+            # Each parser has its own wording for invalid JSON and invalid filters.
             body = re.sub(r"^(Request decode failed): .*", r"\1", body)
             body = re.sub(r"(evaluator: \d+:\d+|regular expression \"[^\"]*\"): .*", r"\1", body)
             body = re.sub(r"evaluator: \d+:\d+.*", "evaluator: syntax", body)
         return status, body, headers
 
-    def _plain(self, found: Any) -> Any:
+    def _normalize(self, found: Any) -> Any:
         if isinstance(found, list):
-            # Go has no order for the tags of a whole service, and for the checks in agent/health
-            return sorted((self._plain(item) for item in found), key=json.dumps)
+            # Consul returns a service's tags, and the checks in agent/health, in no fixed order.
+            return sorted((self._normalize(item) for item in found), key=json.dumps)
         if isinstance(found, dict):
-            return {name: self._plain(item) for name, item in found.items() if name not in DIFFERENT and not SERVERS.fullmatch(name)}  # fmt: skip
+            return {
+                name: self._normalize(item)
+                for name, item in found.items()
+                if name not in IGNORED_FIELDS and not SERVERS.fullmatch(name)
+            }
         if isinstance(found, str):
             return ID.sub("id", "the agent's node" if found == self.node else found)
         return found
@@ -98,7 +110,16 @@ def get(*paths: str) -> list[Request]:
     return [("GET", path, "") for path in paths]
 
 
-WEB = put("agent/service/register", ID="w1", Name="web", Tags=["b", "a"], Address="10.0.0.5", Port=80, Meta={"env": "prod"}, Check={"TTL": "900s", "DeregisterCriticalServiceAfter": "20m"})  # fmt: skip
+WEB = put(
+    "agent/service/register",
+    ID="w1",
+    Name="web",
+    Tags=["b", "a"],
+    Address="10.0.0.5",
+    Port=80,
+    Meta={"env": "prod"},
+    Check={"TTL": "900s", "DeregisterCriticalServiceAfter": "20m"},
+)
 PLAIN = put("agent/service/register", Name="web", Port=81)
 MANY = put(
     "agent/service/register",
@@ -139,7 +160,7 @@ def filtered(path: str, *expressions: str) -> list[Request]:
     return get(*[f"{path}?filter={quote(expression)}" for expression in expressions])
 
 
-REFUSED: list[dict[str, Any]] = [
+INVALID_SERVICES: list[dict[str, Any]] = [
     {},
     {"Name": "bad", "Port": "80"},
     {"Name": "bad", "Tags": "x"},
@@ -168,7 +189,7 @@ REFUSED: list[dict[str, Any]] = [
     {"Name": "bad", "Meta": {f"k{number}": "x" for number in range(65)}},
     {"Name": "bad", "Kind": "connect-proxy"},
 ]
-ODD: list[dict[str, Any]] = [
+UNUSUAL_SERVICES: list[dict[str, Any]] = [
     {"name": "low", "id": "l1", "port": 3, "check": {"ttl": "900s", "status": "passing"}, "tags": ["x"]},
     {"Name": "h", "Address": "host.example", "Port": 5},
     {"Name": "six", "Address": "::1", "Port": 5},
@@ -204,7 +225,7 @@ WEB_QUERIES: list[dict[str, Any]] = [
     {"Connect": True},
     {"Near": "_agent", "Failover": {"NearestN": 2, "Datacenters": ["dc2"]}},
 ]
-NOBODY = "00000000-0000-0000-0000-000000000000"
+UNKNOWN_ID = "00000000-0000-0000-0000-000000000000"
 BAD_QUERIES: list[dict[str, Any]] = [
     {},
     {"Name": "bad"},
@@ -214,7 +235,7 @@ BAD_QUERIES: list[dict[str, Any]] = [
     {"Name": "bad", "Service": {"Service": "web"}, "DNS": {"TTL": "x"}},
     {"Name": "bad", "Service": {"Service": "web"}, "DNS": {"TTL": "-1s"}},
     {"Name": "bad", "Service": {"Service": "web", "Failover": {"NearestN": -1}}},
-    {"ID": NOBODY, "Name": "bad", "Service": {"Service": "web"}},
+    {"ID": UNKNOWN_ID, "Name": "bad", "Service": {"Service": "web"}},
     {"Name": "bad", "Template": {"Type": "foo"}, "Service": {"Service": "web"}},
     *[
         {"Name": "bad", "Template": {"Type": "name_prefix_match"}, "Service": {"Service": text}}
@@ -250,11 +271,11 @@ SCRIPTS: dict[str, list[Request]] = {
         query("late", {"Service": "web"}, Token="x", DNS={"TTL": "10s"}),
         *get("query", "query/{created}", "query/{created}/execute", "query/late/explain", "query/late/execute?limit=0"),
         *get("query/late/execute?limit=x", "query/late/execute?stale", "query/none/execute", "query/none/explain"),
-        *get("query/late", f"query/{NOBODY}", "query/"),
+        *get("query/late", f"query/{UNKNOWN_ID}", "query/"),
         ("PUT", "query/{created}", '{"Name": "later", "Service": {"Service": "db"}}'),
         *get("query/{created}", "query/late/execute", "query/later/execute"),
         ("PUT", "query/{created}", '{"Name": "q0", "Service": {"Service": "db"}}'),
-        ("PUT", f"query/{NOBODY}", '{"Name": "x", "Service": {"Service": "db"}}'),
+        ("PUT", f"query/{UNKNOWN_ID}", '{"Name": "x", "Service": {"Service": "db"}}'),
         ("PUT", "query/late", '{"Name": "x", "Service": {"Service": "db"}}'),
         ("DELETE", "query/{created}", ""),
         ("DELETE", "query/{created}", ""),
@@ -279,7 +300,7 @@ SCRIPTS: dict[str, list[Request]] = {
         ),
     ],
     "services": [WEB, PLAIN, MANY, *READS],
-    "one that is nowhere": get(
+    "unknown names": get(
         "agent/service/none",
         "agent/service/",
         "catalog/service/none",
@@ -295,7 +316,7 @@ SCRIPTS: dict[str, list[Request]] = {
         "catalog/connect/web",
         "health/connect/web",
     ),
-    "names that are missing": [
+    "missing names": [
         *get(
             "catalog/service/",
             "catalog/node/",
@@ -373,20 +394,20 @@ SCRIPTS: dict[str, list[Request]] = {
         *get("health/node/{node}"),
         ("PUT", "agent/maintenance", ""),
     ],
-    "refused services": [
+    "invalid services": [
         ("PUT", "agent/service/register", ""),
         ("PUT", "agent/service/register", "no json"),
         ("PUT", "agent/service/register", "[1]"),
-        *[put("agent/service/register", **body) for body in REFUSED],
+        *[put("agent/service/register", **body) for body in INVALID_SERVICES],
         *get("agent/services"),
     ],
-    "odd services": [
-        *[put("agent/service/register", **body) for body in ODD],
+    "unusual services": [
+        *[put("agent/service/register", **body) for body in UNUSUAL_SERVICES],
         *get("agent/services", "agent/checks", "catalog/services"),
         *get(*[f"health/service/{name}" for name in ("low", "h", "six", "tagged", "both", "native", "proxy", "snake")]),
         *get("catalog/service/LOW", "health/service/LOW", "catalog/service/proxy", "catalog/service/bad%20name!"),
     ],
-    "further checks": [
+    "additional checks": [
         WEB,
         put("agent/check/register", Name="host check", TTL="900s"),
         put("agent/check/register", ID="extra", Name="on it", TTL="900s", ServiceID="w1", Status="passing"),
@@ -586,7 +607,7 @@ SCRIPTS: dict[str, list[Request]] = {
             Check={"CheckID": "a", "Name": "a", "Status": "passing", "ServiceID": "none"},
         ),
     ],
-    "modes": [
+    "read modes": [
         PLAIN,
         *get(
             "catalog/service/web?stale",
@@ -610,7 +631,7 @@ SCRIPTS: dict[str, list[Request]] = {
         ("PUT", "event/fire/deploy?node=x&service=y&tag=z", ""),
     ],
 }
-"""By what they are about."""
+"""The request scripts, by topic."""
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
@@ -625,8 +646,8 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_answers_are_those_of_consul(addresses: tuple[str, str], name: str) -> None:
+def test_responses_match_consul(addresses: tuple[str, str], name: str) -> None:
     script = SCRIPTS[name]
-    ours, theirs = (Asked(address, script).answers for address in addresses)
+    ours, theirs = (ScriptRun(address, script).responses for address in addresses)
     for request, mine, real in zip(script, ours, theirs, strict=True):
         assert mine == real, request

@@ -1,6 +1,7 @@
-"""DNS questions about the same services to our registry and to real Consul.
+"""The same DNS queries go to Quorate's registry and to real Consul, which have the same services.
 
-Times are left out, and the metadata of nodes that Consul adds to answers nobody asked it for. Ours names hosts by their addresses where Consul has the agent's node.
+The comparison omits times, and the node metadata that Consul adds without being queried for it. Quorate names hosts by
+their addresses where Consul names the agent's node.
 """
 
 import http.client
@@ -92,7 +93,7 @@ QUESTIONS = [
     "example.com A",
     "",
 ]
-Answer = tuple[str, str, list[str], list[str], list[str]]
+Summary = tuple[str, str, list[str], list[str], list[str]]
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
@@ -110,58 +111,60 @@ def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             for path, bodies in (("agent/service/register", SERVICES), ("catalog/register", NODES)):
                 for body in bodies:
                     connection.request("PUT", f"/v1/{path}", json.dumps(body))
-                    answer = connection.getresponse()
-                    assert (answer.status, answer.read()) in ((200, b""), (200, b"true"))
+                    response = connection.getresponse()
+                    assert (response.status, response.read()) in ((200, b""), (200, b"true"))
             for body in QUERIES:
                 connection.request("POST", "/v1/query", json.dumps(body))
-                answer = connection.getresponse()
-                assert (answer.status, answer.read()[:5]) == (200, b'{"ID"')
+                response = connection.getresponse()
+                assert (response.status, response.read()[:5]) == (200, b'{"ID"')
             connection.close()
         yield port, consul.dns
 
 
-def ask(port: int, name: str, kind: str, payload: int = 0, tcp: bool = False) -> dns.message.Message:
+def resolve(port: int, name: str, kind: str, payload: int = 0, tcp: bool = False) -> dns.message.Message:
     query = dns.message.make_query(name, kind, use_edns=payload > 0, payload=payload)
     return (dns.query.tcp if tcp else dns.query.udp)(query, "127.0.0.1", port=port, timeout=30)
 
 
-def comparable(answer: dns.message.Message) -> Answer:
+def comparable(response: dns.message.Message) -> Summary:
     def lines(section: list[dns.rrset.RRset], *without: str) -> list[str]:
-        found = [line for records in section for line in records.to_text().split("\n") if records.rdtype.name not in without]  # fmt: skip
+        found = [
+            line for records in section for line in records.to_text().split("\n") if records.rdtype.name not in without
+        ]
         return sorted(" ".join(line.split()[:6]) if " SOA " in line else line for line in found)
 
     return (
-        dns.rcode.to_text(answer.rcode()),
-        dns.flags.to_text(answer.flags),
-        lines(answer.answer),
-        lines(answer.authority),
-        lines(answer.additional, "TXT"),
+        dns.rcode.to_text(response.rcode()),
+        dns.flags.to_text(response.flags),
+        lines(response.answer),
+        lines(response.authority),
+        lines(response.additional, "TXT"),
     )
 
 
 @pytest.mark.parametrize(
     ("name", "kind"), [(line.split()[0], kind) for line in QUESTIONS if line for kind in line.split()[1:]]
 )
-def test_answers_are_those_of_consul(ports: tuple[int, int], name: str, kind: str) -> None:
-    ours, theirs = (comparable(ask(port, name, kind)) for port in ports)
+def test_responses_match_consul(ports: tuple[int, int], name: str, kind: str) -> None:
+    ours, theirs = (comparable(resolve(port, name, kind)) for port in ports)
     assert ours == theirs
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_there_is_as_much_as_the_client_takes(ports: tuple[int, int], kind: str) -> None:
-    """Three instances for a client that announces no more than 512 bytes; all over TCP."""
+def test_response_fills_the_size_that_the_client_accepts(ports: tuple[int, int], kind: str) -> None:
+    """A client that accepts at most 512 bytes gets three instances. A TCP client gets all of them."""
     for port in ports:
         counts = [
-            len(ask(port, "many.service.consul", kind, payload, tcp).answer[0])
+            len(resolve(port, "many.service.consul", kind, payload, tcp).answer[0])
             for payload, tcp in ((0, False), (512, False), (4096, False), (0, True))
         ]
         assert counts[:2] == [3, 3]
-        # Consul shortens names also where RFC 2782 forbids it, and has room for all
+        # Consul compresses names even where RFC 2782 forbids it, so all instances fit.
         assert 50 < counts[2] <= counts[3] == 60
 
 
-def test_a_choice_stays_the_same(ports: tuple[int, int]) -> None:
-    """Consul draws other ones each time, which load balancers take for servers that come and go."""
-    first = {str(record) for record in ask(ports[0], "many.service.consul", "A").answer[0]}
+def test_truncated_response_has_a_stable_subset(ports: tuple[int, int]) -> None:
+    """Consul picks a new random subset each time, which load balancers mistake for servers that come and go."""
+    first = {str(record) for record in resolve(ports[0], "many.service.consul", "A").answer[0]}
     for _ in range(5):
-        assert {str(record) for record in ask(ports[0], "many.service.consul", "A").answer[0]} == first
+        assert {str(record) for record in resolve(ports[0], "many.service.consul", "A").answer[0]} == first

@@ -1,7 +1,8 @@
-"""One script of requests to our cluster and to real Consul: the answers must be the same.
+"""The same request scripts go to a Quorate cluster and to real Consul, and the responses must match.
 
-What two systems cannot have in common is made comparable: indexes are replaced by their ranks among all that a script met, ids of sessions by the
-order in which they were made. What is compared besides bodies: the headers that a client acts on. Scripts with drawn requests come from a seed that is printed.
+Values that must differ are normalized: an index becomes its rank among all indexes that the script saw, and a session
+ID becomes its creation order. The comparison covers bodies and the headers that clients act on. Random scripts come
+from a seed that the test prints.
 """
 
 import base64
@@ -23,7 +24,10 @@ from tests.support.consul import SESSION_TTL_MIN, Consul, why_no_consul
 from tests.support.kvcluster import KvCluster
 
 Request = tuple[str, str, str]
-"""(method, path, body); ``{session:0}`` stands for the first session made, ``{index:k}`` for the ModifyIndex that key k was last seen to have."""
+"""The method, path and body.
+
+``{session:0}`` stands for the first session created, and ``{index:k}`` for the last seen ModifyIndex of key k.
+"""
 INDEXES = ("CreateIndex", "ModifyIndex")
 HEADERS = (
     "Allow",
@@ -33,9 +37,9 @@ HEADERS = (
     "X-Consul-KnownLeader",
     "X-Consul-LastContact",
 )
-"""Those that must be the same; so must Content-Type, where there is a body."""
-NOBODY = "00000000-0000-4000-8000-000000000000"
-"""A session that was never made."""
+"""The headers that must match. Content-Type must also match if there is a body."""
+UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
+"""The ID of a session that was never created."""
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
@@ -50,70 +54,70 @@ def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, s
         yield cluster.http(1), consul.http
 
 
-class Asked:
-    """A script carried out on one of the two."""
+class ScriptRun:
+    """Runs a script against one server and records the responses."""
 
     def __init__(self, address: str, script: Sequence[Request]) -> None:
         self.sessions: list[str] = []
         self.modified: dict[str, int] = {}
         self.indexes: set[int] = {0}
-        self.answers: list[tuple[int, Any, dict[str, str]]] = []
+        self.responses: list[tuple[int, Any, dict[str, str]]] = []
         self.at_index: list[int] = []
-        """The X-Consul-Index of each answer, 0 if it has none."""
+        """The X-Consul-Index of each response, or 0 if it has none."""
         connection = http.client.HTTPConnection(address, timeout=30)
         try:
             for method, path, body in script:
-                connection.request(method, self._filled(path), self._filled(body).encode() or None)
-                answer = connection.getresponse()
-                text = answer.read().decode()
-                self.at_index.append(int(answer.headers["X-Consul-Index"] or 0))
-                headers = {name: answer.headers[name] for name in HEADERS if name in answer.headers}
+                connection.request(method, self._substitute(path), self._substitute(body).encode() or None)
+                response = connection.getresponse()
+                text = response.read().decode()
+                self.at_index.append(int(response.headers["X-Consul-Index"] or 0))
+                headers = {name: response.headers[name] for name in HEADERS if name in response.headers}
                 if text:
-                    headers["Content-Type"] = answer.headers["Content-Type"]
-                self._take(answer.status, text, headers)
+                    headers["Content-Type"] = response.headers["Content-Type"]
+                self._record(response.status, text, headers)
         finally:
             connection.close()
 
-    def _filled(self, text: str) -> str:
+    def _substitute(self, text: str) -> str:
         text = re.sub(r"\{session:(\d+)\}", lambda found: self.sessions[int(found[1])], text)
         return re.sub(r"\{index:([^}]*)\}", lambda found: str(self.modified.get(found[1], 0)), text)
 
-    def _take(self, status: int, text: str, headers: dict[str, str]) -> None:
+    def _record(self, status: int, text: str, headers: dict[str, str]) -> None:
         body: Any = text
         with contextlib.suppress(ValueError):
-            # with its lines, which tell whether it is pretty
+            # The line count shows whether the JSON is pretty-printed.
             body = [json.loads(text), text.count("\n")]
         if isinstance(body, list) and isinstance(body[0], dict) and body[0].keys() == {"ID"}:
             self.sessions.append(body[0]["ID"])
-        self._look(body)
-        self.answers.append((status, body, headers))
+        self._collect_indexes(body)
+        self.responses.append((status, body, headers))
 
-    def _look(self, found: Any) -> None:
+    def _collect_indexes(self, found: Any) -> None:
         if isinstance(found, list):
             for item in found:
-                self._look(item)
+                self._collect_indexes(item)
         elif isinstance(found, dict):
             self.indexes |= {found[name] for name in INDEXES if name in found}
             if "Key" in found and "ModifyIndex" in found:
                 self.modified[found["Key"]] = found["ModifyIndex"]
             for item in found.values():
-                self._look(item)
+                self._collect_indexes(item)
 
     def comparable(self) -> list[tuple[int, Any, dict[str, str]]]:
         ranks = {index: rank for rank, index in enumerate(sorted(self.indexes))}
-        return [(status, self._plain(body, ranks), headers) for status, body, headers in self.answers]
+        return [(status, self._normalize(body, ranks), headers) for status, body, headers in self.responses]
 
-    def _plain(self, found: Any, ranks: dict[int, int]) -> Any:
+    def _normalize(self, found: Any, ranks: dict[int, int]) -> Any:
         if isinstance(found, list):
-            return [self._plain(item, ranks) for item in found]
+            return [self._normalize(item, ranks) for item in found]
         if isinstance(found, dict):
             return {
-                name: ranks[item] if name in INDEXES else self._plain(item, ranks)
+                name: ranks[item] if name in INDEXES else self._normalize(item, ranks)
                 for name, item in sorted(found.items())
             }
         if isinstance(found, str):
-            # the index of a transaction that comes to nothing is used again by one of us, and not by the other
-            # what is wrong with a text that is no JSON is each parser's own to say
+            # Each parser has its own wording for invalid JSON. Only one of the two servers reuses the index of a failed
+            # transaction.
             found = re.sub(r"^(Request decode failed|Failed to parse body): .*", r"\1", found)
             found = re.sub(r"(?<=current modify index )\d+ != \d+", "another", found)
             return ID.sub(
@@ -129,7 +133,7 @@ def txn(*operations: dict[str, Any]) -> Request:
         encoded.append(
             {"KV": operation if value is None else {**operation, "Value": base64.b64encode(value.encode()).decode()}}
         )
-    # an index is filled in as a number
+    # An index placeholder becomes a JSON number.
     return "PUT", "/v1/txn", re.sub(r'"(\{index:[^}]*\})"', r"\1", json.dumps(encoded))
 
 
@@ -138,9 +142,9 @@ def many(count: int, **operation: Any) -> Request:
 
 
 def sessions(*bodies: str) -> list[Request]:
-    """Made, and shown."""
-    made = [("PUT", "/v1/session/create", body) for body in bodies]
-    return [*made, *[("GET", f"/v1/session/info/{{session:{number}}}", "") for number in range(len(bodies))]]
+    """Return requests that create the sessions and then read them."""
+    creations = [("PUT", "/v1/session/create", body) for body in bodies]
+    return [*creations, *[("GET", f"/v1/session/info/{{session:{number}}}", "") for number in range(len(bodies))]]
 
 
 SCRIPTS: dict[str, list[Request]] = {
@@ -279,13 +283,13 @@ SCRIPTS: dict[str, list[Request]] = {
         ("PUT", "/v1/session/create", '{"TTL": "24h1s"}'),
         ("PUT", "/v1/session/create", '{"TTL": "-15s"}'),
     ],
-    "what is refused": [
-        ("PUT", f"/v1/kv/a?cas=0&acquire={NOBODY}", "1"),
-        ("PUT", f"/v1/kv/a?release={NOBODY}&acquire={NOBODY}&flags=1", "1"),
+    "invalid requests": [
+        ("PUT", f"/v1/kv/a?cas=0&acquire={UNKNOWN_ID}", "1"),
+        ("PUT", f"/v1/kv/a?release={UNKNOWN_ID}&acquire={UNKNOWN_ID}&flags=1", "1"),
         ("DELETE", "/v1/kv/a?cas=0&recurse", ""),
         ("PUT", "/v1/kv/a?flags=", "1"),
-        ("PUT", f"/v1/kv/a?acquire={NOBODY}", "1"),
-        ("PUT", f"/v1/kv/a?release={NOBODY}", "1"),
+        ("PUT", f"/v1/kv/a?acquire={UNKNOWN_ID}", "1"),
+        ("PUT", f"/v1/kv/a?release={UNKNOWN_ID}", "1"),
         ("PUT", "/v1/kv/a?acquire=none", "1"),
         ("PUT", "/v1/kv/a?release=none", "1"),
         ("GET", "/v1/kv/a?index=", ""),
@@ -308,7 +312,7 @@ SCRIPTS: dict[str, list[Request]] = {
         txn({"Verb": "get", "Key": "none"}, {"Verb": "nonsense", "Key": "x"}),
         txn({"Verb": "lock", "Key": "x"}, {"Verb": "unlock", "Key": "x"}),
         txn({"Verb": "lock", "Key": "x", "Session": "none"}, {"Verb": "unlock", "Key": "x", "Session": "none"}),
-        txn({"Verb": "lock", "Key": "x", "Session": NOBODY}, {"Verb": "unlock", "Key": "x", "Session": NOBODY}),
+        txn({"Verb": "lock", "Key": "x", "Session": UNKNOWN_ID}, {"Verb": "unlock", "Key": "x", "Session": UNKNOWN_ID}),
         txn({"Verb": "set", "Key": "x", "Verbose": 1}),
         txn({"Verb": "set", "Key": "x", "Index": "1"}),
         ("PUT", "/v1/txn", "null"),
@@ -325,11 +329,11 @@ SCRIPTS: dict[str, list[Request]] = {
         ("PUT", "/v1/session/create", '{"Node": ""}'),
         *[
             (method, f"/v1/session/{action}/{session}", "")
-            for session in ("", "none", NOBODY)
+            for session in ("", "none", UNKNOWN_ID)
             for method, action in (("PUT", "renew"), ("PUT", "destroy"))
         ],
         ("GET", "/v1/session/info/", ""),
-        ("GET", f"/v1/session/info/{NOBODY}", ""),
+        ("GET", f"/v1/session/info/{UNKNOWN_ID}", ""),
         ("GET", "/v1/session/node/", ""),
         ("GET", "/v1/session/list/all", ""),
         ("PUT", "/v1/session/list", ""),
@@ -344,7 +348,7 @@ SCRIPTS: dict[str, list[Request]] = {
         ("PUT", "/v1/txn?pretty", '[{"KV": {"Verb": "get", "Key": "none"}}]'),
         ("GET", "/v1/kv/p?raw&pretty", ""),
     ],
-    "what sessions show": sessions(
+    "session fields": sessions(
         "",
         "{}",
         '{"Name": "one", "TTL": "90s", "LockDelay": "500ms", "Behavior": "delete", "Checks": []}',
@@ -353,7 +357,7 @@ SCRIPTS: dict[str, list[Request]] = {
         '{"TTL": "15.0s", "LockDelay": "0.001s", "Checks": ["serfHealth"], "NodeChecks": ["serfHealth"]}',
         '{"TTL": "+1h", "LockDelay": 5000, "Node": "node-1"}',
     ),
-    "delays of locks": [
+    "lock delays": [
         ("PUT", "/v1/session/create", '{"LockDelay": "60s"}'),
         ("PUT", "/v1/session/create", '{"LockDelay": "60s", "Behavior": "delete"}'),
         ("PUT", "/v1/session/create", '{"LockDelay": "60s"}'),
@@ -372,17 +376,17 @@ SCRIPTS: dict[str, list[Request]] = {
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_answers_are_those_of_consul(name: str, addresses: tuple[str, str]) -> None:
+def test_responses_match_consul(name: str, addresses: tuple[str, str]) -> None:
     compare(SCRIPTS[name], addresses)
 
 
-def test_drawn_requests(addresses: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_random_requests_match_consul(addresses: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
     seed = soaking.seed("QUORATE_SEED")
     with capsys.disabled():
-        sys.stdout.write(f"\nrequests to Consul and to us, seed {seed}")
-    stream = random.Random(seed)
+        sys.stdout.write(f"\nrandom requests to Consul and Quorate, seed {seed}")
+    rng = random.Random(seed)
     for _ in range(20):
-        compare(drawn(stream), addresses)
+        compare(random_script(rng), addresses)
 
 
 WATCHED = [
@@ -412,8 +416,8 @@ CHANGES: list[Request] = [
 ]
 
 
-def test_an_index_grows_when_its_answer_changes_and_only_then(addresses: tuple[str, str]) -> None:
-    """Clients wait by it: consul-template would render anew, and Terraform miss what it compares with."""
+def test_index_grows_exactly_when_the_response_changes(addresses: tuple[str, str]) -> None:
+    """Clients block on the index. Otherwise consul-template would render again, and Terraform's CAS would fail."""
     script: list[Request] = [
         ("PUT", "/v1/session/create", '{"LockDelay": "0s"}'),
         *[("PUT", f"/v1/kv/i/{key}", "1") for key in ("a", "l", "p/y")],
@@ -422,8 +426,8 @@ def test_an_index_grows_when_its_answer_changes_and_only_then(addresses: tuple[s
         script += [change, *[("GET", path, "") for path in WATCHED]]
 
     def grown(address: str) -> list[str]:
-        """After each change, the reads whose index grew."""
-        indexes = Asked(address, script).at_index[4:]
+        """Return, for each change, the reads whose index grew."""
+        indexes = ScriptRun(address, script).at_index[4:]
         size = len(WATCHED) + 1
         rounds = [indexes[at + 1 : at + size] for at in range(0, len(indexes), size)]
         return [
@@ -435,59 +439,72 @@ def test_an_index_grows_when_its_answer_changes_and_only_then(addresses: tuple[s
     assert ours == theirs
 
 
-def test_a_session_that_nobody_renews_lives_for_two_ttls(addresses: tuple[str, str]) -> None:
-    def life(address: str) -> float:
-        """Seconds from before it was made until its lock is seen free."""
+def test_unrenewed_session_lives_for_two_ttls(addresses: tuple[str, str]) -> None:
+    def lifetime(address: str) -> float:
+        """Return the seconds from just before the session's creation until its lock is seen to be free."""
         connection = http.client.HTTPConnection(address, timeout=60)
 
-        def ask(method: str, path: str, body: str = "") -> tuple[Any, str]:
+        def send(method: str, path: str, body: str = "") -> tuple[Any, str]:
             connection.request(method, path, body)
-            answer = connection.getresponse()
-            return json.loads(answer.read()), answer.headers["X-Consul-Index"]
+            response = connection.getresponse()
+            return json.loads(response.read()), response.headers["X-Consul-Index"]
 
         began = time.monotonic()
-        session = ask("PUT", "/v1/session/create", '{"TTL": "1s", "LockDelay": "0s"}')[0]["ID"]
-        assert ask("PUT", f"/v1/kv/short?acquire={session}")[0]
-        (entry,), index = ask("GET", "/v1/kv/short")
+        session = send("PUT", "/v1/session/create", '{"TTL": "1s", "LockDelay": "0s"}')[0]["ID"]
+        assert send("PUT", f"/v1/kv/short?acquire={session}")[0]
+        (entry,), index = send("GET", "/v1/kv/short")
         while "Session" in entry:
-            (entry,), index = ask("GET", f"/v1/kv/short?index={index}&wait=30s")
+            (entry,), index = send("GET", f"/v1/kv/short?index={index}&wait=30s")
         connection.close()
         return time.monotonic() - began
 
     with ThreadPoolExecutor() as both:
-        lives = dict(zip(("ours", "theirs"), both.map(life, addresses), strict=True))
-    assert min(lives.values()) >= 2.0, lives
+        lifetimes = dict(zip(("ours", "theirs"), both.map(lifetime, addresses), strict=True))
+    assert min(lifetimes.values()) >= 2.0, lifetimes
 
 
-def drawn(stream: random.Random) -> list[Request]:
+def random_script(rng: random.Random) -> list[Request]:
     keys = ["r", "r/a", "r/b", "r/a/c", "s"]
     script: list[Request] = [("PUT", "/v1/session/create", '{"LockDelay": "0s"}') for _ in range(2)]
     for number in range(40):
-        key = stream.choice(keys)
+        key = rng.choice(keys)
         value = str(number)
         where = urllib.parse.quote(key)
-        index = stream.choice([f"{{index:{key}}}", f"{{index:{key}}}", "0", "1"])
-        session = f"{{session:{stream.randrange(2)}}}"
-        kind = stream.randrange(11)
+        index = rng.choice([f"{{index:{key}}}", f"{{index:{key}}}", "0", "1"])
+        session = f"{{session:{rng.randrange(2)}}}"
+        kind = rng.randrange(11)
         if kind < 2:
             script.append(("PUT", f"/v1/kv/{where}?flags={number}", value))
         elif kind == 2:
             script.append(("PUT", f"/v1/kv/{where}?cas={index}", value))
         elif kind == 3:
-            script.append(("DELETE", f"/v1/kv/{where}{stream.choice(['', '?recurse', '?cas=' + index])}", ""))
+            script.append(("DELETE", f"/v1/kv/{where}{rng.choice(['', '?recurse', '?cas=' + index])}", ""))
         elif kind < 6:
-            script.append(
-                ("PUT", f"/v1/kv/{where}?{stream.choice(['acquire', 'acquire', 'release'])}={session}", value)
-            )
+            script.append(("PUT", f"/v1/kv/{where}?{rng.choice(['acquire', 'acquire', 'release'])}={session}", value))
         elif kind < 9:
             script.append(
-                ("GET", f"/v1/kv/{where}{stream.choice(['', '?recurse', '?keys', '?keys&separator=/', '?raw'])}", "")
+                ("GET", f"/v1/kv/{where}{rng.choice(['', '?recurse', '?keys', '?keys&separator=/', '?raw'])}", "")
             )
         else:
             operations: list[dict[str, Any]] = []
-            for _ in range(stream.randint(1, 4)):
-                verb = stream.choice(["set", "cas", "get", "get-tree", "check-index", "check-not-exists", "delete", "delete-cas", "delete-tree", "lock", "unlock", "check-session"])  # fmt: skip
-                operation: dict[str, Any] = {"Verb": verb, "Key": stream.choice(keys)}
+            for _ in range(rng.randint(1, 4)):
+                verb = rng.choice(
+                    [
+                        "set",
+                        "cas",
+                        "get",
+                        "get-tree",
+                        "check-index",
+                        "check-not-exists",
+                        "delete",
+                        "delete-cas",
+                        "delete-tree",
+                        "lock",
+                        "unlock",
+                        "check-session",
+                    ]
+                )
+                operation: dict[str, Any] = {"Verb": verb, "Key": rng.choice(keys)}
                 if verb in ("set", "cas", "lock", "unlock"):
                     operation["Value"] = value
                 if verb in ("cas", "check-index", "delete-cas"):
@@ -501,7 +518,7 @@ def drawn(stream: random.Random) -> list[Request]:
 
 def compare(script: Sequence[Request], addresses: tuple[str, str]) -> None:
     clean = [("DELETE", "/v1/kv/?recurse", "")]
-    ours, theirs = (Asked(address, [*clean, *script]).comparable()[1:] for address in addresses)
+    ours, theirs = (ScriptRun(address, [*clean, *script]).comparable()[1:] for address in addresses)
     different = [
         f"{number}: {request}\n   ours: {mine}\n theirs: {other}"
         for number, (request, mine, other) in enumerate(zip(script, ours, theirs, strict=True))

@@ -1,4 +1,4 @@
-"""Prepared queries that end with a session: the same calls to our node, which has a store beside the registry, and to real Consul."""
+"""Prepared queries that are bound to a session: the same calls to a Quorate node with a store and to real Consul."""
 
 import http.client
 import json
@@ -11,23 +11,23 @@ from tests.support.consul import Consul, why_no_consul
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import node_with_store
 
-NOBODY = "11111111-1111-1111-1111-111111111111"
+UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 WEB = {"Service": {"Service": "web"}}
-PATIENCE = 60
+TIMEOUT = 60
 
 
 class Server:
     def __init__(self, address: str) -> None:
         self._connection = http.client.HTTPConnection(address, timeout=30)
-        self.session = json.loads(self.ask("PUT", "session/create")[1])["ID"]
+        self.session = json.loads(self.send("PUT", "session/create")[1])["ID"]
 
     def close(self) -> None:
         self._connection.close()
 
-    def ask(self, method: str, path: str, body: object = None) -> tuple[int, str]:
+    def send(self, method: str, path: str, body: object = None) -> tuple[int, str]:
         self._connection.request(method, f"/v1/{path}", "" if body is None else json.dumps(body))
-        answer = self._connection.getresponse()
-        return answer.status, answer.read().decode()
+        response = self._connection.getresponse()
+        return response.status, response.read().decode()
 
     def script(self) -> Iterator[tuple[int, str]]:
         ids = []
@@ -38,33 +38,35 @@ class Server:
             {"Session": self.session, "Name": "n"},
             {"Session": self.session.upper(), "Name": "upper"},
             {"Session": self.session, "Name": "t", "Template": {"Type": "name_prefix_match"}},
-            {"Session": NOBODY},
-            {"Session": NOBODY, "Name": "n"},
+            {"Session": UNKNOWN_ID},
+            {"Session": UNKNOWN_ID, "Name": "n"},
             {"Session": "x"},
             {},
         ):
-            answer = self.ask("POST", "query", {**WEB, **body})
-            yield answer
-            ids += [json.loads(answer[1])["ID"]] if answer[0] == 200 else []
-        yield self.ask("POST", "query", {"Session": NOBODY, "Service": {}})
+            response = self.send("POST", "query", {**WEB, **body})
+            yield response
+            ids += [json.loads(response[1])["ID"]] if response[0] == 200 else []
+        yield self.send("POST", "query", {"Session": UNKNOWN_ID, "Service": {}})
         first, second = ids[:2]
-        yield self.ask("GET", f"query/{first}")
-        yield self.ask("GET", f"query/{first}/execute")
-        yield self.ask("GET", f"query/{first}/explain")
-        # from now on it stays
-        yield self.ask("PUT", f"query/{first}", WEB)
-        yield self.ask("PUT", f"query/{first}", {**WEB, "Name": "kept", "Session": NOBODY})
-        yield self.ask("PUT", f"query/{first}", {**WEB, "Name": "kept"})
-        yield self.ask("DELETE", f"query/{second}")
-        yield 0, str(len(json.loads(self.ask("GET", "query")[1])))
-        yield self.ask("PUT", f"session/destroy/{self.session}")
-        wait_until(lambda: len(json.loads(self.ask("GET", "query")[1])) == 1, PATIENCE, "the queries end")
-        yield self.ask("GET", "query")
-        yield self.ask("GET", f"query/{ids[2]}")
-        yield self.ask("GET", "query/n/execute")
+        yield self.send("GET", f"query/{first}")
+        yield self.send("GET", f"query/{first}/execute")
+        yield self.send("GET", f"query/{first}/explain")
+        # These updates detach the query from its session.
+        yield self.send("PUT", f"query/{first}", WEB)
+        yield self.send("PUT", f"query/{first}", {**WEB, "Name": "kept", "Session": UNKNOWN_ID})
+        yield self.send("PUT", f"query/{first}", {**WEB, "Name": "kept"})
+        yield self.send("DELETE", f"query/{second}")
+        yield 0, str(len(json.loads(self.send("GET", "query")[1])))
+        yield self.send("PUT", f"session/destroy/{self.session}")
+        wait_until(
+            lambda: len(json.loads(self.send("GET", "query")[1])) == 1, TIMEOUT, "the session's queries are deleted"
+        )
+        yield self.send("GET", "query")
+        yield self.send("GET", f"query/{ids[2]}")
+        yield self.send("GET", "query/n/execute")
 
-    def answers(self) -> list[tuple[int, str]]:
-        """Without what two servers cannot have in common."""
+    def responses(self) -> list[tuple[int, str]]:
+        """Return the responses without the IDs and indexes, which differ between servers."""
         found = []
         for status, text in self.script():
             plain = text.replace(self.session, "session").replace(self.session.upper(), "SESSION")
@@ -74,11 +76,11 @@ class Server:
 
 
 @pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())
-def test_queries_end_with_their_session_as_in_consul(tmp_path: Path) -> None:
-    answers = []
+def test_queries_are_deleted_with_their_session_as_in_consul(tmp_path: Path) -> None:
+    responses = []
     with node_with_store(tmp_path) as ours, Consul(tmp_path / "consul") as theirs:
         for address in (ours, theirs.http):
             server = Server(address)
-            answers.append(server.answers())
+            responses.append(server.responses())
             server.close()
-    assert answers[0] == answers[1]
+    assert responses[0] == responses[1]

@@ -1,6 +1,7 @@
-"""The same calls to a real Eureka server and to ours: the answers must be equal, field by field, but for times.
+"""The same calls go to a real Eureka server and to Quorate. The responses must match in every field but timestamps.
 
-Order does not matter where Eureka has none: among applications, instances and metadata. How XML is indented does not matter either.
+The comparison ignores XML indentation and the order of applications, instances and metadata, which Eureka does not
+define.
 """
 
 import gzip
@@ -39,10 +40,10 @@ class Call(NamedTuple):
     path: str
     headers: Mapping[str, str] = {}
     body: object = None
-    """A text is sent as it is, anything else as JSON."""
+    """A string is sent unchanged, and any other value as JSON."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     headers: Mapping[str, str | None]
     body: Any
@@ -60,7 +61,7 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
 
 
 def instance(app: str, id: str | None, /, **fields: object) -> dict[str, Any]:
-    """A registration's body. Fields that are None are left out."""
+    """Return the body of a registration. Fields that are None are omitted."""
     known: dict[str, object] = {
         "instanceId": id,
         "hostName": "host.example",
@@ -80,7 +81,7 @@ def register(app: str, id: str | None, /, **fields: object) -> Call:
     return Call("POST", f"apps/{app}", body=instance(app, id, **fields))
 
 
-def ask(address: str, call: Call) -> Answer:
+def send(address: str, call: Call) -> Response:
     headers = dict(call.headers)
     body = call.body if call.body is None or isinstance(call.body, str) else json.dumps(call.body)
     if body is not None:
@@ -102,11 +103,11 @@ def ask(address: str, call: Call) -> Answer:
         found = parse(content)
     shown = {name: response.getheader(name) for name in HEADERS if content or name != "Content-Type"}
     shown["Allow"] = ",".join(sorted((shown["Allow"] or "").split(",")))
-    return Answer(response.status, shown, comparable(found))
+    return Response(response.status, shown, comparable(found))
 
 
 def comparable(value: Any) -> Any:
-    """Without times, and lists in an order of their own."""
+    """Return the value with timestamps masked and lists sorted."""
     if isinstance(value, dict):
         return {name: "some time" if name in TIMES and part else comparable(part) for name, part in value.items()}
     if isinstance(value, list):
@@ -115,7 +116,7 @@ def comparable(value: Any) -> Any:
 
 
 def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
-    """A line for each."""
+    """Yield a description of each difference."""
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for name in sorted(ours.keys() | theirs.keys()):
             yield from differences(f"{path}.{name}", ours.get(name), theirs.get(name))
@@ -126,21 +127,21 @@ def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
         yield f"    {path[1:]}\n        ours   {ours}\n        theirs {theirs}"
 
 
-def compare(addresses: tuple[str, str], script: Sequence[Call]) -> list[Answer]:
-    """Both get the whole script, whatever they answer. Returns the answers."""
-    answers, different = [], []
+def compare(addresses: tuple[str, str], script: Sequence[Call]) -> list[Response]:
+    """Send the whole script to both servers, fail if any responses differ, and return Quorate's responses."""
+    responses, different = [], []
     for number, call in enumerate(script):
-        ours, theirs = (ask(address, call) for address in addresses)
+        ours, theirs = (send(address, call) for address in addresses)
         if ours != theirs:
             different += [f"{number}: {call}", *differences("", ours._asdict(), theirs._asdict())]
-        answers.append(ours)
+        responses.append(ours)
     if different:
         pytest.fail("\n".join(different), pytrace=False)
-    return answers
+    return responses
 
 
-def everything(app: str, id: str) -> list[Call]:
-    """All reads that show the instance."""
+def all_reads(app: str, id: str) -> list[Call]:
+    """Return all reads that show the instance."""
     paths = (f"apps/{app}", f"apps/{app}/{id}", f"instances/{id}", f"vips/{app.lower()}", f"svips/{app.lower()}")
     return [Call("GET", path, accept) for path in (*paths, "apps", "apps/") for accept in (JSON, XML)]
 
@@ -149,37 +150,37 @@ def everything(app: str, id: str) -> list[Call]:
 def _empty(addresses: tuple[str, str]) -> Iterator[None]:
     yield
     for address in addresses:
-        found = ask(address, Call("GET", "apps", JSON)).body["applications"]["application"]
+        found = send(address, Call("GET", "apps", JSON)).body["applications"]["application"]
         for app in found:
             for one in app["instance"]:
                 id = one["dataCenterInfo"].get("metadata", {}).get("instance-id", one["hostName"])
-                ask(address, Call("DELETE", f"apps/{app['name']}/{one.get('instanceId', id)}"))
+                send(address, Call("DELETE", f"apps/{app['name']}/{one.get('instanceId', id)}"))
 
 
-def test_a_life(addresses: tuple[str, str]) -> None:
-    beat = "apps/WEB/w1?status=UP&lastDirtyTimestamp="
+def test_instance_lifecycle(addresses: tuple[str, str]) -> None:
+    heartbeat = "apps/WEB/w1?status=UP&lastDirtyTimestamp="
     script = [
-        *everything("NONE", "none"),
+        *all_reads("NONE", "none"),
         register("WEB", "w1"),
-        *everything("WEB", "w1"),
+        *all_reads("WEB", "w1"),
         Call("GET", "v2/apps/WEB", JSON),
         Call("GET", "v3/apps/WEB", JSON),
         Call("GET", "apps/web/w1", JSON),
-        Call("PUT", f"{beat}{EARLY}"),
-        Call("PUT", f"{beat}{EARLY - 1}"),
-        Call("PUT", f"{beat}{LATE}"),
+        Call("PUT", f"{heartbeat}{EARLY}"),
+        Call("PUT", f"{heartbeat}{EARLY - 1}"),
+        Call("PUT", f"{heartbeat}{LATE}"),
         Call("PUT", "apps/WEB/w1"),
         Call("PUT", "apps/WEB/none"),
         register("WEB", "w2", status="STARTING", hostName="other.example", metadata={"zone": "a", "a b": "<&>"}),
-        *everything("WEB", "w2")[:1],
+        *all_reads("WEB", "w2")[:1],
         register("API", "w2", status="DOWN"),
-        *everything("API", "w2"),
+        *all_reads("API", "w2"),
         register("WEB", "w2", lastDirtyTimestamp=LATE),
-        *everything("WEB", "w2")[:1],
+        *all_reads("WEB", "w2")[:1],
         Call("DELETE", "apps/WEB/w1"),
         Call("DELETE", "apps/WEB/w1"),
-        Call("PUT", f"{beat}{EARLY}"),
-        *everything("WEB", "w1"),
+        Call("PUT", f"{heartbeat}{EARLY}"),
+        *all_reads("WEB", "w1"),
     ]
     compare(addresses, script)
 
@@ -229,52 +230,52 @@ def test_registrations(addresses: tuple[str, str]) -> None:
         Call("GET", "vips/two", JSON),
         Call("GET", "svips/two", JSON),
         Call("GET", "instances/i-1", JSON),
-        # older news
+        # This registration is older than the stored one.
         register("WEB", "w2", lastDirtyTimestamp=EARLY - 1, ipAddr="10.0.0.9"),
         Call("GET", "apps/WEB/w2", JSON),
     ]
     compare(addresses, script)
 
 
-@pytest.mark.parametrize("said", ["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"])
-def test_who_decides_the_status(addresses: tuple[str, str], said: str) -> None:
-    app = f"S{said}"
-    look, beat = Call("GET", f"apps/{app}/i", JSON), Call("PUT", f"apps/{app}/i?lastDirtyTimestamp={EARLY}")
-    script = [register(app, "i", status=said), look, beat, look]
+@pytest.mark.parametrize("reported", ["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"])
+def test_status_override_precedence(addresses: tuple[str, str], reported: str) -> None:
+    app = f"S{reported}"
+    read, heartbeat = Call("GET", f"apps/{app}/i", JSON), Call("PUT", f"apps/{app}/i?lastDirtyTimestamp={EARLY}")
+    script = [register(app, "i", status=reported), read, heartbeat, read]
     for value in ("OUT_OF_SERVICE", "UP", "DOWN", "STARTING", "UNKNOWN"):
         script += [
             Call("PUT", f"apps/{app}/i/status?value={value}"),
-            look,
-            beat,
-            look,
-            register(app, "i", status=said),
-            look,
+            read,
+            heartbeat,
+            read,
+            register(app, "i", status=reported),
+            read,
             register(app, "i", status="UP"),
-            look,
+            read,
             Call("DELETE", f"apps/{app}/i/status?value=UP"),
-            look,
-            beat,
-            register(app, "i", status=said),
-            look,
+            read,
+            heartbeat,
+            register(app, "i", status=reported),
+            read,
             Call("PUT", f"apps/{app}/i/status?value={value}"),
             Call("DELETE", f"apps/{app}/i/status"),
-            look,
-            beat,
-            register(app, "i", status=said),
-            look,
+            read,
+            heartbeat,
+            register(app, "i", status=reported),
+            read,
         ]
     compare(addresses, script)
 
 
 def test_overrides_and_metadata(addresses: tuple[str, str]) -> None:
-    look = Call("GET", "apps/META/i", JSON)
+    read = Call("GET", "apps/META/i", JSON)
     script = [
         register("META", "i"),
         Call("PUT", "apps/META/i/metadata?a=1&a=2&b="),
-        look,
+        read,
         Call("PUT", "apps/META/i/metadata"),
         Call("PUT", "apps/META/i/metadata?a=%26%20%C3%A9"),
-        look,
+        read,
         Call("PUT", "apps/META/none/metadata?a=1"),
         Call("PUT", "apps/META/i/status"),
         Call("PUT", "apps/META/i/status?value=ODD"),
@@ -282,11 +283,11 @@ def test_overrides_and_metadata(addresses: tuple[str, str]) -> None:
         Call("DELETE", "apps/META/none/status"),
         Call("DELETE", "apps/META/i/status?value=ODD"),
         Call("PUT", f"apps/META/i/status?value=OUT_OF_SERVICE&lastDirtyTimestamp={LATER}"),
-        look,
+        read,
         Call("PUT", f"apps/META/i?lastDirtyTimestamp={LATE}"),
         Call("PUT", f"apps/META/i?lastDirtyTimestamp={LATER}"),
         Call("PUT", "apps/META/i?lastDirtyTimestamp=odd"),
-        look,
+        read,
         Call("POST", "apps/META/i"),
         Call("PUT", "apps/META"),
         Call("DELETE", "apps"),
@@ -297,7 +298,7 @@ def test_overrides_and_metadata(addresses: tuple[str, str]) -> None:
     compare(addresses, script)
 
 
-def test_shapes_of_an_answer(addresses: tuple[str, str]) -> None:
+def test_content_negotiation(addresses: tuple[str, str]) -> None:
     script = [register("SHAPE", "i", metadata={"a": "b"}), register("SHAPE", "j", asgName="g", secureVipAddress="s")]
     accepts = [
         "application/json",
@@ -315,16 +316,16 @@ def test_shapes_of_an_answer(addresses: tuple[str, str]) -> None:
     packed = {"Accept-Encoding": "gzip, deflate"}
     for path in ("apps/", "apps/SHAPE", "apps/SHAPE/i", "vips/shape"):
         script += [Call("GET", path, packed), Call("GET", path, packed | JSON)]
-    script += [Call("PUT", "apps/SHAPE/i/status?value=OUT_OF_SERVICE"), *everything("SHAPE", "i")]
+    script += [Call("PUT", "apps/SHAPE/i/status?value=OUT_OF_SERVICE"), *all_reads("SHAPE", "i")]
     compare(addresses, script)
 
 
-def test_changes_of_the_last_minutes(addresses: tuple[str, str]) -> None:
+def test_delta_contains_recent_changes(addresses: tuple[str, str]) -> None:
     new, newer = (f"{name}-{secrets.token_hex(4).upper()}" for name in ("NEW", "NEWER"))
 
     def recent(address: str, headers: Mapping[str, str]) -> Any:
-        """Without what other tests left."""
-        found = ask(address, Call("GET", "apps/delta", headers)).body["applications"]
+        """Return the delta without the applications of other tests."""
+        found = send(address, Call("GET", "apps/delta", headers)).body["applications"]
         found["application"] = [app for app in found["application"] if app["name"] in (new, newer)]
         return found | {"versions__delta": "some number"}
 
@@ -347,40 +348,40 @@ def test_changes_of_the_last_minutes(addresses: tuple[str, str]) -> None:
             assert ours == theirs, f"{call}\n" + "\n".join(differences("", ours, theirs))
 
 
-def test_calls_of_other_servers(addresses: tuple[str, str]) -> None:
+def test_peer_replication_requests(addresses: tuple[str, str]) -> None:
     def batch(*items: dict[str, object]) -> Call:
         known = {"appName": "PEER", "id": "i", "lastDirtyTimestamp": EARLY, "status": "UP"}
         return Call("POST", "peerreplication/batch/", JSON, {"replicationList": [known | item for item in items]})
 
-    told = instance("PEER", "i")["instance"]
-    look = Call("GET", "apps/PEER", JSON)
+    info = instance("PEER", "i")["instance"]
+    read = Call("GET", "apps/PEER", JSON)
     script = [
         batch(),
         batch({"action": "Heartbeat"}, {"action": "Cancel"}, {"action": "StatusUpdate"}),
-        batch({"action": "Register", "instanceInfo": told}, {"action": "Heartbeat"}),
-        look,
+        batch({"action": "Register", "instanceInfo": info}, {"action": "Heartbeat"}),
+        read,
         batch({"action": "Heartbeat", "lastDirtyTimestamp": EARLY - 1}),
         batch({"action": "Heartbeat", "lastDirtyTimestamp": LATE}),
         batch({"action": "Heartbeat", "lastDirtyTimestamp": LATE, "overriddenStatus": "OUT_OF_SERVICE"}),
-        look,
+        read,
         batch({"action": "Heartbeat"}),
-        look,
+        read,
         batch({"action": "StatusUpdate", "status": "DOWN"}),
-        look,
+        read,
         batch({"action": "DeleteStatusOverride", "status": "UP", "lastDirtyTimestamp": LATE}),
-        look,
-        batch({"action": "Register", "instanceInfo": told | {"ipAddr": "10.0.0.2", "lastDirtyTimestamp": LATER}}),
-        batch({"action": "Register", "instanceInfo": told | {"hostName": None}, "id": "j"}),
-        look,
+        read,
+        batch({"action": "Register", "instanceInfo": info | {"ipAddr": "10.0.0.2", "lastDirtyTimestamp": LATER}}),
+        batch({"action": "Register", "instanceInfo": info | {"hostName": None}, "id": "j"}),
+        read,
         Call("PUT", f"apps/PEER/i?lastDirtyTimestamp={EARLY}", JSON | PEER),
         Call("PUT", f"apps/PEER/i?lastDirtyTimestamp={EARLY}", PEER),
-        Call("POST", "apps/PEER", PEER, {"instance": told | {"status": "OUT_OF_SERVICE", "lastDirtyTimestamp": LATER}}),
-        look,
+        Call("POST", "apps/PEER", PEER, {"instance": info | {"status": "OUT_OF_SERVICE", "lastDirtyTimestamp": LATER}}),
+        read,
         batch({"action": "Odd"}),
         Call("POST", "peerreplication/batch/", JSON, {}),
         Call("POST", "peerreplication/batch/", JSON, "{"),
         batch({"action": "Heartbeat"})._replace(headers={}),
         batch({"action": "Cancel"}, {"action": "Cancel"}),
-        look,
+        read,
     ]
     compare(addresses, script)

@@ -1,4 +1,4 @@
-"""A real Eureka server and our members as one cluster: each tells the other, and clients may ask either."""
+"""A real Eureka server and Quorate members form one cluster. They replicate both ways, and clients may use either."""
 
 import json
 import time
@@ -12,37 +12,37 @@ from tests.support.eureka import Eureka, why_no_eureka
 from tests.support.processes import free_ports, wait_until
 from tests.support.registry_nodes import RegistryNodes
 
-SECONDS = 60
+TIMEOUT = 60
 CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
 LEASE = {"renewalIntervalInSecs": 1, "durationInSecs": 3}
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """Addresses: theirs, then ours."""
+    """Yield the address of the Eureka server, followed by those of the Quorate members."""
     if reason := why_no_eureka():
         pytest.skip(reason)
     (port,) = free_ports(1)
     table = f'[registry.eureka]\npeers = ["http://127.0.0.1:{port}/eureka/"]\n'
     nodes = RegistryNodes(tmp_path_factory.mktemp("ours"), 2, extra=table)
-    # a peer whose host is the server's own is left out, whatever its port
+    # Eureka ignores a peer that has its own host name, whatever the port.
     zone = f"http://localhost:{nodes.http[0].rpartition(':')[2]}/eureka/"
     settings = (f"--eureka.client.service-url.defaultZone={zone}", "--eureka.instance.hostname=127.0.0.1")
     with Eureka(tmp_path_factory.mktemp("theirs"), settings, port) as eureka:
-        # before our members are there
+        # This instance is registered before the Quorate members start.
         register(eureka.address, "early")
         with nodes:
             yield [eureka.address, *nodes.http]
 
 
-def ask(address: str, method: str, path: str, body: object = None) -> Any:
-    """None for 404."""
+def send(address: str, method: str, path: str, body: object = None) -> Any:
+    """Send a request and return its JSON body, or None for status 404."""
     data = None if body is None else json.dumps(body).encode()
     headers = {"Accept": "application/json", "Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{address}/eureka/{path}", data, headers, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=SECONDS) as answer:
-            return json.loads(answer.read() or b"{}")
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
+            return json.loads(response.read() or b"{}")
     except urllib.error.HTTPError as error:
         if error.code != 404:
             raise
@@ -51,50 +51,50 @@ def ask(address: str, method: str, path: str, body: object = None) -> Any:
 
 def register(address: str, id: str, **fields: object) -> None:
     known = {"instanceId": id, "app": "WEB", "hostName": "h", "ipAddr": "10.0.0.1", "dataCenterInfo": CENTER}
-    ask(address, "POST", "apps/WEB", {"instance": known | fields})
+    send(address, "POST", "apps/WEB", {"instance": known | fields})
 
 
 def until(address: str, id: str, status: str | None) -> None:
-    """Wait until the instance has this status there; None: until it is gone."""
+    """Wait until the instance has this status on the server. None means that the instance is gone."""
 
-    def look() -> bool:
-        found = ask(address, "GET", f"apps/WEB/{id}")
+    def poll() -> bool:
+        found = send(address, "GET", f"apps/WEB/{id}")
         return status == (None if found is None else found["instance"]["status"])
 
-    wait_until(look, SECONDS, f"{id} is {status} at {address}")
+    wait_until(poll, TIMEOUT, f"{id} is {status} at {address}")
 
 
-def test_what_either_is_told_both_know(cluster: list[str]) -> None:
+def test_writes_replicate_in_both_directions(cluster: list[str]) -> None:
     theirs, ours, other = cluster
     until(other, "early", "UP")
-    for told, asked in ((theirs, other), (ours, theirs), (other, theirs)):
-        id = f"at-{told}"
-        register(told, id)
-        until(asked, id, "UP")
-        ask(told, "PUT", f"apps/WEB/{id}/status?value=OUT_OF_SERVICE")
-        until(asked, id, "OUT_OF_SERVICE")
-        ask(told, "DELETE", f"apps/WEB/{id}/status?value=UP")
-        until(asked, id, "UP")
-        ask(told, "PUT", f"apps/WEB/{id}/metadata?a=b")
+    for source, replica in ((theirs, other), (ours, theirs), (other, theirs)):
+        id = f"at-{source}"
+        register(source, id)
+        until(replica, id, "UP")
+        send(source, "PUT", f"apps/WEB/{id}/status?value=OUT_OF_SERVICE")
+        until(replica, id, "OUT_OF_SERVICE")
+        send(source, "DELETE", f"apps/WEB/{id}/status?value=UP")
+        until(replica, id, "UP")
+        send(source, "PUT", f"apps/WEB/{id}/metadata?a=b")
         wait_until(
-            lambda: ask(asked, "GET", f"apps/WEB/{id}")["instance"]["metadata"] == {"a": "b"},  # noqa: B023
-            SECONDS,
+            lambda: send(replica, "GET", f"apps/WEB/{id}")["instance"]["metadata"] == {"a": "b"},  # noqa: B023
+            TIMEOUT,
             "the metadata is there",
         )
-        ask(told, "DELETE", f"apps/WEB/{id}")
-        until(asked, id, None)
+        send(source, "DELETE", f"apps/WEB/{id}")
+        until(replica, id, None)
 
 
-def test_a_client_that_moves(cluster: list[str]) -> None:
-    """Heartbeats to one keep the instance alive at the other; without them it is gone from both."""
+def test_client_can_move_between_servers(cluster: list[str]) -> None:
+    """Heartbeats to one server keep the instance alive on the others. Without heartbeats, it expires everywhere."""
     theirs, ours, other = cluster
     register(theirs, "moving", leaseInfo=LEASE)
     until(ours, "moving", "UP")
     for address in (ours, theirs, other):
-        # longer than Eureka waits, which is twice the lease
+        # This lasts longer than Eureka's expiry time, which is twice the lease.
         for _ in range(8):
-            assert ask(address, "PUT", "apps/WEB/moving") is not None
+            assert send(address, "PUT", "apps/WEB/moving") is not None
             time.sleep(1)
-            assert all(ask(any, "GET", "apps/WEB/moving") for any in cluster)
+            assert all(send(any, "GET", "apps/WEB/moving") for any in cluster)
     for address in cluster:
         until(address, "moving", None)

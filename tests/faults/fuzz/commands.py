@@ -1,4 +1,4 @@
-"""Commands for the key-value store of every kind and shape that a client may send: drawn from a random.Random, so a seed repeats them."""
+"""Generates every kind of key-value command that a client can send. The same seed gives the same commands."""
 
 import json
 from random import Random
@@ -34,7 +34,7 @@ KEYS = (
     b"\xed\xa0\x80",
     b"k" * 4096,
 )
-"""Among them some that are no text, or that a careless writer of JSON trips over."""
+"""The keys include invalid UTF-8 and text that breaks a careless JSON encoder."""
 NUMBERS = (0, 1, 2, 3, 7, 1000, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, (1 << 63) + 5, (1 << 64) - 1)
 METAS = (
     b"",
@@ -53,7 +53,7 @@ IDS = (b"t/1", b"t/2", b"\xff/\xff", b"u" * 128)
 
 
 def command(random: Random) -> bytes:
-    """One whole command; the store may refuse it, and must bear it."""
+    """Return one complete command. The store may reject it, but must not fail."""
     kind, body = _kind_and_body(random)
     session = random.choice((0, 0, 0, 1, 2, *NUMBERS))
     data = commands.pack_command(kind, body, session, random.choice((1, 2, 3, *NUMBERS)), random.choice((0, 0, 1, 2)))
@@ -94,7 +94,7 @@ def _grant(random: Random) -> bytes:
 
 
 def commit(random: Random) -> bytes:
-    """The body of one."""
+    """Return the body of a COMMIT command."""
 
     def some() -> range:
         return range(random.choice((0, 0, 1, 1, 2)))

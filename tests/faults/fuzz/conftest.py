@@ -1,4 +1,4 @@
-"""A three-member ensemble of ours that is sent rubbish, and what must be true of it afterwards."""
+"""The three-member Quorate ensemble that the ZooKeeper fuzz tests share."""
 
 from collections.abc import Iterator
 from pathlib import Path

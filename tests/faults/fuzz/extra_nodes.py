@@ -1,4 +1,4 @@
-"""One more member of each service, with the ports that ``quorate up`` does not open: TLS, logins, DNS and metrics."""
+"""One extra node of each service, with the ports that ``quorate up`` does not open: TLS, SASL, DNS and metrics."""
 
 import contextlib
 import http.client
@@ -11,7 +11,7 @@ from pathlib import Path
 import dns.message
 import dns.query
 import trustme
-from tests.faults.fuzz.recording import PATIENCE
+from tests.faults.fuzz.recording import TIMEOUT
 from tests.support.authority import issue
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -22,7 +22,7 @@ from quorate.zookeeper.protocol.constants import Op
 
 HOST = "127.0.0.1"
 SECRET = "a-secret-of-the-annex"
-"""Every password and token."""
+"""The value of every password and token."""
 PORTS = {
     "zookeeper": ("client", "client_tls", "quorum_tls", "election_tls", "admin_tls", "metrics"),
     "kv": ("client_tls", "peer_tls", "http_tls", "dns"),
@@ -107,7 +107,8 @@ ssl.keystore.location={folder}/both.pem
 ssl.truststore.type=PEM
 ssl.truststore.location={folder}/ca.pem
 sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256
-listener.name.sasl_ssl.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_fuzz="{secret}";
+listener.name.sasl_ssl.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
+required user_fuzz="{secret}";
 """,
     "txn": """
 [transactions]
@@ -125,8 +126,11 @@ password = "{secret}"
 }
 
 
-class Annex:
-    """``folder`` is laid out as that of ``quorate up``. ``contexts``: a client's, for TLS 1.3 and 1.2."""
+class ExtraNodes:
+    """The extra nodes.
+
+    ``folder`` has the layout of ``quorate up``. ``contexts`` are client contexts for TLS 1.3 and 1.2.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -149,7 +153,7 @@ class Annex:
             self.servers[name] = ServerProcess(command, folder / f"{name}.log")
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["Annex"]:
+    def running(self) -> Iterator["ExtraNodes"]:
         with contextlib.ExitStack() as started:
             for server in self.servers.values():
                 server.start()
@@ -157,12 +161,12 @@ class Annex:
             yield self
 
     def _connect(self, service: str, port: str) -> socket.socket:
-        sock = socket.create_connection((HOST, self.ports[service][port]), PATIENCE)
+        sock = socket.create_connection((HOST, self.ports[service][port]), TIMEOUT)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return self.contexts[0].wrap_socket(sock, server_hostname=HOST) if port.endswith("_tls") else sock
 
-    def ask(self, service: str, port: str, request: bytes) -> bytes:
-        """The beginning of the answer."""
+    def exchange(self, service: str, port: str, request: bytes) -> bytes:
+        """Send a request and return the first bytes of the response."""
         with self._connect(service, port) as sock:
             sock.sendall(request)
             return sock.recv(1 << 16)
@@ -175,26 +179,27 @@ class Annex:
             return response.status, response.read()
 
     def check(self) -> None:
-        """Every member serves, now or soon."""
-        wait_until(self._serves, 2 * PATIENCE, "the annex serves")
-        with RawClient(HOST, self.ports["zookeeper"]["client"], timeout=PATIENCE) as client:
+        """Wait until every node serves requests."""
+        wait_until(self._serves, 2 * TIMEOUT, "the extra nodes serve requests")
+        with RawClient(HOST, self.ports["zookeeper"]["client"], timeout=TIMEOUT) as client:
             assert client.call(Op.CREATE, create_body("/judged", b"", None, 3))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
 
     def _serves(self) -> bool:
         for server in self.servers.values():
             assert server.alive, server.output()[-3000:]
-        # on a node of its own: an input may rightly give the agent's node a critical check, which hides its services from DNS
+        # Use a separate node: a valid input may add a critical check to the agent's node, which hides its services from
+        # DNS.
         web = '{"Node": "judged", "Address": "10.0.0.1", "Service": {"Service": "judged", "Port": 80, "Tags": ["a"]}}'
         question = dns.message.make_query("judged.service.consul", "A")
         try:
             return (
-                b"Mode: leader" in self.ask("zookeeper", "client_tls", b"srvr")
-                and self.ask("sentinel", "client_tls", b"PING\r\n") == b"+PONG\r\n"
-                and bool(self.ask("kafka", "client_tls", encode_request(Api.API_VERSIONS, 0, 1, "judge", {})))
+                b"Mode: leader" in self.exchange("zookeeper", "client_tls", b"srvr")
+                and self.exchange("sentinel", "client_tls", b"PING\r\n") == b"+PONG\r\n"
+                and bool(self.exchange("kafka", "client_tls", encode_request(Api.API_VERSIONS, 0, 1, "judge", {})))
                 and self.http("kv", "http_tls", "/v1/kv/z/judged", "1") == (200, b"true")
                 and self.http("kv", "http_tls", "/v1/catalog/register", web)[0] == 200
-                and bool(dns.query.udp(question, HOST, PATIENCE, self.ports["kv"]["dns"]).answer)
+                and bool(dns.query.udp(question, HOST, TIMEOUT, self.ports["kv"]["dns"]).answer)
                 and all(self.http(name, "metrics", "/metrics")[0] == 200 for name in ("zookeeper", "sentinel", "txn"))
             )
         except (ConnectionError, ssl.SSLEOFError):

@@ -1,4 +1,4 @@
-"""What goes to the three ports of a member, as it should be and mutated: drawn from a random.Random, so a seed repeats it."""
+"""Generates valid and mutated input for ZooKeeper's client, election and quorum ports, repeatable by seed."""
 
 import struct
 from collections.abc import Callable
@@ -38,12 +38,12 @@ from quorate.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_initial_
 from quorate.zookeeper.protocol.constants import Op
 
 EDGES = (-(2**31), -65536, -2, -1, 0, 1, 7, 8, 1024, 65536, 2**20, 2**20 + 1, 2**24, 2**31 - 1)
-"""Lengths and counts that decoders get wrong."""
+"""Boundary values for lengths and counts."""
 LONGS = (-(2**63), -1, 0, 1, 2, 3, 4, 2**31, 1 << 32, 2**63 - 1)
 
 
 def mutated(random: Random, data: bytes) -> bytes:
-    """``data`` after none to three mutations."""
+    """Return ``data`` after zero to three mutations."""
     out = bytearray(data)
     for _ in range(random.choice((0, 1, 1, 1, 2, 3))):
         at = random.randrange(len(out) + 1)
@@ -59,7 +59,7 @@ def mutated(random: Random, data: bytes) -> bytes:
             case 3:
                 del out[at : at + random.randint(1, 16)]
             case 4 | 5:
-                # lengths and types are mostly at multiples of four
+                # Most length and type fields are at multiples of four.
                 at -= at % 4
                 out[at : at + 4] = struct.pack(">i", random.choice(EDGES))
             case 6:
@@ -71,7 +71,7 @@ def mutated(random: Random, data: bytes) -> bytes:
 
 
 def client_bytes(random: Random) -> bytes:
-    """A handshake and a few requests of a client."""
+    """Return a client's handshake and a few requests."""
     session = random.choice((0, 0, 0, 0, 0, random.getrandbits(63), -1))
     password = random.choice((NO_PASSWORD, NO_PASSWORD, b"", random.randbytes(16), random.randbytes(300)))
     zxid = random.choice((0, 0, 0, 0, *LONGS))
@@ -105,10 +105,16 @@ def _request(random: Random) -> tuple[int, bytes]:
         (Op.SET_DATA, lambda: set_body(path, data, version)),
         (Op.CHECK, lambda: path_version_body(path, version)),
         (Op.SYNC, lambda: pack_string(path)),
-        (Op.AUTH, lambda: struct.pack(">i", 0) + pack_string(random.choice(("digest", "ip", "x509", ""))) + pack_buffer(data)),
+        (
+            Op.AUTH,
+            lambda: struct.pack(">i", 0) + pack_string(random.choice(("digest", "ip", "x509", ""))) + pack_buffer(data),
+        ),
         (Op.MULTI, lambda: multi_body([(Op.CREATE, create_body(path)), (Op.DELETE, path_version_body(path, version))])),
         (Op.MULTI, lambda: multi_body([])),
-        (Op.MULTI_READ, lambda: multi_body([(Op.GET_DATA, path_watch_body(path)), (Op.GET_CHILDREN, path_watch_body(path))])),
+        (
+            Op.MULTI_READ,
+            lambda: multi_body([(Op.GET_DATA, path_watch_body(path)), (Op.GET_CHILDREN, path_watch_body(path))]),
+        ),
         (Op.SET_WATCHES, lambda: struct.pack(">q", random.choice(LONGS)) + 3 * strings_body([path])),
         (Op.SET_WATCHES2, lambda: struct.pack(">q", random.choice(LONGS)) + 5 * strings_body([path])),
         (Op.ADD_WATCH, lambda: path_version_body(path, random.choice((0, 1, 2, -1)))),
@@ -122,7 +128,7 @@ def _request(random: Random) -> tuple[int, bytes]:
         (Op.RECONFIG, lambda: 3 * pack_string(path) + struct.pack(">q", -1)),
         (Op.CLOSE_SESSION, lambda: b""),
         (random.randint(-20, 120), lambda: random.randbytes(random.randrange(100))),
-    ]  # fmt: skip
+    ]
     reads = (Op.GET_DATA, Op.EXISTS, Op.GET_CHILDREN, Op.GET_CHILDREN2, Op.GET_ACL)
     bodies += [(op, lambda: path_watch_body(path, random.random() < 0.5)) for op in reads]
     op, body = random.choice(bodies)
@@ -130,7 +136,7 @@ def _request(random: Random) -> tuple[int, bytes]:
 
 
 def election_bytes(random: Random) -> bytes:
-    """A greeting of a peer, mostly of one that there is not, and a few notifications."""
+    """Return the initial message of a peer, usually an unknown one, and a few notifications."""
     sid = random.choice((0, 4, 5, 200, UNKNOWN_OBSERVER, UNKNOWN_OBSERVER, 3, *LONGS))
     parts = [encode_initial_message(sid, random.choice(("127.0.0.1:3888", "[::1]:1", "", "a" * 3000)))]
     for _ in range(random.randint(0, 4)):
@@ -143,9 +149,9 @@ def election_bytes(random: Random) -> bytes:
 
 
 def quorum_bytes(random: Random) -> bytes:
-    """What a learner says to a leader, and sometimes what a leader says.
+    """Return a learner's packets to a leader, sometimes mixed with packets that only a leader sends.
 
-    Not by the sid of a member: a stranger that speaks for a voter can always make the ensemble elect anew.
+    The sid is never a member's, because a peer that impersonates a voter can always force an election.
     """
     sid = random.choice((4, 5, 77, 0, -1, -(2**63), 2**63 - 1))
     epoch = random.choice((0, 0, 1, 1, 2, 5, 2**31 - 1))

@@ -13,15 +13,15 @@ MEBIBYTE = 1 << 20
 
 
 def resident(member: Member) -> int:
-    """Bytes of memory that the member's process holds."""
+    """Return the resident memory of the member's process in bytes."""
     status = Path(f"/proc/{member.process.pid}/status").read_text()
     found = re.search(r"VmRSS:\s+(\d+) kB", status)
     assert found is not None
     return int(found[1]) * 1024
 
 
-def works(member: Member) -> None:
-    """A client creates, reads and deletes a node on this member."""
+def assert_serves(member: Member) -> None:
+    """Check that a client can create, read and delete a znode on this member."""
     path = f"/works-{member.sid}"
     with RawClient(member.host, member.client_port) as client:
         assert client.call(Op.CREATE, create_body(path, b"data"))[-1].err == 0
@@ -30,18 +30,19 @@ def works(member: Member) -> None:
         assert client.call(Op.CLOSE_SESSION)[-1].err == 0
 
 
-def unharmed(ensemble: Ensemble, before: dict[int, int], growth: int) -> None:
-    """Every process lives and serves, all hold the same, memory grew by less than ``growth``, no log has a traceback."""
+def assert_healthy(ensemble: Ensemble, before: dict[int, int], growth: int) -> None:
+    """Check that all members serve the same data, grew by less than ``growth`` bytes and logged no traceback."""
     for member in ensemble.members:
         assert member.process.alive, member.process.output()[-3000:]
         member.wait_serving()
     ensemble.wait_converged()
     for member in ensemble.members:
-        works(member)
+        assert_serves(member)
         output = member.process.output()
         assert "Traceback" not in output, output[output.index("Traceback") - 500 :][:3000]
         wait_until(
-            lambda member=member: resident(member) - before[member.sid] < growth,  # type: ignore[misc]  # a bound default
+            # The default binds it.
+            lambda member=member: resident(member) - before[member.sid] < growth,  # type: ignore[misc]
             60,
             f"member {member.sid} holds less than {growth >> 20} MiB more than {before[member.sid] >> 20} MiB",
         )

@@ -1,8 +1,8 @@
-"""What the fuzzer sends to each port: drawn from a random.Random, so a seed repeats it.
+"""Generates the fuzzer's input for each port. The same seed gives the same input.
 
-A conversation is a list of frames: those of our encoders with contents of every kind, or those of real clients
-(``recording``). ``spoilt`` damages it by structure and by bytes. What an administrator may do to a cluster is left out, as are
-lies that Paxos cannot bear from a member: they would rightly change what the judge looks at.
+A conversation is a list of frames, either encoded by Quorate with random contents or recorded from real clients
+(``recording``). ``corrupt`` mutates its structure and its bytes. Administrative requests are excluded, and so are
+Byzantine messages that Paxos does not tolerate: both would legitimately change the state that the test checks.
 """
 
 import json
@@ -39,18 +39,43 @@ from quorate.registry.health.witnesses import PATHS as AMONG_MEMBERS
 from quorate.sentinel.protocol.resp import command as resp
 
 GUEST = 9
-"""No cluster has a member with this number, or a higher one."""
+"""No cluster has a member with this ID or a higher one."""
 GROUP = 1
 NESTED = "[" * 2000
-ADMINISTRATION = ("ALTER", "CREATE_TOPICS", "CREATE_PARTITIONS", "DELETE", "UPDATE", "REGISTER", "REGISTRATION", "VOTER", "ASSIGN", "BROKER_HEARTBEAT")  # fmt: skip
-"""Words in the names of Kafka's requests that change a cluster."""
-SENTINEL_ADMINISTRATION = (b"shutdown", b"acl", b"pause", b"kill", b"monitor", b"remove", b"set", b"reset", b"simulate-failure", b"failover", b"debug", b"config")  # fmt: skip
+ADMINISTRATION = (
+    "ALTER",
+    "CREATE_TOPICS",
+    "CREATE_PARTITIONS",
+    "DELETE",
+    "UPDATE",
+    "REGISTER",
+    "REGISTRATION",
+    "VOTER",
+    "ASSIGN",
+    "BROKER_HEARTBEAT",
+)
+"""Parts of the names of the Kafka requests that change a cluster."""
+SENTINEL_ADMINISTRATION = (
+    b"shutdown",
+    b"acl",
+    b"pause",
+    b"kill",
+    b"monitor",
+    b"remove",
+    b"set",
+    b"reset",
+    b"simulate-failure",
+    b"failover",
+    b"debug",
+    b"config",
+)
 
 
-def spoilt(random: Random, conversation: Sequence[bytes], sized: bool) -> bytes:
-    """With frames left out, repeated or in another order, and with damage inside of some.
+def corrupt(random: Random, conversation: Sequence[bytes], sized: bool) -> bytes:
+    """Join the frames after dropping, repeating, reordering and mutating some of them.
 
-    ``sized``: frames begin with their length, which is mostly put right after the damage, so that it gets past the framing.
+    If ``sized`` is true, frames start with their length. The length is usually corrected after a mutation, so that the
+    frame gets past the framing layer.
     """
     found = list(conversation)
     for _ in range(random.choice((0, 0, 1, 1, 2))):
@@ -75,8 +100,8 @@ def _json(random: Random, whole: object) -> str:
     return NESTED if random.random() < 0.03 else json.dumps(mutate_json(random, whole))
 
 
-def cut(stream: bytes) -> list[bytes]:
-    """Frames that begin with their length."""
+def split_frames(stream: bytes) -> list[bytes]:
+    """Split a stream into its length-prefixed frames."""
     found = []
     while stream:
         end = 4 + int.from_bytes(stream[:4])
@@ -156,30 +181,37 @@ def http_requests(random: Random) -> list[bytes]:
             continue
         if random.random() < 0.05:
             path, body = random.choice(AMONG_MEMBERS), _json(random, [["web", "web", "", "service:web", "passing"]])
-            # a member reads only the request that names it
+            # A member reads only the request that is addressed to it.
             found += [_http("POST", f"{path}?to=node-{sid}", body) for sid in (1, 2, 3)]
             continue
         name = random.choice([*BODIES, "eureka"])
-        method, path, whole = ("POST", "/eureka/apps/FUZZ", {"instance": INSTANCE}) if name == "eureka" else ("POST" if name == "query" else "PUT", f"/v1/{name}", BODIES[name])  # fmt: skip
+        method, path, whole = (
+            ("POST", "/eureka/apps/FUZZ", {"instance": INSTANCE})
+            if name == "eureka"
+            else ("POST" if name == "query" else "PUT", f"/v1/{name}", BODIES[name])
+        )
         body = _json(random, whole)
-        head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+        head = (
+            f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: "
+            f"{len(body)}\r\n\r\n"
+        )
         found.append(f"{head}{body}".encode())
     return found
 
 
-def _seldom(random: Random, dear: str, others: Sequence[str]) -> str:
-    """A page with all metrics costs as much as ten other requests, and the same code makes it each time."""
-    return dear if random.random() < 0.03 else random.choice(others)
+def _rarely(random: Random, expensive: str, others: Sequence[str]) -> str:
+    """Pick the expensive path rarely. A full metrics page costs ten other requests and always runs the same code."""
+    return expensive if random.random() < 0.03 else random.choice(others)
 
 
 def admin_requests(random: Random) -> list[bytes]:
     names = ("", "/ruok", "/configuration", "/connections", "/watches", "/leader", "/nosuch", "/ruok?" + "a=b&" * 50)
-    paths = [_seldom(random, "/monitor", names) for _ in range(3)]
+    paths = [_rarely(random, "/monitor", names) for _ in range(3)]
     return [f"GET /commands{path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode() for path in paths]
 
 
 def peer_frames(random: Random, guest: int, to: int) -> list[bytes]:
-    """What a member may say: of its own ballots, and of those of the member that it speaks to."""
+    """Return valid Paxos messages about the ballots of the sender and of the receiver."""
 
     def index() -> int:
         return random.choice((0, 1, 2, 100, 1 << 31, 1 << 62))
@@ -238,14 +270,16 @@ def scrapes(random: Random) -> list[bytes]:
     rest = (("", "", "1\r\na\r\n0\r\n\r\n"), headers, hosts)
     page = random.choice(("/metrics", "/metrics?name[]=a&name[]=%00"))
     return [
-        _http(random.choice(methods), _seldom(random, page, paths), *map(random.choice, rest))
+        _http(random.choice(methods), _rarely(random, page, paths), *map(random.choice, rest))
         for _ in range(random.randint(1, 3))
     ]
 
 
 def dns_question(random: Random) -> bytes:
-    """Mutated already."""
-    first = random.choice((b"judged", b"judged", b"a.judged", b"_judged._tcp", b"_._", b"0a000001", b"0a", b"\xff\0", b"a" * 63))  # fmt: skip
+    """Return a DNS query, which may already be mutated."""
+    first = random.choice(
+        (b"judged", b"judged", b"a.judged", b"_judged._tcp", b"_._", b"0a000001", b"0a", b"\xff\0", b"a" * 63)
+    )
     kind = random.choice((b"service", b"service", b"node", b"query", b"addr", b"connect"))
     domain = random.choice((b"consul", b"consul", b"dc1.CONSUL", b"other.consul", b"in-addr.arpa"))
     labels = b".".join((first, kind, domain)).split(b".")[random.choice((0, 0, 0, 0, 1, 2, 9)) :]
@@ -264,20 +298,22 @@ def dns_questions(random: Random) -> list[bytes]:
 
 
 def member_requests(random: Random) -> list[bytes]:
-    """Of ``quorate member`` and ``quorate backup``, about members that do not exist."""
+    """Return requests of ``quorate member`` and ``quorate backup`` about members that do not exist."""
     numbers = ("0", "48888", "48888", "-8", "88888", "9" * 19, "9" * 30, "", "%C2%B2")
     found = []
     for _ in range(random.randint(1, 3)):
         group, (one, other) = f"groups/{random.choice((GROUP, GROUP, GROUP, 7))}", random.choices(numbers, k=2)
         add = f"{group}/members/{one}?timeout_ms={random.choice(('0', '1', '20'))}"
-        path = random.choice(("status", add, add, f"{group}/leader/{one}", f"{group}/snapshot?index={one}&offset={other}"))  # fmt: skip
+        path = random.choice(
+            ("status", add, add, f"{group}/leader/{one}", f"{group}/snapshot?index={one}&offset={other}")
+        )
         body = _json(random, {"peer": "127.0.0.1:1", "client": "127.0.0.1:1"})
         found.append(_http(random.choice(("GET", "PUT", "PUT", "DELETE")), f"/quorate/v1/{path}", body))
     return found
 
 
 def fault_requests(random: Random) -> list[bytes]:
-    """Of ``quorate fault``, without those that would strike."""
+    """Return requests of ``quorate fault``, except those that would inject a fault."""
     requests = (
         {"do": random.choice(("members", "heal", "may_reset", "nosuch"))},
         {"do": random.choice(("kill", "stop", "pause", "cut", "delay")), "member": "nosuch", "others": ["a"], "ms": 1},

@@ -1,4 +1,4 @@
-"""What real clients say, for the fuzzer to spoil: each talks to a member through a proxy that keeps its requests."""
+"""Records the requests of real clients through a proxy, as seed input for the fuzzer."""
 
 import contextlib
 import socket
@@ -13,13 +13,13 @@ from tests.support.flaky_proxy import FlakyProxy
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 Streams = dict[str, list[list[bytes]]]
-"""By port: of each connection what its client sent, in pieces as they came."""
+"""The chunks that the client sent on each connection, by port name."""
 
 
 class _Recorder(FlakyProxy):
-    """Cuts nothing."""
+    """A proxy that records requests and never drops a connection."""
 
     def __init__(self, target: str) -> None:
         super().__init__(0.0)
@@ -27,18 +27,18 @@ class _Recorder(FlakyProxy):
         self.streams: list[list[bytes]] = []
 
     def _forward_requests(self, client: socket.socket, server: socket.socket) -> None:
-        pieces: list[bytes] = []
-        self.streams.append(pieces)
+        chunks: list[bytes] = []
+        self.streams.append(chunks)
         with contextlib.suppress(OSError):
             while data := client.recv(1 << 16):
-                pieces.append(data)
+                chunks.append(data)
                 server.sendall(data)
         self._disconnect(client, server)
 
 
 def _zookeeper(address: str) -> None:
     client = KazooClient(address, timeout=10.0)
-    client.start(PATIENCE)
+    client.start(TIMEOUT)
     client.create("/recorded/a", b"1", makepath=True, ephemeral=True)
     client.get("/recorded/a", watch=lambda event: None)
     client.set("/recorded/a", b"2", version=0)
@@ -55,7 +55,7 @@ def _zookeeper(address: str) -> None:
 
 
 def _store(address: str) -> None:
-    with Client([address], timeout=PATIENCE) as client:
+    with Client([address], timeout=TIMEOUT) as client:
         client.put("recorded/a", b"1")
         client.get("recorded/a")
         client.delete("recorded/a")
@@ -78,13 +78,13 @@ def _http(address: str) -> None:
 
 def _sentinel(address: str) -> None:
     host, _, port = address.partition(":")
-    with redis.Redis(host, int(port), socket_timeout=PATIENCE) as client:
+    with redis.Redis(host, int(port), socket_timeout=TIMEOUT) as client:
         client.ping()
         client.sentinel_masters()
         client.sentinel_get_master_addr_by_name("mymaster")
         with client.pubsub() as events:
             events.psubscribe("*")
-            events.get_message(timeout=PATIENCE)
+            events.get_message(timeout=TIMEOUT)
 
 
 def _kafka(address: str) -> None:
@@ -103,15 +103,15 @@ CLIENTS: dict[str, Callable[[str], None]] = {
 
 
 def recorded(cluster: Cluster) -> Streams:
-    """What each kind of client says to the first member of its service."""
+    """Return the requests that each kind of client sends to the first member of its service."""
     return dict(_recorded(cluster))
 
 
 def _recorded(cluster: Cluster) -> Iterator[tuple[str, list[list[bytes]]]]:
-    for name, talk in CLIENTS.items():
+    for name, run_client in CLIENTS.items():
         service, _, port = name.partition("/")
         member = getattr(cluster, service)[1]
         recorder = _Recorder(f"127.0.0.1:{member.ports[port]}")
         with recorder:
-            talk(recorder.address)
-        yield name, [pieces for pieces in recorder.streams if pieces]
+            run_client(recorder.address)
+        yield name, [chunks for chunks in recorder.streams if chunks]

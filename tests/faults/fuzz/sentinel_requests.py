@@ -1,4 +1,4 @@
-"""Requests to a sentinel with every command and every kind of argument: drawn from a random.Random, so a seed repeats them."""
+"""Generates Sentinel requests with every command and every kind of argument, repeatable by seed."""
 
 from random import Random
 
@@ -18,7 +18,8 @@ STRANGE = (
     b"#" + b"a" * 64,
 )
 USUAL = """
-* m M n default joe [ \\ 0 1 -1 2 6379 65536 +1 01 1_0 999999999999999999 9999999999999999999 99999999999999999999999999999 1e3
+* m M n default joe [ \\ 0 1 -1 2 6379 65536 +1 01 1_0 999999999999999999 9999999999999999999
+99999999999999999999999999999 1e3
 10.0.0.1 ::1 localhost 1.2.3 10.0.0.1:6379 127.0.0.1:50000 __sentinel__:hello +sdown +switch-master ?sdown*
 yes no on off reset get set all skip help coordinated crash-after-election auth setname ping sentinel masters
 id type addr user skipme normal pubsub filterby aclcat pattern optin bcast prefix

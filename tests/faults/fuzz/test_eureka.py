@@ -1,4 +1,4 @@
-"""Bodies of every shape to the Eureka face: each has an answer, and what was taken leaves all reads whole."""
+"""Fuzzes the Eureka API. Every request gets a response, and no accepted write breaks a read."""
 
 import http.client
 import json
@@ -23,36 +23,36 @@ def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client
         yield http.client.HTTPConnection(nodes.http[0], timeout=60)
 
 
-def ask(
+def send(
     connection: http.client.HTTPConnection, method: str, path: str, body: str = "", type: str = "application/json"
 ) -> tuple[int, bytes]:
     connection.request(method, f"/eureka/{path}", body, {"Content-Type": type, "Accept": type})
-    answer = connection.getresponse()
-    return answer.status, answer.read()
+    response = connection.getresponse()
+    return response.status, response.read()
 
 
-def test_no_body_harms_what_others_read(connection: http.client.HTTPConnection) -> None:
-    draw = random.Random(SEED)
+def test_no_request_body_breaks_reads(connection: http.client.HTTPConnection) -> None:
+    rng = random.Random(SEED)
     for number in range(1500):
-        if draw.random() < 0.7:
-            path, body = "apps/FUZZ", json.dumps(mutate_json(draw, {"instance": INSTANCE}))
+        if rng.random() < 0.7:
+            path, body = "apps/FUZZ", json.dumps(mutate_json(rng, {"instance": INSTANCE}))
         else:
             calls = [CALL | {"action": action, "instanceInfo": INSTANCE} for action in ACTIONS]
-            path, body = "peerreplication/batch/", json.dumps(mutate_json(draw, {"replicationList": calls}))
-        status, text = ask(connection, "POST", path, body)
-        # Eureka, too, fails for a batch without calls
+            path, body = "peerreplication/batch/", json.dumps(mutate_json(rng, {"replicationList": calls}))
+        status, text = send(connection, "POST", path, body)
+        # Eureka also fails on a batch without a replicationList.
         may_fail = path != "apps/FUZZ" and "replicationList" not in body
         assert status in (200, 204, 400) or (status == 500 and may_fail), (SEED, path, body, status, text)
         if number % 20 == 0:
             for read in ("apps", "apps/delta", "apps/FUZZ", "vips/v"):
-                status, text = ask(connection, "GET", read)
+                status, text = send(connection, "GET", read)
                 assert status in (200, 404), (SEED, path, body, read, text)
                 json.loads(text)
-                ElementTree.fromstring(ask(connection, "GET", read, type="application/xml")[1])
+                ElementTree.fromstring(send(connection, "GET", read, type="application/xml")[1])
 
 
-def test_an_instance_that_is_too_large_is_refused(connection: http.client.HTTPConnection) -> None:
+def test_oversized_instance_is_rejected(connection: http.client.HTTPConnection) -> None:
     large = INSTANCE | {"instanceId": "large", "metadata": {"a": "b" * LARGE}}
-    assert ask(connection, "POST", "apps/FUZZ", json.dumps({"instance": large}))[0] == 500
-    assert ask(connection, "POST", "apps/FUZZ", json.dumps({"instance": INSTANCE | {"instanceId": "ok"}}))[0] == 204
-    assert ask(connection, "DELETE", "apps/FUZZ/ok")[0] == 200
+    assert send(connection, "POST", "apps/FUZZ", json.dumps({"instance": large}))[0] == 500
+    assert send(connection, "POST", "apps/FUZZ", json.dumps({"instance": INSTANCE | {"instanceId": "ok"}}))[0] == 204
+    assert send(connection, "DELETE", "apps/FUZZ/ok")[0] == 200

@@ -1,4 +1,4 @@
-"""Clients that ask for more than they read, or write more than the ensemble can: memory stays bounded, others are answered."""
+"""ZooKeeper clients that read too slowly or write too fast. Memory stays bounded, and other clients are served."""
 
 import contextlib
 import random
@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.faults.fuzz.health import MEBIBYTE, resident, unharmed, works
+from tests.faults.fuzz.health import MEBIBYTE, assert_healthy, assert_serves, resident
 from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import (
@@ -25,14 +25,14 @@ from quorate.zookeeper.protocol.constants import Code, Op
 
 LARGE = 100_000
 READS = 20_000
-"""Two gigabytes of replies."""
+"""The responses total two gigabytes."""
 WRITES = 4000
-"""Four hundred megabytes of requests."""
+"""The requests total 400 megabytes."""
 GREEDY = 3
 GROWTH = (GREEDY * 64 + 64) * MEBIBYTE
-"""What a member may hold for them: 64 MiB of replies each that they do not take, and what it makes of their writes."""
+"""The allowed memory growth: 64 MiB of unread responses per client, plus room for their writes."""
 WRITES_GROWTH = 700 * MEBIBYTE
-"""What a thousand outstanding requests, as request, transaction and packet, and five hundred in the history come to."""
+"""The memory for 1,000 outstanding requests (each as request, transaction and packet) and 500 in the history."""
 
 
 def request(xid: int, op: int, body: bytes) -> bytes:
@@ -40,26 +40,26 @@ def request(xid: int, op: int, body: bytes) -> bytes:
 
 
 @contextlib.contextmanager
-def highest(member: Member) -> Iterator[Callable[[], int]]:
-    """The most memory that the member was seen to hold; looked at all the time."""
-    most = [resident(member)]
+def peak_memory(member: Member) -> Iterator[Callable[[], int]]:
+    """Sample the member's memory continuously, and yield a function that returns the peak."""
+    peak = [resident(member)]
     done = threading.Event()
 
-    def look() -> None:
+    def sample() -> None:
         while not done.wait(0.01):
-            most[0] = max(most[0], resident(member))
+            peak[0] = max(peak[0], resident(member))
 
-    watcher = threading.Thread(target=look)
+    watcher = threading.Thread(target=sample)
     watcher.start()
     try:
-        yield lambda: max(most[0], resident(member))
+        yield lambda: max(peak[0], resident(member))
     finally:
         done.set()
         watcher.join()
 
 
 def push(client: RawClient, data: bytes) -> int:
-    """Send until all is sent or nothing was taken for a second; bytes sent."""
+    """Send until done or until the socket blocks for a second. Return the number of bytes sent."""
     sock = client._socket
     sock.settimeout(1)
     sent = 0
@@ -82,55 +82,55 @@ def memory(ensemble: Ensemble) -> dict[int, int]:
     return {member.sid: resident(member) for member in ensemble.members}
 
 
-def test_reads_of_a_client_that_does_not_read(ensemble: Ensemble) -> None:
+def test_read_flood_from_a_client_that_does_not_read(ensemble: Ensemble) -> None:
     member = ensemble.members[0]
     large_node(member, "/flood-reads")
     before = memory(ensemble)
     requests = [request(xid, Op.GET_DATA, path_watch_body("/flood-reads")) for xid in range(1, READS + 1)]
-    with highest(member) as most, RawClient(member.host, member.client_port) as greedy:
+    with peak_memory(member) as peak, RawClient(member.host, member.client_port) as greedy:
         sent = push(greedy, b"".join(requests))
         assert sent > 0
         for _ in range(20):
-            works(member)
-        assert most() - before[member.sid] < 32 * MEBIBYTE, "replies are made as they are taken"
-        # it reads at last: everything comes, in order
+            assert_serves(member)
+        assert peak() - before[member.sid] < 32 * MEBIBYTE, "responses are generated only as fast as the client reads"
+        # When the client finally reads, the responses arrive in order.
         for xid in range(1, 501):
             frame = greedy.read()
             assert (frame.xid, frame.err) == (xid, 0)
             assert len(frame.body) > LARGE
-    unharmed(ensemble, before, 32 * MEBIBYTE)
+    assert_healthy(ensemble, before, 32 * MEBIBYTE)
 
 
-def test_reads_behind_a_write_of_a_client_that_does_not_read(ensemble: Ensemble) -> None:
-    """Reads that wait for a write of their session are all due at once when it is committed."""
+def test_read_flood_behind_a_write(ensemble: Ensemble) -> None:
+    """Reads that wait behind a write of their session all become ready when the write commits."""
     member = ensemble.members[1]
     large_node(member, "/flood-behind")
     before = memory(ensemble)
     reads = [request(xid, Op.GET_DATA, path_watch_body("/flood-behind")) for xid in range(2, 2000)]
     write = request(1, Op.SET_DATA, set_body("/flood-behind", bytes(LARGE)))
-    with highest(member) as most:
+    with peak_memory(member) as peak:
         greedy = [RawClient(member.host, member.client_port) for _ in range(GREEDY)]
         try:
             for client in greedy:
                 push(client, b"".join([write, *reads]))
             for _ in range(10):
-                works(member)
-            assert most() - before[member.sid] < GROWTH
+                assert_serves(member)
+            assert peak() - before[member.sid] < GROWTH
             assert member.process.output().count("does not read; dropping it") == len(greedy)
         finally:
             for client in greedy:
                 client.close()
-    unharmed(ensemble, before, GROWTH)
+    assert_healthy(ensemble, before, GROWTH)
 
 
-def test_writes_of_a_client_that_does_not_read(ensemble: Ensemble) -> None:
+def test_write_flood_from_a_client_that_does_not_read(ensemble: Ensemble) -> None:
     member = ensemble.leader()
     large_node(member, "/flood-writes")
     before = memory(ensemble)
     data = random.Random(2).randbytes(LARGE)
     requests = b"".join([request(xid, Op.SET_DATA, set_body("/flood-writes", data)) for xid in range(1, WRITES + 1)])
     with (
-        highest(member) as most,
+        peak_memory(member) as peak,
         RawClient(member.host, member.client_port, timeout_ms=40_000, timeout=60.0) as greedy,
     ):
         done = threading.Event()
@@ -143,25 +143,25 @@ def test_writes_of_a_client_that_does_not_read(ensemble: Ensemble) -> None:
 
         thread = threading.Thread(target=flood)
         thread.start()
-        works(member)
+        assert_serves(member)
         for other in ensemble.members:
-            works(other)
-        wait_until(done.is_set, 60, "all writes are taken")
+            assert_serves(other)
+        wait_until(done.is_set, 60, "the server has read all writes")
         thread.join()
         for xid in range(1, WRITES + 1):
             frame = greedy.read()
             assert (frame.xid, frame.err) == (xid, 0)
-        assert most() - before[member.sid] < WRITES_GROWTH
-    unharmed(ensemble, before, WRITES_GROWTH)
+        assert peak() - before[member.sid] < WRITES_GROWTH
+    assert_healthy(ensemble, before, WRITES_GROWTH)
 
 
 COUNTS = 3000
-"""Each takes some milliseconds."""
+"""The number of slow reads. Each takes a few milliseconds."""
 
 
 @pytest.mark.parametrize("behind_a_write", [False, True])
 @pytest.mark.parametrize("op", [Op.GET_ALL_CHILDREN_NUMBER, Op.GET_CHILDREN])
-def test_long_reads_of_one_client_leave_room_for_others(ensemble: Ensemble, op: Op, behind_a_write: bool) -> None:
+def test_slow_reads_of_one_client_do_not_starve_others(ensemble: Ensemble, op: Op, behind_a_write: bool) -> None:
     member = ensemble.leader()
     before = memory(ensemble)
     with RawClient(member.host, member.client_port) as greedy:
@@ -173,37 +173,37 @@ def test_long_reads_of_one_client_leave_room_for_others(ensemble: Ensemble, op: 
                 assert greedy.call(Op.MULTI, multi_body(names))[-1].err == Code.OK
         write = [request(1, Op.SET_DATA, set_body("/wide", b""))] if behind_a_write else []
         read = pack_string("/wide") if op == Op.GET_ALL_CHILDREN_NUMBER else path_watch_body("/wide")
-        answered: list[int] = []
+        xids: list[int] = []
 
-        def take() -> None:
+        def receive() -> None:
             with contextlib.suppress(OSError, ServerClosedError):
-                while len(answered) < COUNTS:
-                    answered.append(greedy.read().xid)
+                while len(xids) < COUNTS:
+                    xids.append(greedy.read().xid)
 
-        thread = threading.Thread(target=take)
+        thread = threading.Thread(target=receive)
         thread.start()
         greedy._socket.sendall(b"".join([*write, *[request(xid, op, read) for xid in range(2, COUNTS + 2)]]))
         for _ in range(3):
-            works(member)
-        assert len(answered) < COUNTS, "others are answered between its requests"
-        wait_until(lambda: len(answered) > 20, 60, "its own are answered, too")
-        assert answered == [*range(1 if behind_a_write else 2, answered[-1] + 1)]
+            assert_serves(member)
+        assert len(xids) < COUNTS, "other clients are served between its requests"
+        wait_until(lambda: len(xids) > 20, 60, "the greedy client is also served")
+        assert xids == [*range(1 if behind_a_write else 2, xids[-1] + 1)]
         greedy._socket.shutdown(socket.SHUT_RDWR)
         thread.join()
-    unharmed(ensemble, before, GROWTH)
+    assert_healthy(ensemble, before, GROWTH)
 
 
-def test_one_request_for_more_than_fits(ensemble: Ensemble) -> None:
-    """A multiRead of half a megabyte that names one node over and over asks for two gigabytes in one reply."""
+def test_oversized_multi_read_is_rejected(ensemble: Ensemble) -> None:
+    """A multiRead of half a megabyte that repeats one znode requests two gigabytes in one response."""
     member = ensemble.members[0]
     large_node(member, "/flood-multi")
     before = memory(ensemble)
     part = (Op.GET_DATA, path_watch_body("/flood-multi"))
-    with highest(member) as most, RawClient(member.host, member.client_port) as greedy:
+    with peak_memory(member) as peak, RawClient(member.host, member.client_port) as greedy:
         frame = greedy.call(Op.MULTI_READ, multi_body([part] * 20_000))[-1]
         assert (frame.err, frame.body) == (Code.BAD_ARGUMENTS, b"")
         frame = greedy.call(Op.MULTI_READ, multi_body([part] * 100))[-1]
         assert frame.err == Code.OK
         assert len(frame.body) > 100 * LARGE
-        assert most() - before[member.sid] < 128 * MEBIBYTE
-    unharmed(ensemble, before, 128 * MEBIBYTE)
+        assert peak() - before[member.sid] < 128 * MEBIBYTE
+    assert_healthy(ensemble, before, 128 * MEBIBYTE)

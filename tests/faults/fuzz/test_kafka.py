@@ -1,4 +1,7 @@
-"""Requests of every kind with contents that nobody sane would send, to a real node in virtual time: each is answered or ends its connection, and the node lives on."""
+"""Sends random requests of every type to a Kafka node in virtual time.
+
+Each request gets a response or closes its connection, and the node keeps running.
+"""
 
 from itertools import pairwise
 from random import Random
@@ -25,22 +28,22 @@ def node() -> Nodes:
     client = Client(nodes, 1)
     client.request(Api.CREATE_TOPICS, 7, topics=[{"name": TOPIC, "num_partitions": 1, "replication_factor": 1}])
     nodes.advance(0.1)
-    assert produced(client, build([Record(b"key", b"value", 5)])) == 0
+    assert produce(client, build([Record(b"key", b"value", 5)])) == 0
     return nodes
 
 
-def produced(client: Client, records: bytes | None) -> int:
-    """The error."""
+def produce(client: Client, records: bytes | None) -> int:
+    """Produce the records and return the error code."""
     rows = [{"name": TOPIC, "partition_data": [{"index": 0, "records": records}]}]
-    answer = client.request(Api.PRODUCE, 9, acks=-1, timeout_ms=1000, topic_data=rows)
-    return int(answer["responses"][0]["partition_responses"][0]["error_code"])
+    response = client.request(Api.PRODUCE, 9, acks=-1, timeout_ms=1000, topic_data=rows)
+    return int(response["responses"][0]["partition_responses"][0]["error_code"])
 
 
-def fetched(client: Client, offset: int = 0) -> dict[str, Any]:
+def fetch(client: Client, offset: int = 0) -> dict[str, Any]:
     wanted = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
-    asked = [{"topic": TOPIC, "partitions": [wanted]}]
-    answer = client.request(Api.FETCH, 11, max_wait_ms=0, min_bytes=0, topics=asked)
-    return dict(answer["responses"][0]["partitions"][0])
+    entries = [{"topic": TOPIC, "partitions": [wanted]}]
+    response = client.request(Api.FETCH, 11, max_wait_ms=0, min_bytes=0, topics=entries)
+    return dict(response["responses"][0]["partitions"][0])
 
 
 def advertised(client: Client) -> list[tuple[Api, int, int]]:
@@ -48,7 +51,7 @@ def advertised(client: Client) -> list[tuple[Api, int, int]]:
     return [
         (Api(row["api_key"]), max(row["min_version"], _oldest(row["api_key"])), row["max_version"])
         for row in rows
-        # a broker that is taken out of the cluster stays out, as Kafka's does
+        # An unregistered broker stays out of the cluster, as in Kafka.
         if row["api_key"] != Api.UNREGISTER_BROKER
     ]
 
@@ -74,7 +77,7 @@ def damaged(random: Random, frame: bytes) -> bytes:
 @pytest.mark.parametrize("port", [PORT, CONTROLLER_PORT])
 @pytest.mark.parametrize("damage", [False, True])
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_node_survives_every_request(seed: int, damage: bool, port: int) -> None:
+def test_node_survives_every_request(seed: int, damage: bool, port: int) -> None:
     random = Random(seed)
     nodes = node()
     client = Client(nodes, 1, port)
@@ -98,8 +101,8 @@ def test_a_node_survives_every_request(seed: int, damage: bool, port: int) -> No
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_controller_survives_what_claims_to_be_another_one(seed: int) -> None:
-    """Their port takes members of the Paxos group, too, told by their greeting."""
+def test_controller_survives_a_fake_peer(seed: int) -> None:
+    """The controller port also accepts Paxos peers, which it recognizes by their handshake."""
     random = Random(seed)
     nodes = node()
     for _ in range(50):
@@ -110,32 +113,32 @@ def test_a_controller_survives_what_claims_to_be_another_one(seed: int) -> None:
                 client.send(random.randbytes(random.randrange(1, 100)))
                 nodes.advance(0.01)
     assert not nodes.stopped
-    assert produced(Client(nodes, 1), build([Record(b"key", b"value", 5)])) == 0
+    assert produce(Client(nodes, 1), build([Record(b"key", b"value", 5)])) == 0
 
 
-def test_what_is_no_batch_is_not_written() -> None:
+def test_invalid_batch_is_not_written() -> None:
     random = Random(1)
     nodes = node()
     client = Client(nodes, 1)
-    before = fetched(client)
+    before = fetch(client)
     good = build([Record(b"key", b"value", 5)])
     refused = 0
     for _ in range(500):
         data = bytearray(good)
-        # the first 16 bytes but the length are the broker's, and the checksum does not cover them
+        # The broker sets the first 16 bytes except the length, and the checksum does not cover them.
         at = random.choice((*range(8, 12), *range(16, len(data))))
         data[at] ^= random.randrange(1, 256)
-        refused += produced(client, bytes(data[: random.choice((len(data), len(data) - 1))])) != 0
+        refused += produce(client, bytes(data[: random.choice((len(data), len(data) - 1))])) != 0
     assert refused == 500
     for records in (None, b"", bytes(61), good[:-1], good + good):
-        assert produced(client, records) != ErrorCode.NONE
-    assert fetched(client) == before
+        assert produce(client, records) != ErrorCode.NONE
+    assert fetch(client) == before
 
 
-def everything(client: Client) -> bytes:
-    """All batches; an answer ends with its segment."""
+def fetch_all(client: Client) -> bytes:
+    """Fetch all batches. One response ends at a segment boundary."""
     found = b""
-    while records := fetched(client, _end(found))["records"]:
+    while records := fetch(client, _end(found))["records"]:
         found += records
     return found
 
@@ -144,8 +147,8 @@ def _end(data: bytes) -> int:
     return max((batch.next_offset for _, batch in batches(data)), default=0)
 
 
-def sealed(data: bytearray) -> bytes:
-    """With a length and a checksum that are right: whoever sent it means it."""
+def with_valid_checksum(data: bytearray) -> bytes:
+    """Correct the batch's length and checksum, as a malicious producer would."""
     data[8:12] = (len(data) - LENGTH_END).to_bytes(4)
     data[CRC_FROM - 4 : CRC_FROM] = crc32c(bytes(data[CRC_FROM:])).to_bytes(4)
     return bytes(data)
@@ -153,16 +156,16 @@ def sealed(data: bytearray) -> bytes:
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_log_outlives_batches_that_lie(seed: int, policy: str) -> None:
-    """About their records, their times, their producers. What was accepted can be read, also by the next process."""
+def test_log_survives_malicious_batches(seed: int, policy: str) -> None:
+    """The batches have wrong records, timestamps or producer fields. Accepted batches stay readable after a restart."""
     random = Random(seed)
     nodes = node()
     client = Client(nodes, 1)
-    # the records are of 1970, and nothing shall go because of that
+    # The timestamps are from 1970, so retention must not delete the records.
     wanted = {"cleanup.policy": policy, "retention.ms": "-1"}
     changes = [{"name": name, "config_operation": 0, "value": value} for name, value in wanted.items()]
-    asked = [{"resource_type": 2, "resource_name": TOPIC, "configs": changes}]
-    assert client.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=asked)["responses"][0]["error_code"] == 0
+    entries = [{"resource_type": 2, "resource_name": TOPIC, "configs": changes}]
+    assert client.request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=entries)["responses"][0]["error_code"] == 0
     accepted = 1
     for _ in range(200):
         contents = [Record(random.randbytes(3), random.randbytes(random.randrange(100)), 5) for _ in range(3)]
@@ -170,24 +173,24 @@ def test_a_log_outlives_batches_that_lie(seed: int, policy: str) -> None:
         data = bytearray(build(contents, attributes=random.choice((0, 0, 1, 2, 3, 4)), **producer))
         for _ in range(random.randrange(4)):
             data[random.randrange(CRC_FROM, len(data))] = random.choice((0, 1, 127, 128, 255, random.randrange(256)))
-        accepted += produced(client, sealed(data)) == 0
+        accepted += produce(client, with_valid_checksum(data)) == 0
     assert accepted > 20
-    before = everything(client)
+    before = fetch_all(client)
     found = [batch for _, batch in batches(before)]
-    assert found[-1].next_offset == fetched(client)["high_watermark"]
+    assert found[-1].next_offset == fetch(client)["high_watermark"]
     assert all(one.next_offset == two.base_offset for one, two in pairwise(found))
     nodes.advance(120)
     nodes.stop(1)
     nodes.start(1)
     nodes.serve()
     client = Client(nodes, 1)
-    assert fetched(client)["high_watermark"] == _end(before)
+    assert fetch(client)["high_watermark"] == _end(before)
     if policy == "delete":
-        assert everything(client) == before
-    assert produced(client, build([Record(b"key", b"value", 5)])) == 0
+        assert fetch_all(client) == before
+    assert produce(client, build([Record(b"key", b"value", 5)])) == 0
 
 
-def test_a_lying_length_takes_no_memory_and_ends_the_connection() -> None:
+def test_invalid_frame_length_closes_the_connection() -> None:
     nodes = node()
     for size in (-1, 0, (1 << 31) - 1, 104_857_601):
         client = Client(nodes, 1)
@@ -196,10 +199,10 @@ def test_a_lying_length_takes_no_memory_and_ends_the_connection() -> None:
     client = Client(nodes, 1)
     client.send((104_857_600).to_bytes(4) + b"x" * 100)
     nodes.advance(120)
-    assert client.close_reason, "half a request is not waited for without end"
+    assert client.close_reason, "an incomplete request times out"
 
 
-def test_headers_of_nobody() -> None:
+def test_invalid_request_header_closes_the_connection() -> None:
     nodes = node()
     random = Random(1)
     for _ in range(200):

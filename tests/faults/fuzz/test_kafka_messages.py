@@ -1,4 +1,4 @@
-"""Kafka's messages and record batches from peers that lie: an error, and memory in proportion to what was sent."""
+"""Malformed Kafka messages and record batches raise an error and use memory in proportion to their size."""
 
 import tracemalloc
 from contextlib import suppress
@@ -17,11 +17,11 @@ from quorate.kafka.protocol.produce import read_produce_request
 from quorate.kafka.protocol.schema import schema
 
 MIB = 1 << 20
-SPARE = 160 * MIB
-"""What one request may take beside its own bytes."""
+OVERHEAD = 160 * MIB
+"""The memory that one request may use in addition to its own bytes."""
 
 
-def known() -> list[Api]:
+def known_apis() -> list[Api]:
     found = []
     for api in VERSIONS:
         try:
@@ -40,7 +40,7 @@ def read(header: RequestHeader, frame: bytes, at: int) -> None:
     decode_request(header, frame, at)
 
 
-@pytest.mark.parametrize("api", known(), ids=lambda api: api.name)
+@pytest.mark.parametrize("api", known_apis(), ids=lambda api: api.name)
 def test_damaged_requests(api: Api) -> None:
     random = Random(api)
     oldest, newest, _ = VERSIONS[api]
@@ -62,17 +62,17 @@ def test_damaged_requests(api: Api) -> None:
 
 
 @pytest.mark.parametrize("filling", [b"\0", b"\1", b"\2", b"\x7f", b"\0\0\0\1", b"\0\1\0\0", b"\xff\xff\xff\xff\7"])
-def test_no_request_takes_much_more_memory_than_it_has_bytes(filling: bytes) -> None:
+def test_request_decoding_memory_is_bounded(filling: bytes) -> None:
     size = 2 * MIB
     body = (filling * (size // len(filling) + 1))[:size]
     tracemalloc.start()
     try:
-        for api in Random(filling).sample(known(), 8):
+        for api in Random(filling).sample(known_apis(), 8):
             tracemalloc.reset_peak()
             before = tracemalloc.get_traced_memory()[0]
             with suppress(RemoteProtocolError):
                 read(RequestHeader(api, VERSIONS[api][1], 1, None), body, 0)
-            assert tracemalloc.get_traced_memory()[1] - before < size + SPARE, api
+            assert tracemalloc.get_traced_memory()[1] - before < size + OVERHEAD, api
     finally:
         tracemalloc.stop()
 
@@ -89,7 +89,7 @@ def test_damaged_batches(codec: int) -> None:
         try:
             batch = read_batch(whole)
             list(batches(whole))
-            # with a checksum that is right: its sender means it
+            # Decode before checking the CRC, because a malicious sender can supply a valid one.
             list(records(whole, 0, batch, MIB))
             check_crc(whole, 0, batch)
         except KafkaError:
@@ -97,7 +97,7 @@ def test_damaged_batches(codec: int) -> None:
 
 
 @pytest.mark.parametrize("codec", range(1, 5))
-def test_a_batch_that_grows_takes_no_more_than_its_limit(codec: int) -> None:
+def test_decompression_bomb_stays_within_the_limit(codec: int) -> None:
     data = build([Record(None, bytes(64 * MIB), 5)], attributes=codec)
     batch = read_batch(data)
     tracemalloc.start()

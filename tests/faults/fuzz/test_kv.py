@@ -1,4 +1,4 @@
-"""Requests to the key-value store that are cheap to send and dear to answer, and commands of every shape: its members live, serve, and stay small."""
+"""Sends expensive requests and random commands to the key-value store. Members keep serving in bounded memory."""
 
 import asyncio
 import contextlib
@@ -35,7 +35,8 @@ GROWTH = 64 * MEBIBYTE
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    # so patient that only a member that is kept busy by its clients loses the lead, not one on a busy machine
+    # With this timeout, a leader loses its role only if its clients keep it busy, and not because the machine is
+    # loaded.
     with KvCluster(tmp_path_factory.mktemp("kv"), settings="election_timeout_ms = 3000") as members:
         with members.client() as client:
             client.put("big", BIG)
@@ -43,7 +44,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 
 def resident(cluster: KvCluster) -> dict[int, int]:
-    """Bytes that each member's process holds."""
+    """Return the resident memory of each member in bytes."""
     found = {}
     for sid, process in cluster.processes.items():
         match = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{process.pid}/status").read_text())
@@ -54,37 +55,37 @@ def resident(cluster: KvCluster) -> dict[int, int]:
 
 @contextlib.contextmanager
 def growth(cluster: KvCluster) -> Iterator[Callable[[], int]]:
-    """By how much a member grew at most; looked at all the time."""
+    """Sample memory continuously, and yield a function that returns the largest growth of any member."""
     before = resident(cluster)
-    most = dict.fromkeys(before, 0)
+    peak = dict.fromkeys(before, 0)
     done = threading.Event()
 
-    def look() -> None:
+    def sample() -> None:
         for sid, size in resident(cluster).items():
-            most[sid] = max(most[sid], size - before[sid])
+            peak[sid] = max(peak[sid], size - before[sid])
 
     def watch() -> None:
         while not done.wait(0.01):
-            look()
+            sample()
 
     watcher = threading.Thread(target=watch)
     watcher.start()
     try:
-        yield lambda: max(most.values())
+        yield lambda: max(peak.values())
     finally:
         done.set()
         watcher.join()
 
 
-def unharmed(cluster: KvCluster) -> None:
-    """All members live and apply the same, and nothing in their logs is a bug."""
+def assert_healthy(cluster: KvCluster) -> None:
+    """Check that all members run, have applied the same entries and have logged no traceback."""
     cluster.steady()
     with cluster.client() as client:
-        client.put("z/after", b"")  # where no transaction of this file's locks anything
+        client.put("z/after", b"")  # No transaction in this file locks this key.
         wait_until(
             lambda: len({(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}) == 1,
             PATIENCE,
-            "all members have applied the same",
+            "all members have applied the same entries",
         )
     for sid, process in cluster.processes.items():
         assert process.poll() is None
@@ -97,7 +98,7 @@ def connect(address: str) -> socket.socket:
 
 
 def get(cluster: KvCluster, sid: int, target: str) -> tuple[int, bytes]:
-    """Over HTTP."""
+    """Send an HTTP GET and return the status and body."""
     connection = http.client.HTTPConnection(cluster.http(sid), timeout=PATIENCE)
     try:
         connection.request("GET", target)
@@ -107,21 +108,21 @@ def get(cluster: KvCluster, sid: int, target: str) -> tuple[int, bytes]:
         connection.close()
 
 
-# ---- much to answer
+# ---- Large responses
 
 
-def test_all_of_many_reads_of_a_large_value_are_answered(cluster: KvCluster) -> None:
+def test_many_reads_of_a_large_value_all_complete(cluster: KvCluster) -> None:
     async def read() -> list[bytes]:
         async with cluster.async_client() as client:
             items = await asyncio.gather(*[client.get("big") for _ in range(READS)])
             return [item.value for item in items if item is not None]
 
-    with growth(cluster) as most:
+    with growth(cluster) as peak:
         values = asyncio.run(read())
         assert len(values) == READS
         assert all(value == BIG for value in values)
-        assert most() < GROWTH
-    unharmed(cluster)
+        assert peak() < GROWTH
+    assert_healthy(cluster)
 
 
 REQUESTS = {
@@ -129,7 +130,7 @@ REQUESTS = {
     "lists": (wire.LIST, wire.LIST_HEAD.pack(0, 0, 0, 0) + wire.pack_range(b"", b""), 200),
     "watches": (wire.WATCH, wire.WATCH_HEAD.pack(1, 1) + wire.pack_range(b"", b""), 10),
 }
-"""Kind, body, and how many answers are read in the end: each watch is told of all that the store remembers."""
+"""The operation, the body and the number of responses to read at the end. Each watch replays the whole history."""
 
 
 @pytest.mark.parametrize("what", REQUESTS)
@@ -137,7 +138,7 @@ def test_clients_that_do_not_read(cluster: KvCluster, what: str) -> None:
     op, body, wanted = REQUESTS[what]
     requests = b"".join([wire.request(id_, op, body) for id_ in range(1, READS + 1)])
     address = cluster.client_address(cluster.leader())
-    with growth(cluster) as most, contextlib.ExitStack() as opened:
+    with growth(cluster) as peak, contextlib.ExitStack() as opened:
         greedy = [opened.enter_context(connect(address)) for _ in range(20)]
         for sock in greedy:
             sock.sendall(requests)
@@ -145,20 +146,20 @@ def test_clients_that_do_not_read(cluster: KvCluster, what: str) -> None:
             for _ in range(20):
                 client.put("big", BIG)
                 assert client.get("big") is not None
-        assert most() < 2 * GROWTH
-        # one of them reads at last: its requests are answered
+        assert peak() < 2 * GROWTH
+        # When one client finally reads, it gets its responses.
         frames = wire.Frames(64 << 20)
-        answered: set[int] = set()
+        completed: set[int] = set()
         sock = greedy[0]
-        while len(answered) < wanted:
+        while len(completed) < wanted:
             data = sock.recv(1 << 20)
             assert data
-            answered |= {id_ for id_, _, _ in frames.feed(data)}
-    unharmed(cluster)
+            completed |= {id_ for id_, _, _ in frames.feed(data)}
+    assert_healthy(cluster)
 
 
 def test_http_clients_that_do_not_read(cluster: KvCluster) -> None:
-    """Each asks for a whole tree; the leader goes on to lead."""
+    """Each client requests a whole tree, and the leader keeps its role."""
     leader = cluster.leader()
     with cluster.client() as client:
         for number in range(10):
@@ -167,7 +168,7 @@ def test_http_clients_that_do_not_read(cluster: KvCluster) -> None:
     assert status == 200
     ballot = cluster.status(leader)
     assert ballot is not None
-    with growth(cluster) as most, contextlib.ExitStack() as opened:
+    with growth(cluster) as peak, contextlib.ExitStack() as opened:
         greedy = [opened.enter_context(connect(cluster.http(leader))) for _ in range(100)]
         for sock in greedy:
             sock.sendall(b"GET /v1/kv/tree/?recurse HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -175,33 +176,33 @@ def test_http_clients_that_do_not_read(cluster: KvCluster) -> None:
             for _ in range(50):
                 client.put("small", b"")
         assert get(cluster, leader, "/v1/kv/small?raw") == (200, b"")
-        assert most() < 128 * MEBIBYTE + 8 * len(tree)
+        assert peak() < 128 * MEBIBYTE + 8 * len(tree)
     after = cluster.status(leader)
     assert after is not None
     assert after["ballot"] == ballot["ballot"]
-    unharmed(cluster)
+    assert_healthy(cluster)
 
 
-def test_a_transaction_that_reads_the_store_again_and_again(cluster: KvCluster) -> None:
-    """Over Consul's API; a few bytes ask for a gigabyte."""
+def test_transaction_with_an_oversized_result_is_rejected(cluster: KvCluster) -> None:
+    """A small Consul transaction requests a gigabyte."""
     operations = [{"KV": {"Verb": "get-tree", "Key": "tree"}}] * 128
     with cluster.client() as client:
         for number in range(10):
             client.put(f"tree/{number}", BIG)
-    with growth(cluster) as most:
+    with growth(cluster) as peak:
         connection = http.client.HTTPConnection(cluster.http(cluster.leader()), timeout=PATIENCE)
         connection.request("PUT", "/v1/txn", json.dumps(operations))
         response = connection.getresponse()
         assert (response.status, b"too large" in response.read()) == (413, True)
         connection.close()
-        assert most() < GROWTH
-    unharmed(cluster)
+        assert peak() < GROWTH
+    assert_healthy(cluster)
 
 
-# ---- commands of every shape
+# ---- Random commands
 
 
-def test_whatever_the_store_takes_it_applies_alike_and_can_show() -> None:
+def test_valid_commands_apply_deterministically_and_render() -> None:
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
     for seed in range(SEED, SEED + 20):
         generator = random.Random(seed)
@@ -229,7 +230,7 @@ def test_whatever_the_store_takes_it_applies_alike_and_can_show() -> None:
                 session_json(lease)
 
 
-def _written(sock: socket.socket, data: bytes) -> Result:
+def _write(sock: socket.socket, data: bytes) -> Result:
     sock.sendall(wire.request(1, wire.WRITE, struct.pack(">II", 1, 0) + data))
     frames = wire.Frames()
     while True:
@@ -239,26 +240,26 @@ def _written(sock: socket.socket, data: bytes) -> Result:
 
 
 @pytest.mark.parametrize("meta", [b"\xff", b"[]", b"{}", b"[" * 4000])
-def test_a_lease_whose_meta_is_no_session(cluster: KvCluster, meta: bytes) -> None:
-    """Consul's API does not list it, but shows that the lock it holds is held."""
+def test_lease_whose_metadata_is_not_a_session(cluster: KvCluster, meta: bytes) -> None:
+    """Consul's API does not list the lease, but shows its lock as held."""
     sessions = get(cluster, 1, "/v1/session/list")
     assert sessions[0] == 200
     with connect(cluster.client_address(cluster.leader())) as sock:
         grant = commands.pack_command(commands.GRANT_LEASE, commands.grant_lease_body(0, 600_000, meta=meta))
-        lease = _written(sock, grant).numbers[0]
+        lease = _write(sock, grant).numbers[0]
         lock = commands.Write(commands.ACQUIRE, b"lock", lease=lease)
-        assert _written(sock, commands.pack_command(commands.COMMIT, commands.commit_body([], [lock]))).status == 0
+        assert _write(sock, commands.pack_command(commands.COMMIT, commands.commit_body([], [lock]))).status == 0
         for sid in cluster.processes:
             assert get(cluster, sid, "/v1/session/list") == sessions
             status, body = get(cluster, sid, "/v1/kv/lock")
             assert status == 200
             assert b'"Session":"00000000-0000-0000-' in body
-        _written(sock, commands.pack_command(commands.REVOKE_LEASES, commands.numbers_body([lease])))
-    unharmed(cluster)
+        _write(sock, commands.pack_command(commands.REVOKE_LEASES, commands.numbers_body([lease])))
+    assert_healthy(cluster)
 
 
-def test_members_bear_whatever_clients_write(cluster: KvCluster) -> None:
-    """Over the store's own protocol; what Consul's API then shows is an answer, on every member."""
+def test_members_survive_random_writes(cluster: KvCluster) -> None:
+    """After random writes over the native protocol, Consul's API still responds on every member."""
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
     generator = random.Random(SEED)
     for _ in range(20):
@@ -267,13 +268,13 @@ def test_members_bear_whatever_clients_write(cluster: KvCluster) -> None:
             frames = wire.Frames(64 << 20)
             for id_ in range(1, 101):
                 sock.sendall(wire.request(id_, wire.WRITE, struct.pack(">II", 1, 0) + command(generator)))
-                answers: list[tuple[int, int, bytes]] = []
-                while not answers and (data := sock.recv(1 << 20)):
-                    answers = frames.feed(data)
-                if not answers:
-                    break  # it was malformed: this connection ends, and nothing else
+                responses: list[tuple[int, int, bytes]] = []
+                while not responses and (data := sock.recv(1 << 20)):
+                    responses = frames.feed(data)
+                if not responses:
+                    break  # The command was malformed, which closes only this connection.
         for sid in cluster.processes:
             for target in ("/v1/session/list", "/v1/session/node/m", "/v1/kv/?recurse", "/v1/kv/?keys&separator=/"):
                 status, body = get(cluster, sid, target)
                 assert status in (200, 404) or b"locked by transaction" in body, (target, body)
-    unharmed(cluster)
+    assert_healthy(cluster)

@@ -1,4 +1,7 @@
-"""Malformed bytes to the client, election and quorum ports of a running ensemble: it says one line of each. Spoilt ones by the thousand are in ``test_ports``."""
+"""Malformed input to ZooKeeper's client, election and quorum ports produces one clear log line.
+
+``test_ports`` sends thousands of mutated inputs.
+"""
 
 import contextlib
 import re
@@ -19,14 +22,14 @@ def port_of(member: Member, kind: str) -> int:
     return {"client": member.client_port, "election": member.election_port, "quorum": member.quorum_port}[kind]
 
 
-def give(sock: socket.socket, data: bytes) -> None:
-    """Send what the member takes: it may hang up at any byte."""
+def send(sock: socket.socket, data: bytes) -> None:
+    """Send the data and ignore errors, because the member may close the connection at any byte."""
     with contextlib.suppress(OSError):
         sock.sendall(data)
 
 
 def finish(sock: socket.socket) -> None:
-    """Tell the member that no more comes, and read until it hangs up or has been silent for a while."""
+    """Half-close the connection, and read until the member closes it or stays silent for two seconds."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_WR)
         sock.settimeout(2)
@@ -37,7 +40,7 @@ def finish(sock: socket.socket) -> None:
 
 OVERSIZED = struct.pack(">i", 2**31 - 1)
 FOLLOWER = encode(FollowerInfo(9, 0, True))
-CLEAR = {
+CASES = {
     "a first frame of two gigabytes": ("client", OVERSIZED, r"first frame of 2147483647 bytes"),
     "a first frame of negative length": ("client", struct.pack(">i", -5), r"first frame of -5 bytes"),
     "a web browser": ("client", b"GET / HTTP/1.1\r\n\r\n", r"first frame of \d+ bytes is neither"),
@@ -61,9 +64,9 @@ CLEAR = {
     ),
     "a packet of two gigabytes": ("quorum", struct.pack(">iqii", 11, 0, 2**31 - 1, 0), r"2147483647 bytes of data"),
     "an unknown packet": ("quorum", struct.pack(">iqii", 99, 0, -1, -1), r"99"),
-    "identities without end": ("quorum", struct.pack(">iqii", 1, 0, -1, 10**6), r"packet with 1000000 identities"),
-    "a second learner's greeting": ("quorum", FOLLOWER + FOLLOWER, r"second FOLLOWERINFO of learner 9"),
-    "a first packet that goes on and on": (
+    "too many identities": ("quorum", struct.pack(">iqii", 1, 0, -1, 10**6), r"packet with 1000000 identities"),
+    "a second FOLLOWERINFO": ("quorum", FOLLOWER + FOLLOWER, r"second FOLLOWERINFO of learner 9"),
+    "an oversized first packet": (
         "quorum",
         struct.pack(">iqi", 11, 0, 60 << 20) + bytes(10_000),
         r"first packet of more than 4096 bytes",
@@ -74,9 +77,9 @@ CLEAR = {
 }
 
 
-@pytest.mark.parametrize("what", CLEAR)
-def test_malformed_input_is_one_clear_line(ensemble: Ensemble, what: str) -> None:
-    kind, data, expected = CLEAR[what]
+@pytest.mark.parametrize("what", CASES)
+def test_malformed_input_logs_one_clear_line(ensemble: Ensemble, what: str) -> None:
+    kind, data, expected = CASES[what]
     member = ensemble.leader()
     start = len(member.process.output())
 
@@ -85,10 +88,10 @@ def test_malformed_input_is_one_clear_line(ensemble: Ensemble, what: str) -> Non
         return [line for line in fresh if re.search(expected, line)]
 
     sock = socket.create_connection((member.host, port_of(member, kind)), 60)
-    ours = sock.getsockname()
-    give(sock, data)
-    wait_until(lambda: bool(lines()), 60, f"the member's log says {expected!r} of {what}")
+    local_address = sock.getsockname()
+    send(sock, data)
+    wait_until(lambda: bool(lines()), 60, f"the member logs {expected!r} for {what}")
     finish(sock)
     assert len(lines()) == 1
-    assert f"127.0.0.1:{ours[1]}" in lines()[0], "the line names the peer"
+    assert f"127.0.0.1:{local_address[1]}" in lines()[0], "the line names the peer"
     assert "Traceback" not in member.process.output()

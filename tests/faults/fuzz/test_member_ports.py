@@ -1,4 +1,4 @@
-"""The ports for members, election and quorum, under what others may send there. The ensemble serves on."""
+"""The ensemble keeps serving under hostile traffic on its election and quorum ports."""
 
 import contextlib
 import socket
@@ -14,7 +14,7 @@ from quorate.common.jute import pack_buffer, pack_string
 from quorate.consensus.zab.wire import encode_initial_message
 from quorate.zookeeper.protocol.constants import AUTH_XID, Op
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 FLOOD = 300
 INFO = struct.pack(">iqi", 11, 0, 20) + struct.pack(">qiq", 77, 0x10000, 0) + b"\xff" * 4
 """FOLLOWERINFO of a learner that no configuration lists."""
@@ -22,33 +22,33 @@ INFO = struct.pack(">iqi", 11, 0, 20) + struct.pack(">qiq", 77, 0x10000, 0) + b"
 
 @pytest.fixture(scope="module")
 def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    # a learner may be silent for initLimit ticks
+    # A learner may be silent for initLimit ticks.
     with Ensemble([OURS] * 3, tmp_path_factory.mktemp("ports"), {"tickTime": "500"}) as found:
         yield found
 
 
 def create(member: Member, path: str) -> None:
-    with RawClient(member.host, member.client_port, timeout=PATIENCE) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT) as client:
         assert client.call(Op.CREATE, create_body(path))[-1].err == 0
 
 
-def is_hung_up(line: socket.socket) -> bool:
-    """Whether the other end hangs up; what it says before that is of no interest."""
+def is_closed_by_peer(sock: socket.socket) -> bool:
+    """Discard input until the peer closes the connection, and then return True. A timeout raises."""
     with contextlib.suppress(ConnectionError):
-        while line.recv(65536):
+        while sock.recv(65536):
             pass
     return True
 
 
 @pytest.mark.parametrize("port", ["election", "quorum"])
-def test_a_flood_keeps_no_member_out(ensemble: Ensemble, port: str) -> None:
-    """From the members' own address even."""
+def test_connection_flood_does_not_lock_out_a_member(ensemble: Ensemble, port: str) -> None:
+    """The flood comes from the members' own address."""
     leader = ensemble.leader()
     follower = next(member for member in ensemble.members if member is not leader)
     address = ("127.0.0.1", leader.election_port if port == "election" else leader.quorum_port)
-    with contextlib.ExitStack() as open_lines:
-        lines = [open_lines.enter_context(socket.create_connection(address, PATIENCE)) for _ in range(FLOOD)]
-        assert all(map(is_hung_up, lines[: FLOOD // 2]))
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(socket.create_connection(address, TIMEOUT)) for _ in range(FLOOD)]
+        assert all(map(is_closed_by_peer, socks[: FLOOD // 2]))
         follower.kill()
         follower.start()
         follower.wait_serving()
@@ -56,7 +56,7 @@ def test_a_flood_keeps_no_member_out(ensemble: Ensemble, port: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("port", "said"),
+    ("port", "data"),
     [
         ("election", b"\0"),
         ("election", encode_initial_message(9, "x:1") + struct.pack(">i", 1 << 30)),
@@ -72,44 +72,44 @@ def test_a_flood_keeps_no_member_out(ensemble: Ensemble, port: str) -> None:
         ("quorum", INFO + struct.pack(">iqii", 1, 0, -1, 1 << 30)),
     ],
 )
-def test_who_breaks_the_protocol_is_hung_up_on(ensemble: Ensemble, port: str, said: bytes) -> None:
+def test_protocol_violation_closes_the_connection(ensemble: Ensemble, port: str, data: bytes) -> None:
     leader = ensemble.leader()
     address = ("127.0.0.1", leader.election_port if port == "election" else leader.quorum_port)
-    with socket.create_connection(address, PATIENCE) as line:
-        line.sendall(said)
-        assert is_hung_up(line)
+    with socket.create_connection(address, TIMEOUT) as sock:
+        sock.sendall(data)
+        assert is_closed_by_peer(sock)
     assert ensemble.leader() is leader
     for member in ensemble.members:
         assert "Traceback" not in member.process.output()
 
 
 @pytest.mark.parametrize(("count", "length"), [(1100, 8), (1, 70_000)], ids=["many", "long"])
-def test_a_client_s_names_do_not_part_its_member_from_the_leader(ensemble: Ensemble, count: int, length: int) -> None:
-    """They go along with each request that a follower forwards."""
+def test_client_identities_do_not_disconnect_a_follower(ensemble: Ensemble, count: int, length: int) -> None:
+    """A follower attaches the client's identities to each request that it forwards."""
     leader = ensemble.leader()
     follower = next(member for member in ensemble.members if member is not leader)
-    with RawClient(follower.host, follower.client_port, timeout=PATIENCE) as other:
+    with RawClient(follower.host, follower.client_port, timeout=TIMEOUT) as other:
         with (
             contextlib.suppress(ServerClosedError),
-            RawClient(follower.host, follower.client_port, timeout=PATIENCE) as client,
+            RawClient(follower.host, follower.client_port, timeout=TIMEOUT) as client,
         ):
             for number in range(count):
                 name = f"{number:0{length}}:x".encode()
                 client.call(Op.AUTH, struct.pack(">i", 0) + pack_string("digest") + pack_buffer(name), AUTH_XID)
             client.call(Op.CREATE, create_body("/named"))
-        # the follower would hang up on all its clients
+        # A follower that lost its leader would disconnect all its clients.
         assert other.call(Op.CREATE, create_body(f"/other{count}"))[-1].err == 0
 
 
-def test_silence_and_half_a_message_have_an_end(ensemble: Ensemble) -> None:
+def test_idle_and_incomplete_connections_time_out(ensemble: Ensemble) -> None:
     leader = ensemble.leader()
     with (
-        socket.create_connection(("127.0.0.1", leader.quorum_port), PATIENCE) as silent,
-        socket.create_connection(("127.0.0.1", leader.quorum_port), PATIENCE) as half,
-        socket.create_connection(("127.0.0.1", leader.election_port), PATIENCE) as vote,
+        socket.create_connection(("127.0.0.1", leader.quorum_port), TIMEOUT) as silent,
+        socket.create_connection(("127.0.0.1", leader.quorum_port), TIMEOUT) as half,
+        socket.create_connection(("127.0.0.1", leader.election_port), TIMEOUT) as vote,
     ):
         half.sendall(INFO[:20])
         vote.sendall(encode_initial_message(9, "x:1") + struct.pack(">i", 100) + b"x")
-        for line in (silent, half, vote):
-            assert is_hung_up(line)
-    wait_until(lambda: leader.mode == "leader", PATIENCE, "the leader leads on")
+        for sock in (silent, half, vote):
+            assert is_closed_by_peer(sock)
+    wait_until(lambda: leader.mode == "leader", TIMEOUT, "the leader keeps its role")

@@ -1,7 +1,8 @@
-"""Spoilt input to every port of a running platform: no member dies, memory levels off, writes go on, and no log has a traceback.
+"""Sends mutated input to every port of a running cluster.
 
-An input is what one connection says, or one datagram. ``make test`` sends a slice of them, ``make soak`` at least a million for an hour of its budget.
-``QUORATE_FUZZ_SEED`` repeats a run, and ``QUORATE_FUZZ_INPUTS`` sets the number.
+No member may die or log a traceback, memory must level off, and writes must keep working. An input is the data of one
+connection or one datagram. ``make test`` sends a small sample, and ``make soak`` sends at least a million per hour of
+its budget. ``QUORATE_FUZZ_SEED`` repeats a run, and ``QUORATE_FUZZ_INPUTS`` sets the number of inputs.
 """
 
 import contextlib
@@ -20,10 +21,10 @@ import pytest
 import redis
 from kafka import KafkaProducer
 from kafka.admin import KafkaAdminClient, NewTopic
-from tests.faults.fuzz.extra_nodes import SECRET, Annex
+from tests.faults.fuzz.extra_nodes import SECRET, ExtraNodes
 from tests.faults.fuzz.health import MEBIBYTE
 from tests.faults.fuzz.ports import NESTED
-from tests.faults.fuzz.recording import PATIENCE
+from tests.faults.fuzz.recording import TIMEOUT
 from tests.faults.fuzz.targets import targets_of
 from tests.faults.fuzz.waves import Target, Waves
 from tests.support import soaking
@@ -40,15 +41,15 @@ from quorate.zookeeper.protocol.constants import Op
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 INPUTS = int(os.environ.get("QUORATE_FUZZ_INPUTS") or soaking.count(2000, hourly=1_000_000))
 CHECKS = 3 if INPUTS < 10_000 else 10
-"""So often everything is looked at."""
+"""The number of health checks during the run."""
 GROWTH = 64 * MEBIBYTE
-"""What a member may hold more at the end than after a part of the inputs."""
+"""The allowed memory growth of a member between an early health check and the end."""
 TOPIC = "kept"
 
 
 @pytest.fixture(scope="module")
-def annex(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Annex]:
-    with Annex(tmp_path_factory.mktemp("annex")).running() as found:
+def extra_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtraNodes]:
+    with ExtraNodes(tmp_path_factory.mktemp("extra")).running() as found:
         yield found
 
 
@@ -59,68 +60,68 @@ def cluster() -> Iterator[Cluster]:
         admin.create_topics([NewTopic(TOPIC, 1, 3)])
         admin.close()
         yield found
-        # a clean end would wait for seconds to hand partitions over
+        # A controlled shutdown would take seconds to move the partitions.
         for member in found.kafka.members:
             member.kill()
 
 
 @pytest.fixture(scope="module")
-def targets(annex: Annex, cluster: Cluster) -> list[Target]:
-    annex.check()
-    return list(targets_of(cluster, annex))
+def targets(extra_nodes: ExtraNodes, cluster: Cluster) -> list[Target]:
+    extra_nodes.check()
+    return list(targets_of(cluster, extra_nodes))
 
 
-class Watched:
-    """The processes of the members of our making, as they were at the beginning."""
+class Processes:
+    """The Quorate processes of the cluster, as they were when this object was created."""
 
-    def __init__(self, cluster: Cluster, annex: Annex | None = None) -> None:
+    def __init__(self, cluster: Cluster, extra_nodes: ExtraNodes | None = None) -> None:
         self.cluster = cluster
-        self._annex = annex
+        self._extra_nodes = extra_nodes
         services = (cluster.zookeeper, cluster.kv, cluster.sentinel, cluster.kafka)
         self.members = [member for service in services for member in service.members]
         self.processes = {member.name: psutil.Process(member.pid) for member in self.members}
         self.ports = {member.name: member.ports for member in self.members}
         self.processes["up"] = psutil.Process(self.processes["kv/1"].ppid())
         self.logs = cluster.logs()
-        for name, server in annex.servers.items() if annex else ():
-            self.processes[f"{name}/annex"] = psutil.Process(server.pid)
-            self.logs[f"{name}/annex"] = server.log
+        for name, server in extra_nodes.servers.items() if extra_nodes else ():
+            self.processes[f"{name}/extra"] = psutil.Process(server.pid)
+            self.logs[f"{name}/extra"] = server.log
 
     def sizes(self) -> dict[str, int]:
-        """Bytes that each holds."""
+        """Return the resident memory of each process in bytes."""
         return {name: process.memory_info().rss for name, process in self.processes.items()}
 
     def check(self) -> None:
-        """All live, nothing that they met was a bug, and every service takes writes."""
+        """Check that all members run, that no log has a traceback, and that every service accepts writes."""
         for name, path in self.logs.items():
             log = path.read_text(errors="replace")
             assert "Traceback" not in log, f"seed {SEED}, {name}: {log[log.index('Traceback') - 500 :][:4000]}"
         for member in self.members:
             assert member.pid == self.processes[member.name].pid, f"seed {SEED}: {member.name} died"
         self._write()
-        if self._annex is not None:
-            self._annex.check()
+        if self._extra_nodes is not None:
+            self._extra_nodes.check()
 
     def _write(self) -> None:
-        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], timeout=PATIENCE) as client:
+        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], timeout=TIMEOUT) as client:
             assert client.call(Op.CREATE, create_body("/judged"))[-1].err == 0
             assert client.call(Op.DELETE, path_version_body("/judged", -1))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
         for member in self.cluster.kv.members:
-            connection = http.client.HTTPConnection("127.0.0.1", member.ports["http"], timeout=PATIENCE)
+            connection = http.client.HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT)
             connection.request("PUT", "/v1/kv/z/judged", member.name)
             assert connection.getresponse().read() == b"true"
             connection.close()
         for member in self.cluster.sentinel.members:
-            with redis.Redis(port=member.ports["client"], socket_timeout=PATIENCE) as client_:
+            with redis.Redis(port=member.ports["client"], socket_timeout=TIMEOUT) as client_:
                 assert client_.sentinel_get_master_addr_by_name("mymaster")
         producer = KafkaProducer(bootstrap_servers=self.cluster.kafka.hosts, acks="all")
-        assert producer.send(TOPIC, b"judged").get(PATIENCE).topic == TOPIC
+        assert producer.send(TOPIC, b"judged").get(TIMEOUT).topic == TOPIC
         producer.close()
 
 
-def test_the_fuzzer_knows_every_port(annex: Annex, cluster: Cluster, targets: list[Target]) -> None:
-    pids = {process.pid for process in Watched(cluster, annex).processes.values()}
+def test_fuzzer_covers_every_port(extra_nodes: ExtraNodes, cluster: Cluster, targets: list[Target]) -> None:
+    pids = {process.pid for process in Processes(cluster, extra_nodes).processes.values()}
     listening = {
         (each.laddr[1], each.type)
         for each in psutil.net_connections()
@@ -135,40 +136,42 @@ def rounds(random: Random, targets: list[Target]) -> Iterator[Target]:
 
 
 @pytest.mark.chaos(first=True)
-def test_no_input_harms_a_member(annex: Annex, cluster: Cluster, targets: list[Target], report: list[str]) -> None:
+def test_no_input_harms_a_member(
+    extra_nodes: ExtraNodes, cluster: Cluster, targets: list[Target], report: list[str]
+) -> None:
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
-    watched = Watched(cluster, annex)
+    monitored = Processes(cluster, extra_nodes)
     random = Random(SEED)
-    turns = rounds(random, targets)
+    schedule = rounds(random, targets)
     sizes = []
     began = time.monotonic()
     seconds = soaking.seconds(0.0)
     with contextlib.closing(Waves(random)) as waves:
         for part in range(1, CHECKS + 1):
             while waves.sent.total() < INPUTS * part // CHECKS or time.monotonic() - began < seconds * part / CHECKS:
-                waves.send(next(turns))
+                waves.send(next(schedule))
             if part == CHECKS:
                 for target in targets:
-                    wait_until(partial(waves.reaches, target), 2 * PATIENCE, f"{target.name} takes an input")
+                    wait_until(partial(waves.reaches, target), 2 * TIMEOUT, f"{target.name} receives an input")
                 waves.close()
-            watched.check()
-            sizes.append(watched.sizes())
+            monitored.check()
+            sizes.append(monitored.sizes())
     report.append(f"ports, seed {SEED}: {waves.sent.total():,} damaged inputs in {time.monotonic() - began:.0f} s")
     sys.stdout.write(f"inputs: {dict(waves.sent)}\n")
     sys.stdout.write(f"bytes held: {sizes[0]}, {sizes[-1]}\n")
     early = sizes[(CHECKS - 1) // 3]
 
     def grown() -> dict[str, int]:
-        return {name: size - early[name] for name, size in watched.sizes().items() if size - early[name] >= GROWTH}
+        return {name: size - early[name] for name, size in monitored.sizes().items() if size - early[name] >= GROWTH}
 
-    wait_until(lambda: not grown(), PATIENCE, f"no member holds {GROWTH >> 20} MiB more than early on: {grown()}")
+    wait_until(lambda: not grown(), TIMEOUT, f"no member holds {GROWTH >> 20} MiB more than early on: {grown()}")
 
 
 LARGE = 900_000
 READERS = 20
 UNREAD = 160 * MEBIBYTE
-"""What a member may hold more while clients do not take their answers: a few MiB for each, and what it gives back late."""
-DEAR = {
+"""The allowed memory growth while clients do not read: a few MiB per client, plus memory that is freed late."""
+EXPENSIVE = {
     "zookeeper/admin": b"GET /commands/monitor HTTP/1.1\r\nHost: localhost\r\n\r\n",
     "kv/http": b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n",
     "sentinel/client": resp(b"command", b"docs"),
@@ -188,31 +191,31 @@ DEAR = {
         Api.DESCRIBE_CONFIGS, 4, 1, "fuzz", {"resources": [{"resource_type": 4, "resource_name": "1"}]}
     ),
 }
-"""Requests that are small and have large answers. Those of ZooKeeper's and the store's own protocol are in test_flood and test_kv."""
+"""Small requests with large responses. test_flood and test_kv cover the ZooKeeper and key-value protocols."""
 
 
-@pytest.mark.parametrize("name", DEAR)
-def test_answers_that_nobody_reads(cluster: Cluster, name: str) -> None:
+@pytest.mark.parametrize("name", EXPENSIVE)
+def test_unread_responses_use_bounded_memory(cluster: Cluster, name: str) -> None:
     producer = KafkaProducer(bootstrap_servers=cluster.kafka.hosts, acks="all")
     for _ in range(5):
-        producer.send(TOPIC, bytes(LARGE)).get(PATIENCE)
+        producer.send(TOPIC, bytes(LARGE)).get(TIMEOUT)
     producer.close()
     service, _, port = name.partition("/")
-    watched = Watched(cluster)
+    monitored = Processes(cluster)
     member = cluster.kafka.leader_of(TOPIC).name if name == "kafka/client" else f"{service}/1"
-    process = watched.processes[member]
-    before = most = process.memory_info().rss
+    process = monitored.processes[member]
+    before = peak = process.memory_info().rss
     with contextlib.ExitStack() as opened:
         for _ in range(READERS):
-            sock = opened.enter_context(socket.create_connection(("127.0.0.1", watched.ports[member][port]), PATIENCE))
+            sock = opened.enter_context(socket.create_connection(("127.0.0.1", monitored.ports[member][port]), TIMEOUT))
             sock.settimeout(0.2)
             with contextlib.suppress(TimeoutError):
-                sock.sendall(DEAR[name] * 3000)
-            most = max(most, process.memory_info().rss)
+                sock.sendall(EXPENSIVE[name] * 3000)
+            peak = max(peak, process.memory_info().rss)
         for _ in range(3):
-            watched.check()
-            most = max(most, process.memory_info().rss)
-    assert most - before < UNREAD
+            monitored.check()
+            peak = max(peak, process.memory_info().rss)
+    assert peak - before < UNREAD
 
 
 @pytest.mark.parametrize(
@@ -223,26 +226,26 @@ def test_answers_that_nobody_reads(cluster: Cluster, name: str) -> None:
         pytest.param("PUT", "members/8", NESTED, id="nested"),
     ],
 )
-def test_what_it_found_in_the_administration(cluster: Cluster, method: str, path: str, body: str) -> None:
+def test_invalid_admin_requests_found_by_fuzzing(cluster: Cluster, method: str, path: str, body: str) -> None:
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
         connection.sock = unix_socket.connect(
-            f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", PATIENCE
+            f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", TIMEOUT
         )
         connection.request(method, f"/quorate/v1/groups/1/{path}", body)
         assert connection.getresponse().status == 400
 
 
 @pytest.mark.usefixtures("targets")
-def test_txn_serve_refuses_an_unknown_name(annex: Annex) -> None:
-    answer = annex.ask("txn", "metrics", b"GET /metrics HTTP/1.1\r\nHost: other.example\r\n\r\n")
-    assert answer.startswith(b"HTTP/1.1 403")
+def test_txn_serve_rejects_an_unknown_host(extra_nodes: ExtraNodes) -> None:
+    response = extra_nodes.exchange("txn", "metrics", b"GET /metrics HTTP/1.1\r\nHost: other.example\r\n\r\n")
+    assert response.startswith(b"HTTP/1.1 403")
 
 
-def test_secrets_are_in_no_process_list_log_or_page(annex: Annex, cluster: Cluster) -> None:
-    annex.check()
-    watched = Watched(cluster, annex)
-    shown = {f"log of {name}": path.read_bytes() for name, path in watched.logs.items()}
-    for process in {*watched.processes.values(), *watched.processes["up"].children()}:
+def test_secrets_appear_in_no_process_list_log_or_page(extra_nodes: ExtraNodes, cluster: Cluster) -> None:
+    extra_nodes.check()
+    monitored = Processes(cluster, extra_nodes)
+    shown = {f"log of {name}": path.read_bytes() for name, path in monitored.logs.items()}
+    for process in {*monitored.processes.values(), *monitored.processes["up"].children()}:
         shown[f"process {process.pid}"] = repr((process.cmdline(), process.environ())).encode()
     commands = ("configuration", "environment", "system_properties", "initial_configuration")
     pages = [
@@ -251,15 +254,15 @@ def test_secrets_are_in_no_process_list_log_or_page(annex: Annex, cluster: Clust
         *[("kv", "http_tls", path) for path in ("/", "/metrics", "/v1/agent/self", "/quorate/v1/status")],
     ]
     for page in pages:
-        status, shown[str(page)] = annex.http(*page)
+        status, shown[str(page)] = extra_nodes.http(*page)
         assert status == 200, page
-    shown["health"] = annex.http("txn", "metrics", "/health")[1]
-    shown["sentinel"] = annex.ask("sentinel", "client_tls", b"SENTINEL MASTERS\r\nINFO\r\n")
-    keys = [Path(folder, "cluster.key").read_bytes().strip() for folder in (cluster.data_dir, annex.folder)]
+    shown["health"] = extra_nodes.http("txn", "metrics", "/health")[1]
+    shown["sentinel"] = extra_nodes.exchange("sentinel", "client_tls", b"SENTINEL MASTERS\r\nINFO\r\n")
+    keys = [Path(folder, "cluster.key").read_bytes().strip() for folder in (cluster.data_dir, extra_nodes.folder)]
     assert [where for where, text in shown.items() for secret in (SECRET.encode(), *keys) if secret in text] == []
 
 
-def test_only_the_owner_reads_the_files_of_up(cluster: Cluster) -> None:
+def test_files_of_up_are_private_to_their_owner(cluster: Cluster) -> None:
     for folder, _, files in os.walk(cluster.data_dir):
         for name in (".", *files):
             with contextlib.suppress(FileNotFoundError):

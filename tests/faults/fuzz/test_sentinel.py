@@ -1,4 +1,4 @@
-"""Requests of every command with arguments of every kind, and hellos that nobody sane would send: each is answered, and the sentinel lives on."""
+"""Fuzzes Sentinel's commands and hello messages. Every request gets a reply, and the sentinel keeps running."""
 
 from random import Random
 
@@ -12,15 +12,15 @@ SEEDS = 30
 REQUESTS = 400
 
 
-def answered(bench: Bench, client: FakeConnection) -> list[Value]:
-    """What comes until the answer to a last ping does."""
+def wait_for_replies(bench: Bench, client: FakeConnection) -> list[Value]:
+    """Advance time until replies arrive or the connection closes, and return the replies."""
     for _ in range(100):
         bench.saved()
         bench.env.go(random_pause(bench))
         found = client.read_replies()
         if found or not client.open:
             return found
-    raise AssertionError("no answer")
+    raise AssertionError("no reply")
 
 
 def random_pause(bench: Bench) -> int:
@@ -28,16 +28,16 @@ def random_pause(bench: Bench) -> int:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_every_request_is_answered(seed: int) -> None:
+def test_every_request_gets_a_reply(seed: int) -> None:
     random = Random(seed)
     bench = Bench()
     client = bench.client()
     for _ in range(REQUESTS):
         words = request(random)
         if words[:2] in ([b"client", b"reply"], [b"client", b"pause"]):
-            continue  # they keep answers back, which is tested elsewhere
+            continue  # These commands suppress replies. Other tests cover them.
         client.send(command(*words))
-        assert answered(bench, client) or not client.open, words
+        assert wait_for_replies(bench, client) or not client.open, words
         if not client.open or random.random() < 0.02:
             client.abort()
             bench.env.go()
@@ -47,7 +47,7 @@ def test_every_request_is_answered(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_damaged_requests_end_at_most_their_connection(seed: int) -> None:
+def test_damaged_requests_close_at_most_their_connection(seed: int) -> None:
     random = Random(seed)
     bench = Bench()
     for _ in range(200):

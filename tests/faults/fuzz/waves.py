@@ -1,7 +1,8 @@
-"""How the fuzzer's inputs reach a port: in waves of connections, plain or by TLS.
+"""Delivers the fuzzer's inputs to a port in waves (batches) of connections, with or without TLS.
 
-An input is what one connection says, or one datagram. A member that wakes once for a wave needs much less CPU time than one that wakes for each input.
-A port gets its next wave only when it has taken the last one. So no queue of the kernel overflows, which would lose inputs and cost a second each time.
+An input is the data of one connection or one datagram. A member that wakes once per wave uses much less CPU time than
+one that wakes for each input. A port gets its next wave only after it has consumed the last one. Kernel queues
+therefore never overflow, which would lose inputs and cost a second each time.
 """
 
 import contextlib
@@ -14,55 +15,55 @@ from random import Random
 from typing import NamedTuple
 
 from tests.faults.fuzz.frames import mutated
-from tests.faults.fuzz.recording import PATIENCE
+from tests.faults.fuzz.recording import TIMEOUT
 
 from quorate.runtime.net import unix_socket
 
 WAVE = 24
-"""Inputs. Kafka's port for metrics takes 32 connections."""
-HELD = 24
-"""Waves that are open at the same time; the oldest is hung up on."""
-_HUNG_UP = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""A refused connection is an error: a member that changes its role listens on."""
+"""The number of inputs per wave. Kafka's metrics port accepts 32 connections."""
+OPEN_WAVES = 24
+"""The number of waves that stay open at once. The oldest is closed first."""
+_DISCONNECTED = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
+"""A refused connection is not among these errors, because a member keeps listening when its role changes."""
 _BIND_ADDRESS_NO_PORT = 24
 _QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\6consul\0\0\6\0\1"
 
 Steps = Generator[None, None, bytes]
-"""Yields before it waits for the member, so that the rest of its wave goes on."""
+"""A generator that yields before it waits for the member, so that the rest of its wave can proceed."""
 
 
-class Line:
-    """A connection. ``number``: its place in the wave."""
+class Connection:
+    """A connection. ``number`` is its position in the wave."""
 
     def __init__(self, sock: socket.socket, number: int) -> None:
         self.sock = sock
         self.number = number
         self._tls: ssl.SSLObject | None = None
 
-    def sealed(self, data: bytes) -> bytes:
-        """As it goes over the wire."""
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the data as it goes over the wire, encrypted if the connection uses TLS."""
         if self._tls is None:
             return data
         self._tls.write(data)
         return self._outgoing.read()
 
-    def ask(self, data: bytes) -> Steps:
-        """Gives the next bytes that the member says."""
-        self.sock.sendall(self.sealed(data))
+    def exchange(self, data: bytes) -> Steps:
+        """Send the data and return the next bytes from the member."""
+        self.sock.sendall(self.encrypt(data))
         yield
         if self._tls is None:
             return self._receive()
         while True:
             try:
-                return _some(self._tls.read(1 << 16))
+                return _require_data(self._tls.read(1 << 16))
             except ssl.SSLWantReadError:
                 self._incoming.write(self._receive())
 
     def _receive(self) -> bytes:
-        return _some(self.sock.recv(1 << 16))
+        return _require_data(self.sock.recv(1 << 16))
 
-    def shake_hands(self, context: ssl.SSLContext, flights: int = -1) -> Steps:
-        """Stops when it has sent so many ``flights``, and gives the next one."""
+    def handshake(self, context: ssl.SSLContext, flights: int = -1) -> Steps:
+        """Run the TLS handshake. Stop after sending ``flights`` flights, and return the next flight unsent."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname="localhost")
         while True:
@@ -78,18 +79,18 @@ class Line:
             self._incoming.write(self._receive())
 
 
-def _some(data: bytes) -> bytes:
+def _require_data(data: bytes) -> bytes:
     if not data:
         raise ConnectionResetError
     return data
 
 
-Talk = Callable[[Random, Line], Steps]
-"""Greets, where a port wants that, and gives the input."""
+Talk = Callable[[Random, Connection], Steps]
+"""A function that runs the port's handshake, if it has one, and returns the input."""
 
 
 class Target(NamedTuple):
-    """A port of one member. ``address``: its number, or the path of a unix socket."""
+    """A port of one member. ``address`` is the port number or the path of a Unix socket."""
 
     name: str
     address: int | str
@@ -99,14 +100,14 @@ class Target(NamedTuple):
 
     def connect(self, number: int) -> socket.socket:
         if isinstance(self.address, str):
-            return unix_socket.connect(self.address, PATIENCE)
+            return unix_socket.connect(self.address, TIMEOUT)
         sock = socket.socket(socket.AF_INET, self.kind)
         try:
-            sock.settimeout(PATIENCE)
+            sock.settimeout(TIMEOUT)
             if self.tls:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self.name in ("zookeeper/election", "zookeeper/quorum"):
-                # of more than 8 strangers from one address, the oldest would be hung up on unread
+                # With more than 8 unknown peers from one address, the member would close the oldest without reading it.
                 sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
                 sock.bind((f"127.0.0.{1 + number // 4}", 0))
             sock.connect(("127.0.0.1", self.address))
@@ -117,40 +118,42 @@ class Target(NamedTuple):
 
 
 class Waves:
-    """``sent``: inputs by the name of their port. A connection that was lost before its input does not count."""
+    """Sends waves. ``sent`` counts inputs by port name, without connections that closed before their input."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
         self._open: dict[Target, list[socket.socket]] = {}
-        self._going: dict[Target, Iterator[bool]] = {}
-        """Waves that still greet. Each takes one step for each new wave, so their answers are seldom waited for."""
+        self._in_progress: dict[Target, Iterator[bool]] = {}
+        """The waves that are still in a handshake. Each advances one step per new wave, so it rarely has to wait."""
         self.sent: Counter[str] = Counter()
 
     def send(self, target: Target) -> None:
         if target in self._open:
             self._end(target)
-        elif len(self._open) >= HELD:
+        elif len(self._open) >= OPEN_WAVES:
             self._end(next(iter(self._open)))
-        self._going[target] = self._wave(target)
-        self._going = {each: wave for each, wave in self._going.items() if next(wave, False)}
+        self._in_progress[target] = self._wave(target)
+        self._in_progress = {each: wave for each, wave in self._in_progress.items() if next(wave, False)}
 
     def reaches(self, target: Target) -> bool:
-        """Whether this kind of port has got an input. Tries once more if not: on a busy machine, greetings time out."""
+        """Return whether this kind of port has received an input. If not, retry once: handshakes time out under
+        load.
+        """
         if not self.sent[target.name]:
             self.send(target)
             self._end(target)
         return bool(self.sent[target.name])
 
     def _wave(self, target: Target) -> Iterator[bool]:
-        # the lengths in a handshake differ from run to run: they must not change the later waves
+        # Handshake lengths differ between runs, and must not affect the random numbers of later waves.
         random = Random(self._random.getrandbits(64))
-        # a handshake costs as much as ten inputs
+        # A TLS handshake costs as much as ten inputs.
         size = WAVE // 8 if target.tls else WAVE
         socks = self._open[target] = [target.connect(number) for number in range(size)]
-        running = {sock: _input(random, target, Line(sock, number)) for number, sock in enumerate(socks)}
+        running = {sock: _input(random, target, Connection(sock, number)) for number, sock in enumerate(socks)}
         while running := self._step(target, running):
             yield True
-        # the member has come to the end of the wave when it answers this one, or hangs up on it
+        # The member has consumed the wave once it responds on this last connection or closes it.
         socks.append(last := target.connect(size))
         with contextlib.suppress(OSError):
             if target.kind == socket.SOCK_DGRAM:
@@ -159,7 +162,7 @@ class Waves:
                 last.shutdown(socket.SHUT_WR)
 
     def _step(self, target: Target, running: dict[socket.socket, Steps]) -> dict[socket.socket, Steps]:
-        """Gives the connections that wait for the member."""
+        """Advance each connection by one step, and return those that still wait for the member."""
         waiting, inputs = {}, {}
         for sock, steps in running.items():
             try:
@@ -167,23 +170,23 @@ class Waves:
                 waiting[sock] = steps
             except StopIteration as end:
                 inputs[sock] = end.value
-            except _HUNG_UP:
+            except _DISCONNECTED:
                 pass
         for sock, data in inputs.items():
-            with contextlib.suppress(*_HUNG_UP):
+            with contextlib.suppress(*_DISCONNECTED):
                 sock.sendall(data)
                 self.sent[target.name] += 1
         return waiting
 
     def _end(self, target: Target) -> None:
-        for _ in self._going.pop(target, ()):
+        for _ in self._in_progress.pop(target, ()):
             pass
         socks = self._open.pop(target)
         try:
-            with contextlib.suppress(*_HUNG_UP):
+            with contextlib.suppress(*_DISCONNECTED):
                 socks[-1].recv(1)
         except TimeoutError:
-            raise AssertionError(f"{target.name} at {target.address} is silent for {PATIENCE:g} s") from None
+            raise AssertionError(f"{target.name} at {target.address} is silent for {TIMEOUT:g} s") from None
         finally:
             for sock in socks:
                 if self._random.random() < 0.2:
@@ -196,14 +199,14 @@ class Waves:
                 ending.callback(self._end, target)
 
 
-def _input(random: Random, target: Target, line: Line) -> Steps:
-    """With TLS, the damage is in the handshake, in the frames inside, or also in the records around them."""
+def _input(random: Random, target: Target, connection: Connection) -> Steps:
+    """Return one input. With TLS, the mutation hits the handshake, the frames inside, or also the TLS records."""
     if target.tls:
         context = random.choice(target.tls)
         if random.random() < 0.35:
-            return mutated(random, (yield from line.shake_hands(context, random.choice((0, 0, 1)))))
-        yield from line.shake_hands(context)
-    data = line.sealed((yield from target.talk(random, line)))
+            return mutated(random, (yield from connection.handshake(context, random.choice((0, 0, 1)))))
+        yield from connection.handshake(context)
+    data = connection.encrypt((yield from target.talk(random, connection)))
     if target.tls and random.random() < 0.1:
         return mutated(random, data)
     return data[: random.randrange(len(data) + 1)] if random.random() < 0.1 else data

@@ -1,4 +1,4 @@
-"""python-consul, unmodified, at the member that the argument names: the calls that its users make most. Run by test_consul_services.py."""
+"""Runs the most common calls of unmodified python-consul against the given member. test_services.py starts it."""
 
 import sys
 import threading
@@ -15,16 +15,16 @@ def main(address: str) -> None:
     assert client.agent.check.ttl_pass("service:pc1", "fine")
     index, found = health.service("pc", passing=True)
     assert [(entry["Service"]["Address"], entry["Service"]["Port"]) for entry in found] == [("10.0.0.9", 81)]
-    told: list[int] = []
+    indexes: list[int] = []
 
     def wait() -> None:
-        told.append(consul.Consul(host, int(port)).health.service("pc", index=index, wait="60s")[0])
+        indexes.append(consul.Consul(host, int(port)).health.service("pc", index=index, wait="60s")[0])
 
     waiting = threading.Thread(target=wait)
     waiting.start()
     assert service.maintenance("pc1", "true", "why")
     waiting.join()
-    assert int(told[0]) > int(index)
+    assert int(indexes[0]) > int(index)
     assert client.catalog.service("pc")[1][0]["ServiceTags"] == ["a"]
     assert "pc" in client.catalog.services()[1]
     assert client.agent.services()["pc1"]["Service"] == "pc"

@@ -1,4 +1,4 @@
-"""Consul's clients on several hosts, each of which believes to have an agent of its own."""
+"""Consul clients on several hosts, each of which assumes that it has its own agent."""
 
 import asyncio
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
         yield members
 
 
-def test_two_hosts_may_have_services_of_one_id(ensemble: Ensemble) -> None:
+def test_two_hosts_can_use_the_same_service_id(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         first, second = ConsulApi(one), ConsulApi(two)
 
@@ -28,7 +28,7 @@ def test_two_hosts_may_have_services_of_one_id(ensemble: Ensemble) -> None:
                 (entry["Service"]["ID"], entry["Node"]["Address"], entry["Checks"][-1]["Status"]) for entry in found
             )
 
-        # at once, through two members: none takes the other's place
+        # Concurrent registrations through two members do not replace each other.
         hosts = ("10.0.0.5", "10.0.0.6")
         await asyncio.gather(
             *[
@@ -37,16 +37,16 @@ def test_two_hosts_may_have_services_of_one_id(ensemble: Ensemble) -> None:
             ]
         )
         assert await seen() == [("web", "10.0.0.5", "critical"), ("web", "10.0.0.6", "critical")]
-        # a heartbeat is for the service on its own host, whichever member gets it
+        # A heartbeat applies to the service on the sender's host, whichever member receives it.
         await first.request("10.0.0.6", "PUT", "agent/check/pass/service:web")
         assert await seen() == [("web", "10.0.0.5", "critical"), ("web", "10.0.0.6", "passing")]
-        # registered again, it is the same one
+        # Registering again updates the same instance.
         await second.request("10.0.0.5", "PUT", "agent/service/register", WEB)
         await first.request("10.0.0.6", "PUT", "agent/service/register", WEB)
         assert await seen() == [("web", "10.0.0.5", "critical"), ("web", "10.0.0.6", "passing")]
         await second.request("10.0.0.5", "PUT", "agent/service/deregister/web")
         assert await seen() == [("web", "10.0.0.6", "passing")]
-        # anybody may end what is left
+        # Any host may deregister the only remaining instance.
         await first.request("10.0.0.9", "PUT", "agent/service/deregister/web")
         assert await seen() == []
 

@@ -1,4 +1,4 @@
-"""Consul's API through an unmodified client (py-consul), on any member of a real cluster."""
+"""Consul's key-value API through unmodified clients, on every member of a real cluster."""
 
 import http.client
 import json
@@ -36,11 +36,11 @@ def members(cluster: KvCluster) -> Consuls:
     return found
 
 
-def ask(cluster: KvCluster, method: str, path: str, body: bytes = b"") -> tuple[int, str, dict[str, str]]:
+def send_request(cluster: KvCluster, method: str, path: str, body: bytes = b"") -> tuple[int, str, dict[str, str]]:
     request = urllib.request.Request(f"http://{cluster.http(1)}{path}", data=body or None, method=method)
     try:
-        with urllib.request.urlopen(request) as answer:
-            return answer.status, answer.read().decode("latin-1"), dict(answer.headers)
+        with urllib.request.urlopen(request) as response:
+            return response.status, response.read().decode("latin-1"), dict(response.headers)
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode(), dict(error.headers)
 
@@ -90,19 +90,19 @@ def test_sessions_hold_locks(members: Consuls) -> None:
     assert one.session.destroy(session)
     item = two.kv.get("lock")[1]
     assert "Session" not in item
-    assert item["LockIndex"] == 0, "a write without the lock"
+    assert item["LockIndex"] == 0, "a write without the lock resets LockIndex"
     assert two.kv.put("lock", "taken", acquire=other)
     assert two.kv.get("lock")[1]["LockIndex"] == 1
     assert not one.kv.put("lock", "", release=session)
     assert one.kv.put("lock", "", release=other)
     assert one.kv.put("lock", "", acquire=other)
     assert two.session.destroy(other)
-    assert one.kv.get("lock")[1] is None, "its behaviour was to delete"
+    assert one.kv.get("lock")[1] is None, "the session's Behavior is delete"
     with pytest.raises(consul.NotFound):
         one.session.renew(session)
 
 
-def test_a_lock_that_was_lost_is_delayed(members: Consuls) -> None:
+def test_lock_delay_applies_after_a_session_is_destroyed(members: Consuls) -> None:
     one, two, _ = members
     first, second = one.session.create(lock_delay=5), one.session.create(lock_delay=0)
     assert one.kv.put("delayed", "", acquire=first)
@@ -115,28 +115,28 @@ def test_a_lock_that_was_lost_is_delayed(members: Consuls) -> None:
     assert int(two.kv.get("delayed")[0]) > int(index)
 
 
-def test_a_read_waits_for_a_change(members: Consuls) -> None:
+def test_blocking_query_waits_for_a_change(members: Consuls) -> None:
     one, two, three = members
     one.kv.put("w/a", "1")
     index, _ = two.kv.get("w/", recurse=True)
-    told: list[bytes] = []
+    values: list[bytes] = []
     waiting = threading.Thread(
-        target=lambda: told.append(two.kv.get("w/", recurse=True, index=index, wait="30s")[1][1]["Value"])
+        target=lambda: values.append(two.kv.get("w/", recurse=True, index=index, wait="30s")[1][1]["Value"])
     )
     waiting.start()
     three.kv.put("elsewhere", "")
     three.kv.put("w/b", "2")
     waiting.join(20)
-    assert told == [b"2"]
+    assert values == [b"2"]
     index, _ = two.kv.get("w/a")
-    assert two.kv.get("w/a", index=index, wait="100ms")[1]["Value"] == b"1", "when the time is up it is as it was"
+    assert two.kv.get("w/a", index=index, wait="100ms")[1]["Value"] == b"1", "a timeout returns the unchanged value"
     index, _ = two.kv.get("missing")
     threading.Timer(0.1, lambda: one.kv.put("missing", "there")).start()
     assert two.kv.get("missing", index=index, wait="30s")[1]["Value"] == b"there"
 
 
-def test_many_reads_wait_at_once(cluster: KvCluster, members: Consuls) -> None:
-    """Each has a connection: a few machines with consul-template make hundreds."""
+def test_many_concurrent_blocking_queries(cluster: KvCluster, members: Consuls) -> None:
+    """Each query has its own connection. A few machines that run consul-template open hundreds."""
     index, _ = members[0].kv.get("many")
     waiting = [http.client.HTTPConnection(cluster.http(1), timeout=60) for _ in range(300)]
     try:
@@ -197,12 +197,12 @@ def test_transactions(members: Consuls) -> None:
         ),
     ],
 )
-def test_mistakes_are_told_as_consul_does(cluster: KvCluster, method: str, path: str, status: int, text: str) -> None:
-    found, body, _ = ask(cluster, method, path, b"x" if method == "PUT" else b"")
+def test_errors_match_consul(cluster: KvCluster, method: str, path: str, status: int, text: str) -> None:
+    found, body, _ = send_request(cluster, method, path, b"x" if method == "PUT" else b"")
     assert (found, body) == (status, text)
 
 
-def test_who_leads_and_what_this_is(cluster: KvCluster, members: Consuls) -> None:
+def test_status_and_agent_endpoints(cluster: KvCluster, members: Consuls) -> None:
     peers = members[0].status.peers()
     assert peers == sorted(f"127.0.0.1:{cluster.ports[sid][0]}" for sid in (1, 2, 3))
     assert members[1].status.leader() in peers
@@ -210,21 +210,24 @@ def test_who_leads_and_what_this_is(cluster: KvCluster, members: Consuls) -> Non
     assert (config["Datacenter"], config["NodeName"], config["Server"]) == ("dc1", "node-3", True)
 
 
-def test_a_missing_key_has_an_index_and_bodies_are_as_documented(cluster: KvCluster) -> None:
-    status, body, headers = ask(cluster, "GET", "/v1/kv/missing")
+def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: KvCluster) -> None:
+    status, body, headers = send_request(cluster, "GET", "/v1/kv/missing")
     assert (status, body) == (404, "")
     assert int(headers["X-Consul-Index"]) >= 1
     assert headers["X-Consul-KnownLeader"] == "true"
-    assert ask(cluster, "PUT", "/v1/kv/a%2Fb?flags=1", b"\xff\x00")[1] == "true"
-    status, body, headers = ask(cluster, "GET", "/v1/kv/a/b?raw")
+    assert send_request(cluster, "PUT", "/v1/kv/a%2Fb?flags=1", b"\xff\x00")[1] == "true"
+    status, body, headers = send_request(cluster, "GET", "/v1/kv/a/b?raw")
     assert (status, headers["Content-Type"]) == (200, "text/plain")
-    (item,) = json.loads(ask(cluster, "GET", "/v1/kv/a/b")[1])
+    (item,) = json.loads(send_request(cluster, "GET", "/v1/kv/a/b")[1])
     assert (item["Key"], item["Value"], item["Flags"]) == ("a/b", "/wA=", 1)
 
 
-def test_programs_in_go(cluster: KvCluster) -> None:
-    """Consul's own client library for Go: keys, transactions, blocking reads, locks, semaphores and keys of sessions, against all members; and what
-    Terraform's and Vault's backends ask by it."""
+def test_go_client(cluster: KvCluster) -> None:
+    """Run Consul's Go client library against all members.
+
+    The program covers keys, transactions, blocking queries, locks, semaphores, ephemeral keys, and the requests of the
+    Terraform and Vault backends.
+    """
     program = build_go_program("consulgo", ["go", "install", "."], Path(__file__).with_name("consulgo"))
     ended = subprocess.run(
         [program, *[cluster.http(sid) for sid in (1, 2, 3)]], capture_output=True, text=True, timeout=90, check=False
@@ -242,12 +245,13 @@ def test_programs_in_go(cluster: KvCluster) -> None:
     ]
 
 
-def test_consul_template_writes_a_file_anew_whenever_a_key_changes(members: Consuls, tmp_path: Path) -> None:
-    """The real program: it reads with ?stale, and waits by index for each key, for a folder's keys and for all below it."""
+def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path: Path) -> None:
+    """The real consul-template reads with ``?stale`` and blocks on a key, on a folder's keys and on a subtree."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
     source, target = tmp_path / "in", tmp_path / "out"
     source.write_text(
-        '{{ keyOrDefault "ct/mode" "none" }}|{{ range ls "ct/hosts" }}{{ .Key }}={{ .Value }} {{ end }}|{{ range tree "ct" }}{{ .Key }} {{ end }}'
+        '{{ keyOrDefault "ct/mode" "none" }}|{{ range ls "ct/hosts" }}{{ .Key }}={{ .Value }} {{ end }}|{{ range '
+        'tree "ct" }}{{ .Key }} {{ end }}'
     )
     one, two, three = members
     one.kv.put("ct/hosts/a", "1")
@@ -256,36 +260,42 @@ def test_consul_template_writes_a_file_anew_whenever_a_key_changes(members: Cons
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:
 
-        def written(text: str) -> None:
+        def wait_for_output(text: str) -> None:
             wait_until(lambda: target.exists() and target.read_text() == text, 60, f"{target} is {text!r}")
 
-        written("none|a=1 |hosts/a ")
+        wait_for_output("none|a=1 |hosts/a ")
         three.kv.put("ct/hosts/b", "2")
-        written("none|a=1 b=2 |hosts/a hosts/b ")
+        wait_for_output("none|a=1 b=2 |hosts/a hosts/b ")
         one.kv.put("ct/mode", "on")
-        written("on|a=1 b=2 |hosts/a hosts/b mode ")
+        wait_for_output("on|a=1 b=2 |hosts/a hosts/b mode ")
         two.kv.delete("ct/hosts/a")
-        written("on|b=2 |hosts/b mode ")
+        wait_for_output("on|b=2 |hosts/b mode ")
         three.kv.delete("ct/", recurse=True)
-        written("none||")
+        wait_for_output("none||")
     except AssertionError as error:
         error.add_note((tmp_path / "log").read_text())
         raise
     finally:
-        # it takes SIGTERM for nothing
+        # consul-template ignores SIGTERM.
         process.send_signal(signal.SIGINT)
         process.wait(30)
 
 
-def test_consuls_own_command_line(cluster: KvCluster, members: Consuls, tmp_path: Path) -> None:
+def test_consul_cli(cluster: KvCluster, members: Consuls, tmp_path: Path) -> None:
     if reason := why_no_consul():
         pytest.skip(reason)
 
     def consul_command(*words: str, input_: str = "") -> str:
         address = {"CONSUL_HTTP_ADDR": cluster.http(2)}
         ended = subprocess.run(
-            [consul_program(), *words], env={**os.environ, **address}, input=input_, capture_output=True, text=True, timeout=60, check=False,
-        )  # fmt: skip
+            [consul_program(), *words],
+            env={**os.environ, **address},
+            input=input_,
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         assert ended.returncode == 0, ended.stderr
         return ended.stdout
 
@@ -301,4 +311,4 @@ def test_consuls_own_command_line(cluster: KvCluster, members: Consuls, tmp_path
     add = f"n=$(cat {counter}); sleep 0.05; echo $((n + 1)) > {counter}"
     with ThreadPoolExecutor(4) as workers:
         list(workers.map(lambda _: consul_command("lock", "cli/lock", add), range(4)))
-    assert counter.read_text().strip() == "4", "one at a time"
+    assert counter.read_text().strip() == "4", "the commands run one at a time"

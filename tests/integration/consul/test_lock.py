@@ -1,4 +1,4 @@
-"""`quorate lock` and the locks of the registry's client, on real members and on real Consul."""
+"""`quorate lock` and the registry client's locks, against Quorate members and against real Consul."""
 
 import asyncio
 import os
@@ -19,8 +19,8 @@ from quorate.registry.client.aio import Client as AsyncClient
 from quorate.registry.client.errors import LockTimeoutError, RequestRejectedError
 from quorate.registry.client.sync import Client
 
-PATIENCE = 30.0
-REAL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")
+TIMEOUT = 30.0
+NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
         yield running
 
 
-@pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=REAL)])
+@pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=NEEDS_CONSUL)])
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if request.param == "ours":
         cluster: KvCluster = request.getfixturevalue("cluster")
@@ -39,13 +39,13 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
             yield running.http
 
 
-def started(addresses: str, *words: str) -> subprocess.Popen[str]:
+def start_lock(addresses: str, *words: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "quorate", "lock", "--address", addresses, *words]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    output, errors = process.communicate(timeout=PATIENCE)
+def wait_for_exit(process: subprocess.Popen[str]) -> tuple[int, str, str]:
+    output, errors = process.communicate(timeout=TIMEOUT)
     return process.returncode, output, errors
 
 
@@ -58,46 +58,48 @@ def _consul(addresses: str) -> consul.Consul:
     return consul.Consul(port=int(addresses.split(",")[0].rpartition(":")[2]))
 
 
-def test_one_command_at_a_time(addresses: str, tmp_path: Path) -> None:
-    """Each looks for the trace of another one, and leaves its own while it runs."""
+def test_commands_run_one_at_a_time(addresses: str, tmp_path: Path) -> None:
+    """Each command creates the same directory while it runs, so overlapping commands would fail."""
     script = 'mkdir "$0" && echo "$CONSUL_LOCK_HELD" && sleep 0.1 && rmdir "$0"'
-    running = [started(addresses, "jobs/once", "sh", "-c", script, str(tmp_path / "trace")) for _ in range(5)]
-    assert [ended(process) for process in running] == [(0, "true\n", "")] * 5
+    running = [start_lock(addresses, "jobs/once", "sh", "-c", script, str(tmp_path / "trace")) for _ in range(5)]
+    assert [wait_for_exit(process) for process in running] == [(0, "true\n", "")] * 5
     assert not keys(addresses)
 
 
-def test_each_holder_has_a_greater_token(addresses: str) -> None:
-    """Also if the key was deleted in between, as every release does."""
+def test_fencing_token_increases_with_each_holder(addresses: str) -> None:
+    """The token also grows if the key was deleted in between, as it is by every release."""
     tokens = []
     with Client(addresses) as client:
         for _ in range(3):
             with client.lock("fenced") as lock:
                 tokens.append(lock.token)
-            tokens.append(int(ended(started(addresses, "fenced", "sh", "-c", "echo $QUORATE_LOCK_TOKEN"))[1]))
+            tokens.append(
+                int(wait_for_exit(start_lock(addresses, "fenced", "sh", "-c", "echo $QUORATE_LOCK_TOKEN"))[1])
+            )
         with client.lock("shared", limit=2) as slot:
             assert slot.token == 0
     assert tokens == sorted(set(tokens))
 
 
-def test_the_status_is_that_of_the_command(addresses: str) -> None:
-    assert ended(started(addresses, "status", "sh", "-c", "exit 7")) == (7, "", "")
-    assert ended(started(addresses, "status", "--", "sh", "-c", "kill -9 $$")) == (137, "", "")
+def test_exit_status_is_that_of_the_command(addresses: str) -> None:
+    assert wait_for_exit(start_lock(addresses, "status", "sh", "-c", "exit 7")) == (7, "", "")
+    assert wait_for_exit(start_lock(addresses, "status", "--", "sh", "-c", "kill -9 $$")) == (137, "", "")
 
 
-def test_another_holder(addresses: str) -> None:
+def test_held_lock_times_out_or_waits_for_release(addresses: str) -> None:
     with Client(addresses) as client:
         with client.lock("held") as lock:
-            status, _, errors = ended(started(addresses, "--wait", "0.5s", "held", "true"))
+            status, _, errors = wait_for_exit(start_lock(addresses, "--wait", "0.5s", "held", "true"))
             assert (status, errors) == (1, "quorate: lock held: not free within 0.5 s\n")
             with pytest.raises(LockTimeoutError):
                 client.lock("held", wait=0.2)
-            waiting = started(addresses, "held", "echo", "mine")
-            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, PATIENCE, "the other one waits")
+            waiting = start_lock(addresses, "held", "echo", "mine")
+            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT, "the second client is waiting")
             assert not lock.lost
-        assert ended(waiting) == (0, "mine\n", "")
+        assert wait_for_exit(waiting) == (0, "mine\n", "")
 
 
-def test_a_lock_that_two_may_hold(addresses: str, tmp_path: Path) -> None:
+def test_semaphore_admits_two_holders(addresses: str, tmp_path: Path) -> None:
     with Client(addresses) as client:
         with client.lock("two", limit=2, value="a"), client.lock("two", limit=2, value="b") as second:
             assert client.holders("two") == ["a", "b"]
@@ -107,27 +109,27 @@ def test_a_lock_that_two_may_hold(addresses: str, tmp_path: Path) -> None:
                 client.lock("two", limit=3)
             with pytest.raises(RequestRejectedError, match="exists but is not a lock"):
                 client.lock("two", wait=1)
-            waiting = started(addresses, "--limit", "2", "two", "echo", "mine")
-            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, PATIENCE, "the third one waits")
+            waiting = start_lock(addresses, "--limit", "2", "two", "echo", "mine")
+            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, TIMEOUT, "the third client is waiting")
             second.release()
-            assert ended(waiting) == (0, "mine\n", "")
+            assert wait_for_exit(waiting) == (0, "mine\n", "")
             assert client.holders("two") == ["a"]
         assert client.holders("two") == []
         assert not keys(addresses)
 
 
-def test_a_place_is_free_again_when_its_holder_has_died(addresses: str) -> None:
-    dying = started(addresses, "--limit", "2", "--ttl", "4s", "places", "sh", "-c", "echo on; exec sleep 60")
+def test_semaphore_slot_is_freed_when_its_holder_dies(addresses: str) -> None:
+    dying = start_lock(addresses, "--limit", "2", "--ttl", "4s", "places", "sh", "-c", "echo on; exec sleep 60")
     assert dying.stdout is not None
     assert dying.stdout.readline() == "on\n"
     with Client(addresses) as client, client.lock("places", limit=2):
         dying.kill()
         dying.communicate()
-        with client.lock("places", limit=2, wait=PATIENCE):
+        with client.lock("places", limit=2, wait=TIMEOUT):
             assert len(client.holders("places")) == 2
 
 
-def test_the_holder_of_a_lock_is_the_leader(addresses: str) -> None:
+def test_lock_value_identifies_the_holder(addresses: str) -> None:
     with Client(addresses) as client:
         assert client.holders("leader") == []
         with client.lock("leader", value="10.0.0.5:80"):
@@ -135,9 +137,9 @@ def test_the_holder_of_a_lock_is_the_leader(addresses: str) -> None:
         assert client.holders("leader") == []
 
 
-@REAL
-def test_consul_s_own_semaphore(addresses: str) -> None:
-    """`consul lock -n` counts our clients, and they count it."""
+@NEEDS_CONSUL
+def test_semaphore_interoperates_with_consul_lock(addresses: str) -> None:
+    """`consul lock -n` and Quorate's clients count each other as holders."""
     command = [program(), "lock", f"-http-addr={addresses.split(',')[0]}", "-n=2", "both", "echo on; exec sleep 60"]
     with Client(addresses) as client, client.lock("both", limit=2) as ours:
         theirs = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -154,28 +156,28 @@ def test_consul_s_own_semaphore(addresses: str) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_while_it_waits(addresses: str, number: signal.Signals) -> None:
+def test_signal_while_waiting_destroys_the_session(addresses: str, number: signal.Signals) -> None:
     with Client(addresses) as client, client.lock("signalled"):
-        waiting = started(addresses, "signalled", "echo", "never")
-        wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, PATIENCE, "the other one waits")
+        waiting = start_lock(addresses, "signalled", "echo", "never")
+        wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT, "the second client is waiting")
         waiting.send_signal(number)
-        assert ended(waiting) == (128 + number, "", "")
+        assert wait_for_exit(waiting) == (128 + number, "", "")
         assert len(_consul(addresses).session.list()[1]) == 1
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_reaches_the_command(addresses: str, number: signal.Signals) -> None:
+def test_signal_is_forwarded_to_the_command(addresses: str, number: signal.Signals) -> None:
     script = "trap 'echo told; exit 3' TERM INT; echo on; while :; do sleep 0.05; done"
-    running = started(addresses, "passed", "sh", "-c", script)
+    running = start_lock(addresses, "passed", "sh", "-c", script)
     assert running.stdout is not None
     assert running.stdout.readline() == "on\n"
     running.send_signal(number)
-    assert ended(running) == (3, "told\n", "")
+    assert wait_for_exit(running) == (3, "told\n", "")
     assert not keys(addresses)
 
 
 def test_ctrl_c_on_a_terminal(addresses: str) -> None:
-    """It reaches the command once, and `quorate lock` waits for the command's end."""
+    """The command receives the signal once, and `quorate lock` waits for it to exit."""
     command = [sys.executable, "-m", "quorate", "lock", "--address", addresses, "terminal"]
     script = "trap 'echo told; sleep 0.3; exit 3' INT; echo on; while :; do sleep 0.05; done"
     child, terminal = pty.fork()
@@ -189,14 +191,14 @@ def test_ctrl_c_on_a_terminal(addresses: str) -> None:
         try:
             output += os.read(terminal, 1000)
         except OSError:
-            # how Linux tells that nobody has the terminal open any more
+            # Linux raises EIO once no process has the terminal open.
             break
     os.close(terminal)
     _, status = os.waitpid(child, 0)
     assert (os.waitstatus_to_exitcode(status), output) == (3, b"on\r\n^Ctold\r\n")
 
 
-def test_a_person_is_told_who_has_the_lock(addresses: str) -> None:
+def test_terminal_shows_the_holder_while_waiting(addresses: str) -> None:
     terminal, inner = pty.openpty()
     command = [sys.executable, "-m", "quorate", "lock", "--address", addresses, "told", "true"]
     with Client(addresses) as client:
@@ -204,32 +206,32 @@ def test_a_person_is_told_who_has_the_lock(addresses: str) -> None:
             waiting = subprocess.Popen(command, stderr=inner)
             os.close(inner)
             assert os.read(terminal, 1000) == b"quorate: waiting for lock told, held by host1:42\r\n"
-        assert waiting.wait(PATIENCE) == 0
+        assert waiting.wait(TIMEOUT) == 0
     os.close(terminal)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can do that")
-def test_no_command_without_its_lock(addresses: str) -> None:
-    running = started(
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a parent-death signal")
+def test_command_is_terminated_when_quorate_lock_is_killed(addresses: str) -> None:
+    running = start_lock(
         addresses, "killed", "sh", "-c", "trap 'echo told; exit' TERM; echo on; while :; do sleep 0.05; done"
     )
     assert running.stdout is not None
     assert running.stdout.readline() == "on\n"
     running.kill()
-    assert ended(running) == (-signal.SIGKILL, "told\n", "")
+    assert wait_for_exit(running) == (-signal.SIGKILL, "told\n", "")
 
 
-def test_a_lost_lock_ends_the_command(addresses: str) -> None:
-    running = started(addresses, "lost", "sh", "-c", "echo on; exec sleep 60")
+def test_lost_lock_terminates_the_command(addresses: str) -> None:
+    running = start_lock(addresses, "lost", "sh", "-c", "echo on; exec sleep 60")
     assert running.stdout is not None
     assert running.stdout.readline() == "on\n"
     agent = _consul(addresses)
     agent.session.destroy(agent.kv.get("lost/.lock")[1]["Session"])
-    assert ended(running) == (1, "", "quorate: lock lost was lost, and the command was ended\n")
+    assert wait_for_exit(running) == (1, "", "quorate: lock lost was lost, and the command was ended\n")
 
 
-def test_a_lock_outlives_its_member(cluster: KvCluster) -> None:
-    """The client goes on at another one, and nothing is lost for longer than the store needs to elect a leader."""
+def test_lock_survives_the_death_of_a_member(cluster: KvCluster) -> None:
+    """The client fails over to another member and keeps its lock through the leader election."""
     addresses = ",".join(cluster.http(sid) for sid in (1, 2, 3))
 
     async def hold() -> None:
@@ -247,15 +249,15 @@ def test_a_lock_outlives_its_member(cluster: KvCluster) -> None:
         cluster.steady()
 
 
-def test_no_member_to_be_reached(cluster: KvCluster) -> None:
-    """A holder that is cut off takes its lock for lost before the store gives it to another one."""
+def test_disconnected_holder_reports_its_lock_as_lost(cluster: KvCluster) -> None:
+    """A disconnected holder reports its lock as lost before the store grants it to another client."""
 
     async def hold() -> None:
         async with AsyncClient(cluster.http(2), timeout=3.0) as client, AsyncClient(cluster.http(3)) as other:
             lock = await client.lock("cut", ttl=6.0)
             cluster.signal(2, signal.SIGSTOP)
             try:
-                await asyncio.wait_for(lock.lost.wait(), PATIENCE)
+                await asyncio.wait_for(lock.lost.wait(), TIMEOUT)
                 with pytest.raises(LockTimeoutError):
                     await other.lock("cut", wait=1.0)
             finally:
@@ -265,9 +267,9 @@ def test_no_member_to_be_reached(cluster: KvCluster) -> None:
     cluster.steady()
 
 
-@REAL
-def test_consuls_own_lock_is_excluded(addresses: str, tmp_path: Path) -> None:
-    """Ours waits for `consul lock`, which waits for ours."""
+@NEEDS_CONSUL
+def test_lock_is_mutually_exclusive_with_consul_lock(addresses: str, tmp_path: Path) -> None:
+    """Quorate's client waits for `consul lock`, and `consul lock` waits for Quorate's client."""
     host = addresses.split(",")[0]
     consul_lock = [program(), "lock", f"-http-addr=http://{host}"]
     with Client(addresses) as client:
@@ -291,18 +293,18 @@ def test_consuls_own_lock_is_excluded(addresses: str, tmp_path: Path) -> None:
                 client.lock("shared", wait=0.3)
         finally:
             release.touch()
-        with client.lock("shared", wait=PATIENCE):
-            assert theirs.wait(PATIENCE) == 0
+        with client.lock("shared", wait=TIMEOUT):
+            assert theirs.wait(TIMEOUT) == 0
         theirs.stdout.close()
 
 
-def test_mistakes(addresses: str) -> None:
-    assert ended(started(addresses, "name")) == (
+def test_usage_errors(addresses: str) -> None:
+    assert wait_for_exit(start_lock(addresses, "name")) == (
         2,
         "",
         "quorate: a command to run is missing (see quorate lock --help)\n",
     )
-    assert ended(started(addresses, "name", "no-such-thing")) == (
+    assert wait_for_exit(start_lock(addresses, "name", "no-such-thing")) == (
         2,
         "",
         "quorate: no-such-thing: there is no such command\n",

@@ -1,6 +1,7 @@
-"""Patroni keeps one PostgreSQL writable by a session in the store. Its leader is cut off from everybody: there must never be two that take writes.
+"""Patroni uses a session in the store to keep one PostgreSQL primary. A partition must never cause two primaries.
 
-The leader gives up when it has not reached the store for its TTL. It asks for sessions of half its TTL, because Consul's live twice as long as they say.
+The primary demotes itself when it has not reached the store for one TTL. It requests sessions of half its TTL, because
+Consul's sessions live for twice their TTL.
 """
 
 import json
@@ -17,14 +18,14 @@ from tests.support import soaking
 from tests.support.consul import Consul, why_no_consul
 from tests.support.kvcluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
-from tests.support.patroni import LOOP_WAIT, PATIENCE, SCOPE, PatroniCluster, Writers, why_no_patroni
+from tests.support.patroni import LOOP_WAIT, SCOPE, TIMEOUT, PatroniCluster, Writers, why_no_patroni
 from tests.support.processes import wait_until
 
 STORE = 3
-"""Members of the store; PostgreSQL's namespaces come after theirs."""
+"""The number of store members. The PostgreSQL namespaces follow theirs."""
 ROUNDS = 10
 ROUND_SECONDS = 45.0
-"""About as long as it takes to cut a leader off and to have both again."""
+"""The approximate time to partition the primary and to recover both servers."""
 
 
 @contextmanager
@@ -35,44 +36,50 @@ def network_of(servers: int) -> Iterator[Network]:
         yield network
 
 
-def renewed(store: str) -> None:
-    """Wait until the leader has just renewed its session: it writes its position next."""
+def wait_for_renewal(store: str) -> None:
+    """Wait until the primary has just renewed its session. It writes its WAL position right afterwards."""
     url, index = f"http://{store}/v1/kv/service/{SCOPE}/status", "0"
     for _ in range(2):
-        with urllib.request.urlopen(f"{url}?index={index}&wait=60s", timeout=PATIENCE) as answer:
-            json.loads(answer.read())
-            index = answer.headers["X-Consul-Index"]
+        with urllib.request.urlopen(f"{url}?index={index}&wait=60s", timeout=TIMEOUT) as response:
+            json.loads(response.read())
+            index = response.headers["X-Consul-Index"]
 
 
-def cut_off(cluster: PatroniCluster, store: str, delay: float) -> tuple[float, float]:
-    """Cut the leader off, ``delay`` seconds after it renewed its session. Seconds from then to its last write, and to the first write elsewhere."""
+def partition_primary(cluster: PatroniCluster, store: str, delay: float) -> tuple[float, float]:
+    """Partition the primary ``delay`` seconds after it renewed its session.
+
+    Returns:
+        The seconds from the partition to the old primary's last write, and to the new primary's first write.
+    """
     old = cluster.primary()
     (new,) = [member for member in cluster.members if member is not old]
     with Writers(cluster) as writers:
-        renewed(store)
+        wait_for_renewal(store)
         time.sleep(delay)
         cluster.network.isolate(old.index)
         cut = time.monotonic()
-        wait_until(lambda: writers.first(new, cut) > 0, PATIENCE, "the other one takes writes")
+        wait_until(lambda: writers.first(new, cut) > 0, TIMEOUT, "the new primary accepts writes")
         wait_until(
-            lambda: old.asked("select not pg_is_in_recovery()") is not True, PATIENCE, "the old one has given up"
+            lambda: old.query_value("select not pg_is_in_recovery()") is not True,
+            TIMEOUT,
+            "the old primary is demoted",
         )
     last, first = writers.last(old), writers.first(new, cut)
-    assert last > cut - 1, "it was writable until it was cut off"
-    assert last < first, f"two took writes for {last - first:.1f} s"
+    assert last > cut - 1, "the old primary was writable until the partition"
+    assert last < first, f"two primaries accepted writes for {last - first:.1f} s"
     return last - cut, first - cut
 
 
 @pytest.mark.timeout(1200)
-def test_a_leader_that_is_cut_off_stops_before_another_one_begins(tmp_path: Path) -> None:
+def test_partitioned_primary_stops_before_a_new_one_starts(tmp_path: Path) -> None:
     with (
         network_of(2) as network,
         KvCluster(tmp_path, STORE, network=network) as store,
         PatroniCluster(network, dict.fromkeys((STORE, STORE + 1), store.http(1))) as cluster,
     ):
-        # at the worst time: it will not look at the store for as long as it can
-        cut_off(cluster, store.http(1), 0)
-        # one that reaches the store ends at once
+        # This is the worst moment, because the primary's next poll of the store is furthest away.
+        partition_primary(cluster, store.http(1), 0)
+        # Patroni shuts down at once if it can reach the store.
         network.heal()
 
 
@@ -80,16 +87,19 @@ def test_a_leader_that_is_cut_off_stops_before_another_one_begins(tmp_path: Path
 @pytest.mark.chaos
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", ["ours", "beside", "consul"])
-def test_leaders_are_cut_off_again_and_again(kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """``beside``: each PostgreSQL has a member of the store on its own machine and uses that one, which is cut off with it, leader or not."""
-    seed = soaking.seed("QUORATE_CHAOS_SEED")
-    stream = random.Random(seed)
+def test_repeated_partitions_of_the_primary(kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """With ``beside``, each PostgreSQL server uses a store member on its own machine.
 
-    def tell(text: str) -> None:
+    That member is partitioned together with the server, whether or not it leads the store.
+    """
+    seed = soaking.seed("QUORATE_CHAOS_SEED")
+    rng = random.Random(seed)
+
+    def log(text: str) -> None:
         with capsys.disabled():
             sys.stdout.write(f"\n{kind}: {text}")
 
-    tell(f"seed {seed}")
+    log(f"seed {seed}")
     with ExitStack() as stack:
         network = stack.enter_context(network_of(2))
         members = (STORE, STORE + 1)
@@ -103,10 +113,11 @@ def test_leaders_are_cut_off_again_and_again(kind: str, tmp_path: Path, capsys: 
             stores = {0: ours.http(1), 1: ours.http(2)} if kind == "beside" else dict.fromkeys(members, ours.http(1))
         cluster = stack.enter_context(PatroniCluster(network, stores))
         for number in range(soaking.rounds(ROUNDS, ROUND_SECONDS)):
-            delay = 0 if number % 2 == 0 else stream.uniform(0, LOOP_WAIT)
-            last, first = cut_off(cluster, stores[cluster.primary().index], delay)
-            tell(
-                f"cut {delay:4.1f} s after a renewal: the old one wrote until {last:4.1f} s, the new one from {first:4.1f} s"
+            delay = 0 if number % 2 == 0 else rng.uniform(0, LOOP_WAIT)
+            last, first = partition_primary(cluster, stores[cluster.primary().index], delay)
+            log(
+                f"cut {delay:4.1f} s after a renewal: "
+                f"the old primary wrote until {last:4.1f} s, the new one from {first:4.1f} s"
             )
             network.heal()
             cluster.wait()

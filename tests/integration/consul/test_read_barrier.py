@@ -1,18 +1,18 @@
-"""A leader that was replaced, or is about to be, does not know it yet: no ``?consistent`` read believes it."""
+"""A ``?consistent`` read does not trust a leader that has lost its quorum without noticing it yet."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.registry import PATIENCE, call, fresh, stop
+from tests.support.registry import TIMEOUT, call, fresh, stop
 
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_a_leader_alone_makes_nobody_certain(kind: str, tmp_path: Path) -> None:
+def test_quorum_read_fails_on_an_isolated_leader(kind: str, tmp_path: Path) -> None:
     async def main(ensemble: Ensemble) -> None:
         leader = ensemble.leader()
         registry = Registry(
@@ -20,15 +20,15 @@ def test_a_leader_alone_makes_nobody_certain(kind: str, tmp_path: Path) -> None:
         )
         registry.start()
         while not registry.members.alive:  # noqa: ASYNC110
-            # its own writes would hold a sync up
+            # The member's own writes would delay a sync.
             await asyncio.sleep(0.01)
-        assert await call(lambda told: registry.sync_read(told, quorum=True))
+        assert await call(lambda callback: registry.sync_read(callback, quorum=True))
         others = [member for member in ensemble.members if member is not leader]
         for member in others:
             member.pause()
         try:
-            assert await call(registry.sync_read), "a sync is the leader's word alone"
-            assert not await call(lambda told: registry.sync_read(told, quorum=True))
+            assert await call(registry.sync_read), "a plain sync needs only the leader"
+            assert not await call(lambda callback: registry.sync_read(callback, quorum=True))
         finally:
             for member in others:
                 member.resume()
@@ -36,4 +36,4 @@ def test_a_leader_alone_makes_nobody_certain(kind: str, tmp_path: Path) -> None:
         await stop(registry)
 
     with Ensemble([kind] * 3, tmp_path) as ensemble:
-        asyncio.run(asyncio.wait_for(main(ensemble), PATIENCE))
+        asyncio.run(asyncio.wait_for(main(ensemble), TIMEOUT))

@@ -1,4 +1,4 @@
-"""Consul's API for services through unmodified clients, on different members of the registry."""
+"""Consul's service API through unmodified clients, on different members of the registry."""
 
 import json
 import os
@@ -31,8 +31,8 @@ def members(nodes: RegistryNodes) -> list[consul.Consul]:
     return [consul.Consul(port=int(address.rpartition(":")[2])) for address in nodes.http]
 
 
-def test_programs_in_go(nodes: RegistryNodes) -> None:
-    """Consul's own client library: registration, heartbeats, filters, watches, maintenance, hosts without agents, events."""
+def test_go_client(nodes: RegistryNodes) -> None:
+    """Run Consul's Go client: registration, heartbeats, filters, watches, maintenance, external nodes and events."""
     folder = Path(__file__).with_name("consulgo")
     program = build_go_program("consulservices", ["go", "install", "./consulservices"], folder)
     ended = subprocess.run([program, *nodes.http], capture_output=True, text=True, timeout=90, check=False)
@@ -40,21 +40,21 @@ def test_programs_in_go(nodes: RegistryNodes) -> None:
     assert ended.stdout.split() == ["register", "watching", "maintenance", "catalog", "events", "ending"]
 
 
-def test_a_change_wakes_readers_at_another_member(members: list[consul.Consul]) -> None:
+def test_change_wakes_a_blocking_query_on_another_member(members: list[consul.Consul]) -> None:
     one, two = members
     one.agent.service.register("py-web", service_id="p1", port=80, tags=["a"], check=consul.Check.ttl("60s"))
     index, found = two.health.service("py-web")
     assert [entry["Service"]["ID"] for entry in found] == ["p1"]
     assert two.health.service("py-web", passing=True)[1] == []
-    told: list[tuple[str, list[object]]] = []
+    results: list[tuple[str, list[object]]] = []
     reader = threading.Thread(
-        target=lambda: told.append(two.health.service("py-web", passing=True, index=index, wait="60s"))
+        target=lambda: results.append(two.health.service("py-web", passing=True, index=index, wait="60s"))
     )
     reader.start()
     one.agent.check.ttl_pass("service:p1")
     reader.join()
-    assert len(told[0][1]) == 1
-    assert int(told[0][0]) > int(index)
+    assert len(results[0][1]) == 1
+    assert int(results[0][0]) > int(index)
     two.agent.service.deregister("p1")
     assert one.health.service("py-web")[1] == []
     assert "py-web" not in one.catalog.services()[1]
@@ -70,8 +70,8 @@ def test_python_consul(nodes: RegistryNodes) -> None:
     assert (ended.stderr, ended.returncode) == ("", 0)
 
 
-def test_a_lock_ends_with_its_service(tmp_path: Path) -> None:
-    """One address serves the store and the registry, and a session may depend on a service's check."""
+def test_lock_is_released_when_its_service_check_fails(tmp_path: Path) -> None:
+    """One address serves the store and the registry, so a session can depend on a service's check."""
     with node_with_store(tmp_path) as address:
         agent = consul.Consul(port=int(address.rpartition(":")[2]))
         agent.agent.service.register("worker", check=consul.Check.ttl("600s"))
@@ -87,8 +87,8 @@ def test_a_lock_ends_with_its_service(tmp_path: Path) -> None:
         assert "Session" not in free
 
 
-def test_any_member_takes_the_next_call(members: list[consul.Consul]) -> None:
-    """As behind a load balancer: what one member has just written, another one knows."""
+def test_write_is_visible_on_the_next_member(members: list[consul.Consul]) -> None:
+    """Clients behind a load balancer need each member to see what another has just written."""
     one, two = members
     for number in range(50):
         one.agent.service.register("next", service_id=f"n{number}", check=consul.Check.ttl("600s"))
@@ -100,11 +100,12 @@ def test_any_member_takes_the_next_call(members: list[consul.Consul]) -> None:
 
 
 def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path) -> None:
-    """The real program: it lists services, and waits for the healthy instances of one."""
+    """The real consul-template lists services and watches the healthy instances of one."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
     source, target = tmp_path / "in", tmp_path / "out"
     source.write_text(
-        '{{ range service "ct-web" }}{{ .Address }}:{{ .Port }} {{ end }}|{{ range services }}{{ if eq .Name "ct-web" }}{{ .Tags | join "," }}{{ end }}{{ end }}'
+        '{{ range service "ct-web" }}{{ .Address }}:{{ .Port }} {{ end }}|{{ range services }}{{ if eq .Name '
+        '"ct-web" }}{{ .Tags | join "," }}{{ end }}{{ end }}'
     )
     one, two = members
     command = [program, f"-consul-addr={nodes.http[0]}", f"-template={source}:{target}"]
@@ -112,31 +113,31 @@ def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: 
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:
 
-        def written(text: str) -> None:
+        def wait_for_output(text: str) -> None:
             wait_until(lambda: target.exists() and target.read_text() == text, 60, f"{target} is {text!r}")
 
-        written("|")
+        wait_for_output("|")
         passing = {**consul.Check.ttl("600s"), "Status": "passing"}
         two.agent.service.register("ct-web", service_id="ct1", address="10.0.0.1", port=80, tags=["a"], check=passing)
-        written("10.0.0.1:80 |a")
+        wait_for_output("10.0.0.1:80 |a")
         one.agent.service.register("ct-web", service_id="ct2", address="10.0.0.2", port=80, check=passing)
-        written("10.0.0.1:80 10.0.0.2:80 |a")
+        wait_for_output("10.0.0.1:80 10.0.0.2:80 |a")
         two.agent.check.ttl_fail("service:ct1")
-        written("10.0.0.2:80 |a")
+        wait_for_output("10.0.0.2:80 |a")
         one.agent.service.deregister("ct1")
         two.agent.service.deregister("ct2")
-        written("|")
+        wait_for_output("|")
     finally:
-        # it takes SIGTERM for nothing
+        # consul-template ignores SIGTERM.
         process.send_signal(signal.SIGINT)
         process.wait(30)
 
 
 @pytest.mark.parametrize("api", ["consul", "eureka"])
-def test_prometheus_finds_its_targets(
+def test_prometheus_discovers_targets(
     api: str, members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path
 ) -> None:
-    """Its own discovery, by either API, of what Consul's client registers."""
+    """Prometheus's own discovery finds, through either API, the services that a Consul client registers."""
     program = build_go_program("prometheussd", ["go", "install", "."], Path(__file__).with_name("prometheussd"))
     address = nodes.http[0] if api == "consul" else f"http://{nodes.http[0]}/eureka"
     label = {"consul": "__meta_consul_service", "eureka": "__meta_eureka_app_name"}[api]
@@ -145,7 +146,7 @@ def test_prometheus_finds_its_targets(
         process = subprocess.Popen([program, api, address], stdin=subprocess.DEVNULL, stdout=lines, stderr=log)
 
     def targets() -> list[str]:
-        """Addresses of the service's instances, after the last change."""
+        """Return the addresses of the service's instances after the last change."""
         whole = out.read_text().rpartition("\n")[0].splitlines()
         found = json.loads(whole[-1]) if whole else {}
         return sorted(target for target, labels in found.items() if labels.get(label, "").lower() == "prom-web")
@@ -164,19 +165,19 @@ def test_prometheus_finds_its_targets(
         process.wait(30)
 
 
-def test_old_answers_without_the_ensemble(tmp_path: Path) -> None:
-    """A client that takes them is told so, and can still find services; all others are refused."""
+def test_stale_reads_work_without_the_ensemble(tmp_path: Path) -> None:
+    """Stale reads still succeed and report that there is no leader. All other reads fail."""
     with RegistryNodes(tmp_path) as nodes:
         client = consul.Consul(port=int(nodes.http[0].rpartition(":")[2]))
         client.agent.service.register("left", port=80)
         nodes.ensemble.members[0].kill()
 
-        def told() -> str:
-            with urllib.request.urlopen(f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=30) as answer:
-                assert len(json.loads(answer.read())) == 1
-                return str(answer.headers["X-Consul-KnownLeader"])
+        def known_leader() -> str:
+            with urllib.request.urlopen(f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=30) as response:
+                assert len(json.loads(response.read())) == 1
+                return str(response.headers["X-Consul-KnownLeader"])
 
-        wait_until(lambda: told() == "false", 30, "the member knows that it is alone")
+        wait_until(lambda: known_leader() == "false", 30, "the member reports that it has no leader")
         with pytest.raises(consul.ConsulException, match="No cluster leader"):
             client.health.service("left")
         nodes.ensemble.start()

@@ -1,4 +1,4 @@
-"""A client that waits for an answer is held to what its token may do when the answer comes."""
+"""A blocking query is authorized with the permissions that its token has when the response is sent."""
 
 import json
 from pathlib import Path
@@ -16,11 +16,11 @@ from quorate.registry.registry import Registry
 SERVICES = b'{"db":[],"web":[]}'
 
 
-def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path) -> None:
+def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) -> None:
     async def main(registry: Registry, _: Registry) -> None:
         backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
         access = AclResolver({})
-        made = TokenStore(backend, access)
+        store = TokenStore(backend, access)
 
         async def allow(secret: str, service: str) -> None:
             def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
@@ -28,7 +28,7 @@ def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path
                 policies["p"] = {"Rules": rules, "Datacenters": None, "ModifyIndex": index}
                 tokens["t"] = {"Digest": digest(secret), "Policies": ["p"], "ModifyIndex": index}
 
-            assert await call(made.change, edit) == ""
+            assert await call(store.change, edit) == ""
 
         def seen(authorizer: Authorizer) -> list[str]:
             return list(json.loads(backend.acl_filter_cache.part(authorizer, acl_filter.services, SERVICES)))
@@ -39,12 +39,12 @@ def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path
             await allow("first", service)
             assert first.allows("service", service)
             assert seen(first) == [service]
-        # a member may learn in one step that a token was deleted and that a new one has its id
+        # A member may learn in one step that a token was deleted and that a new token has its ID.
         await allow("second", "web")
         second = access.resolve("second")
         assert (seen(first), seen(second)) == ([], ["web"])
         await allow("second", "db")
-        assert await call(made.change, lambda policies, tokens, index: tokens.clear()) == ""
+        assert await call(store.change, lambda policies, tokens, index: tokens.clear()) == ""
         assert (seen(first), seen(second)) == ([], [])
 
     with Ensemble([OURS], tmp_path) as ensemble:

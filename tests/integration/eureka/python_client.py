@@ -1,7 +1,9 @@
-"""py-eureka-client in a process of its own: its threads go on, and register again, when it is stopped.
+"""Runs py-eureka-client in its own process, because its threads keep running and register again after a stop.
 
-eurekaclient.py URL register NAME    an instance, until the input ends; then it says goodbye. Lines are statuses to set, or "" to end an override
-eurekaclient.py URL look NAME        a line for each change that it sees of that application's instances
+``python_client.py URL register NAME`` registers an instance and deregisters it when the input ends. Each input line
+sets a status, and an empty line deletes the override.
+
+``python_client.py URL watch NAME`` prints a line for each change of that application's instances.
 """
 
 import asyncio
@@ -14,7 +16,7 @@ PAUSE = 0.05
 
 
 async def keep_awake() -> None:
-    """The client shares an asyncio.Lock with its heartbeat thread, whose release of it does not wake this loop."""
+    """Wake the loop regularly. The client's heartbeat thread releases a shared asyncio.Lock without waking it."""
     while True:  # noqa: ASYNC110
         await asyncio.sleep(PAUSE)
 
@@ -32,7 +34,7 @@ async def register(client: EurekaClient) -> None:
     awake.cancel()
 
 
-async def look(client: EurekaClient, name: str) -> None:
+async def watch(client: EurekaClient, name: str) -> None:
     await client.start()
     before = None
     while True:
@@ -44,18 +46,18 @@ async def look(client: EurekaClient, name: str) -> None:
         await asyncio.sleep(PAUSE)
 
 
-async def main(url: str, what: str, name: str) -> None:
+async def main(url: str, mode: str, name: str) -> None:
     client = EurekaClient(
         eureka_server=url,
-        app_name=name if what == "register" else "looking",
-        should_register=what == "register",
+        app_name=name if mode == "register" else "looking",
+        should_register=mode == "register",
         instance_host="127.0.0.1",
         instance_port=8080,
         renewal_interval_in_secs=1,
         duration_in_secs=4,
         metadata={"zone": "a"},
     )
-    await (register(client) if what == "register" else look(client, name))
+    await (register(client) if mode == "register" else watch(client, name))
 
 
 if __name__ == "__main__":

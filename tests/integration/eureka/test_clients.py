@@ -1,4 +1,4 @@
-"""Eureka's clients, unmodified, on different members of the registry; what Consul's clients register is there as well."""
+"""Unmodified Eureka clients on different members of the registry. They also see Consul clients' services."""
 
 import json
 import subprocess
@@ -16,7 +16,7 @@ from tests.support.eureka import FOLDER, why_no_eureka
 from tests.support.processes import QUICK_JAVA, wait_until
 from tests.support.registry_nodes import RegistryNodes
 
-PATIENCE = 60
+TIMEOUT = 60
 WORKER = Path(__file__).with_name("python_client.py")
 PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
 
@@ -28,10 +28,10 @@ def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 class Client:
-    """A process of ``eurekaclient.py``."""
+    """A process that runs ``python_client.py``."""
 
-    def __init__(self, address: str, what: str, name: str) -> None:
-        command = [sys.executable, str(WORKER), f"http://{address}/eureka/", what, name]
+    def __init__(self, address: str, mode: str, name: str) -> None:
+        command = [sys.executable, str(WORKER), f"http://{address}/eureka/", mode, name]
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
         )
@@ -49,27 +49,27 @@ class Client:
             pipe.close()
 
     def until(self, line: str) -> None:
-        """Wait until it says so."""
+        """Wait until the process prints ``line``."""
         assert self._process.stdout is not None
-        said = []
+        lines = []
         for found in self._process.stdout:
-            said.append(found.strip())
-            if said[-1] == line:
+            lines.append(found.strip())
+            if lines[-1] == line:
                 return
-        raise AssertionError(f"expected {line!r}, found {said}")
+        raise AssertionError(f"expected {line!r}, found {lines}")
 
-    def say(self, line: str) -> None:
+    def send_line(self, line: str) -> None:
         assert self._process.stdin is not None
         print(line, file=self._process.stdin, flush=True)
 
-    def goodbye(self) -> None:
+    def shut_down(self) -> None:
         assert self._process.stdin is not None
         self._process.stdin.close()
-        assert self._process.wait(PATIENCE) == 0
+        assert self._process.wait(TIMEOUT) == 0
 
 
 class Spring:
-    """Spring Cloud's client: an instance of the service ``spring`` that looks for others."""
+    """A Spring Cloud client that registers the service ``spring`` and discovers other services."""
 
     def __init__(self, address: str) -> None:
         settings = {
@@ -81,7 +81,7 @@ class Spring:
             "eureka.instance.hostname": "127.0.0.1",
             "eureka.instance.lease-renewal-interval-in-seconds": "1",
             "eureka.instance.lease-expiration-duration-in-seconds": "5",
-            # as in a program without Jersey, which is here for the server
+            # Behave like a program without Jersey, which is on the class path only for the server.
             "eureka.client.jersey.enabled": "false",
             "eureka.client.restclient.enabled": "true",
             "eureka.client.registry-fetch-interval-seconds": "1",
@@ -113,80 +113,80 @@ class Spring:
         assert self._process.stdout is not None
         return self._process.stdout.readline().strip()
 
-    def sees(self, service: str, instances: str) -> None:
-        """Wait until it does."""
+    def wait_for(self, service: str, instances: str) -> None:
+        """Wait until the client reports these instances of the service."""
 
-        def look() -> bool:
+        def poll() -> bool:
             print(service, file=self._process.stdin, flush=True)
             return self._line() == instances
 
-        wait_until(look, PATIENCE, f"{service} is at {instances or 'no address'}")
+        wait_until(poll, TIMEOUT, f"{service} is at {instances or 'no address'}")
 
-    def goodbye(self) -> None:
+    def shut_down(self) -> None:
         self._process.terminate()
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
 
 
 def consul_at(nodes: RegistryNodes, member: int) -> consul.Consul:
     return consul.Consul(port=int(nodes.http[member].rpartition(":")[2]))
 
 
-def test_the_client_for_python(nodes: RegistryNodes) -> None:
-    """It registers, lives longer than its lease, has its status set, and leaves; another one at another member sees all of it."""
+def test_python_client(nodes: RegistryNodes) -> None:
+    """A client registers, outlives its lease, changes its status and leaves. A client on another member sees it all."""
     health = consul_at(nodes, 1).health
-    with ExitStack() as both:
-        looking = both.enter_context(Client(nodes.http[1], "look", "py-web"))
-        looking.until("")
-        web = both.enter_context(Client(nodes.http[0], "register", "py-web"))
+    with ExitStack() as stack:
+        watcher = stack.enter_context(Client(nodes.http[1], "watch", "py-web"))
+        watcher.until("")
+        web = stack.enter_context(Client(nodes.http[0], "register", "py-web"))
         web.until("registered")
-        looking.until("127.0.0.1:8080/py-web/UP")
+        watcher.until("127.0.0.1:8080/py-web/UP")
         index, (entry,) = health.service("py-web", passing=True)
         assert (entry["Service"]["Port"], entry["Service"]["Meta"]["zone"]) == (8080, "a")
         assert health.service("py-web", index=index, wait="6s") == (index, [entry])
-        web.say("OUT_OF_SERVICE")
-        looking.until("127.0.0.1:8080/py-web/OUT_OF_SERVICE")
+        web.send_line("OUT_OF_SERVICE")
+        watcher.until("127.0.0.1:8080/py-web/OUT_OF_SERVICE")
         assert health.service("py-web", passing=True)[1] == []
-        web.say("")
-        looking.until("127.0.0.1:8080/py-web/UP")
-        web.goodbye()
-        looking.until("")
+        web.send_line("")
+        watcher.until("127.0.0.1:8080/py-web/UP")
+        web.shut_down()
+        watcher.until("")
         assert health.service("py-web")[1] == []
 
 
 @pytest.mark.skipif(bool(why_no_eureka()), reason=why_no_eureka())
-def test_spring_clouds_client(nodes: RegistryNodes) -> None:
+def test_spring_cloud_client(nodes: RegistryNodes) -> None:
     other = consul_at(nodes, 1)
     with Spring(nodes.http[0]) as spring:
-        spring.sees("spring", "http://127.0.0.1:8081")
+        spring.wait_for("spring", "http://127.0.0.1:8081")
         assert [entry["Service"]["Port"] for entry in other.health.service("spring", passing=True)[1]] == [8081]
         other.agent.service.register("bills", service_id="b1", address="127.0.0.9", port=81)
-        spring.sees("bills", "http://127.0.0.9:81")
+        spring.wait_for("bills", "http://127.0.0.9:81")
         other.agent.service.maintenance("b1", "true")
-        spring.sees("bills", "")
+        spring.wait_for("bills", "")
         other.agent.service.maintenance("b1", "false")
-        spring.sees("bills", "http://127.0.0.9:81")
+        spring.wait_for("bills", "http://127.0.0.9:81")
         other.agent.service.deregister("b1")
-        spring.sees("bills", "")
-        spring.goodbye()
+        spring.wait_for("bills", "")
+        spring.shut_down()
         assert other.health.service("spring")[1] == []
 
 
-def test_a_service_of_consuls_client(nodes: RegistryNodes) -> None:
+def test_eureka_client_sees_a_consul_service(nodes: RegistryNodes) -> None:
     agent = consul_at(nodes, 0).agent
-    with Client(nodes.http[1], "look", "orders") as looking:
-        looking.until("")
+    with Client(nodes.http[1], "watch", "orders") as watcher:
+        watcher.until("")
         agent.service.register("orders", service_id="o1", address="127.0.0.9", port=81, check=consul.Check.ttl("60s"))
-        looking.until("127.0.0.9:81/orders/DOWN")
+        watcher.until("127.0.0.9:81/orders/DOWN")
         agent.check.ttl_pass("service:o1")
-        looking.until("127.0.0.9:81/orders/UP")
+        watcher.until("127.0.0.9:81/orders/UP")
         agent.service.maintenance("o1", "true", "for a test")
-        looking.until("127.0.0.9:81/orders/OUT_OF_SERVICE")
+        watcher.until("127.0.0.9:81/orders/OUT_OF_SERVICE")
         agent.service.deregister("o1")
-        looking.until("")
+        watcher.until("")
 
 
 def register(address: str, id: str, seconds: int, status: str = "UP") -> None:
-    """An instance of the application DYING, with a lease of so long."""
+    """Register an instance of the application DYING with a lease of ``seconds``."""
     center = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
     fields = {
         "instanceId": id,
@@ -198,18 +198,18 @@ def register(address: str, id: str, seconds: int, status: str = "UP") -> None:
     }
     body = {"instance": fields | {"leaseInfo": {"durationInSecs": seconds}}}
     url, headers = f"http://{address}/eureka/apps/DYING", {"Content-Type": "application/json"}
-    with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as answer:
-        assert answer.status == 204
+    with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as response:
+        assert response.status == 204
 
 
-def test_both_front_ends_on_an_ensemble_of_apache(tmp_path: Path) -> None:
-    """`make soak` runs the other tests on it."""
+def test_both_apis_on_apache_zookeeper(tmp_path: Path) -> None:
+    """`make soak` also runs the other tests on Apache ZooKeeper."""
     with RegistryNodes(tmp_path, 2, kind=THEIRS) as nodes:
-        test_a_service_of_consuls_client(nodes)
+        test_eureka_client_sees_a_consul_service(nodes)
 
 
-def test_an_instance_that_dies_without_goodbye(nodes: RegistryNodes) -> None:
-    """Its lease ends after its duration, which Eureka itself doubles after the first heartbeat."""
+def test_lease_expires_when_an_instance_dies(nodes: RegistryNodes) -> None:
+    """The lease expires after its duration. Eureka itself doubles the duration after the first heartbeat."""
     one, two = nodes.nodes
     register(one.address, "d", 5)
     two.request("PUT", "/eureka/apps/DYING/d")
@@ -218,8 +218,8 @@ def test_an_instance_that_dies_without_goodbye(nodes: RegistryNodes) -> None:
     assert two.request("GET", f"/v1/health/service/dying?index={index}&wait=60s") == []
 
 
-def test_an_instance_that_fails_after_it_was_put_back_into_service(nodes: RegistryNodes) -> None:
-    """Eureka keeps an override to UP; an instance that says DOWN is down all the same, for all clients."""
+def test_instance_can_fail_after_an_override_to_up(nodes: RegistryNodes) -> None:
+    """Eureka keeps an override to UP, but all clients see an instance that reports DOWN as down."""
     one, health = nodes.nodes[0], consul_at(nodes, 0).health
 
     def passing() -> int:
@@ -239,7 +239,7 @@ def test_an_instance_that_fails_after_it_was_put_back_into_service(nodes: Regist
 
 
 def test_self_preservation(tmp_path: Path) -> None:
-    """One of two instances is too many to end."""
+    """Expiring one of two instances would exceed the self-preservation threshold."""
     with RegistryNodes(tmp_path, extra="[registry.eureka]\nself_preservation = true\n") as nodes:
         consul_ = consul_at(nodes, 0)
         health = consul_.health
@@ -247,7 +247,7 @@ def test_self_preservation(tmp_path: Path) -> None:
         register(nodes.http[0], "well", 60)
         consul_.agent.service.register("other", check={"TTL": "2s", "Status": "passing"})
         index = health.service("other")[0]
-        # its time is twice as long as that of the lost one
+        # This check's TTL is twice the lease of the instance ``lost``.
         while health.service("other", passing=True)[1]:
             index = health.service("other", index=index, wait="60s")[0]
         assert len(health.service("dying")[1]) == 2

@@ -19,7 +19,7 @@ def send_request(address: str, method: str, path: str, body: object, token: str 
     connection = http.client.HTTPConnection(address, timeout=30)
     try:
         connection.request(method, path, json.dumps(body), {"X-Consul-Token": token})
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()

@@ -1,4 +1,4 @@
-"""Checks that the registry runs: HTTP, TCP and gRPC against real servers."""
+"""``CheckRunner`` runs HTTP, TCP, gRPC and script checks against real servers and processes."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,57 +19,57 @@ from quorate.registry.health.checks import CheckRunner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
-PATIENCE = 30
+TIMEOUT = 30
 KEY = Key("web", "w1")
 
 
 def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]) -> list[tuple[str, str]]:
-    """Status and output, the first ones that are reported."""
+    """Run the check and return the status and output of its first ``count`` reports."""
 
     async def main() -> list[tuple[str, str]]:
         env = AsyncioEnvironment(asyncio.get_running_loop())
         listener = serve(env)
         found: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
-        probes = CheckRunner(
+        runner = CheckRunner(
             env,
-            lambda how, alpn: env.secured(None, health_check_context(how, alpn)),
-            lambda *told: found.put_nowait((told[2], told[3])),
+            lambda options, alpn: env.secured(None, health_check_context(options, alpn)),
+            lambda *report: found.put_nowait((report[2], report[3])),
             partial(Script, env.loop),
         )
-        probes.set(KEY, [check._replace(interval_ms=100, timeout_ms=check.timeout_ms or 5000)])
-        told = [await found.get() for _ in range(count)]
-        probes.stop()
+        runner.set(KEY, [check._replace(interval_ms=100, timeout_ms=check.timeout_ms or 5000)])
+        reports = [await found.get() for _ in range(count)]
+        runner.stop()
         if listener is not None:
             listener.close()
-        return told
+        return reports
 
-    return asyncio.run(asyncio.wait_for(main(), PATIENCE))
-
-
-def http(port: int, answer: Callable[[Request], Response]) -> Callable[[AsyncioEnvironment], Any]:
-    return lambda env: env.listen("127.0.0.1", port, HttpServer(env, answer).accept)
+    return asyncio.run(asyncio.wait_for(main(), TIMEOUT))
 
 
-def test_http_by_the_status_of_the_answer() -> None:
+def http(port: int, respond: Callable[[Request], Response]) -> Callable[[AsyncioEnvironment], Any]:
+    return lambda env: env.listen("127.0.0.1", port, HttpServer(env, respond).accept)
+
+
+def test_http_status_determines_the_check_status() -> None:
     (port,) = free_ports(1)
-    answers = iter([Response(200, b"fine"), Response(429), Response(503, b"down")])
+    responses = iter([Response(200, b"fine"), Response(429), Response(503, b"down")])
     check = Check("c", kind=HTTP, target=f"http://127.0.0.1:{port}/health?deep=1")
-    told = results(check, 3, http(port, lambda _: next(answers)))
-    assert [status for status, _ in told] == [PASSING, WARNING, CRITICAL]
-    assert told[0][1] == f"HTTP GET http://127.0.0.1:{port}/health?deep=1: 200 OK Output: fine"
+    reports = results(check, 3, http(port, lambda _: next(responses)))
+    assert [status for status, _ in reports] == [PASSING, WARNING, CRITICAL]
+    assert reports[0][1] == f"HTTP GET http://127.0.0.1:{port}/health?deep=1: 200 OK Output: fine"
 
 
 def test_http_with_method_headers_body_and_a_redirect() -> None:
     (port,) = free_ports(1)
     requests: list[Request] = []
 
-    def answer(request: Request) -> Response:
+    def respond(request: Request) -> Response:
         requests.append(request)
         return Response(307, headers=(("Location", "/there"),)) if request.path == "/here" else Response(204)
 
-    how = {"method": "POST", "header": {"X-Key": ["k"]}, "body": "ping"}
-    check = Check("c", kind=HTTP, target=f"http://127.0.0.1:{port}/here", definition=how)
-    assert results(check, 1, http(port, answer))[0][0] == PASSING
+    options = {"method": "POST", "header": {"X-Key": ["k"]}, "body": "ping"}
+    check = Check("c", kind=HTTP, target=f"http://127.0.0.1:{port}/here", definition=options)
+    assert results(check, 1, http(port, respond))[0][0] == PASSING
     assert [(request.method, request.path, request.body) for request in requests[:2]] == [
         ("POST", "/here", b"ping"),
         ("POST", "/there", b"ping"),
@@ -77,12 +77,12 @@ def test_http_with_method_headers_body_and_a_redirect() -> None:
     assert requests[0].headers["x-key"] == "k"
 
 
-def test_results_count_once_there_are_enough_in_a_row() -> None:
+def test_status_changes_after_enough_consecutive_results() -> None:
     (port,) = free_ports(1)
     statuses = iter([500, 200, 500, 200, 200, 500, 500, 500])
     check = Check("c", kind=HTTP, target=f"http://127.0.0.1:{port}", passing_after=2, critical_after=3)
-    told = results(check, 2, http(port, lambda _: Response(next(statuses))))
-    assert [status for status, _ in told] == [PASSING, CRITICAL]
+    reports = results(check, 2, http(port, lambda _: Response(next(statuses))))
+    assert [status for status, _ in reports] == [PASSING, CRITICAL]
 
 
 def test_tcp() -> None:
@@ -96,7 +96,7 @@ def test_tcp() -> None:
 
 
 @pytest.mark.parametrize("target", ["nowhere", "http:", "ftp://127.0.0.1/x", "http://[::1"])
-def test_a_target_that_makes_no_sense_is_critical(target: str) -> None:
+def test_invalid_target_is_critical(target: str) -> None:
     kind = HTTP if ":" in target else TCP
     assert results(Check("c", kind=kind, target=target), 1, lambda _: None)[0][0] == CRITICAL
 
@@ -150,21 +150,23 @@ def test_a_grpc_check_of_an_http1_server_is_critical() -> None:
         ("seq 1 100", {"output_max": 20}, PASSING, "Captured 20 of 292 bytes\n...\n\n95\n96\n97\n98\n99\n100\n"),
     ],
 )
-def test_a_program_by_its_exit_status(program: str, settings: dict[str, int], status: str, output: str) -> None:
+def test_script_exit_status_determines_the_check_status(
+    program: str, settings: dict[str, int], status: str, output: str
+) -> None:
     """The outputs are those of Consul 1.8.7."""
     check = Check("c", kind=SCRIPT, definition={"args": ["sh", "-c", program], **settings})
     assert results(check, 1, lambda env: None) == [(status, output)]
 
 
-def test_a_program_that_does_not_end_is_ended_with_all_that_it_started(tmp_path: Path) -> None:
+def test_script_timeout_kills_its_child_processes(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     program = f"sleep 600 & echo $! > {pids}; echo begun; wait"
     check = Check("c", kind=SCRIPT, timeout_ms=500, definition={"args": ["sh", "-c", program]})
     assert results(check, 1, lambda env: None) == [(CRITICAL, "Timed out (500ms) running check\n\nbegun\n")]
-    wait_until(lambda: not psutil.pid_exists(int(pids.read_text())), PATIENCE, "the program's child is gone")
+    wait_until(lambda: not psutil.pid_exists(int(pids.read_text())), TIMEOUT, "the program's child is gone")
 
 
-def test_a_program_that_is_not_there_is_told() -> None:
+def test_missing_script_is_reported() -> None:
     check = Check("c", kind=SCRIPT, definition={"args": ["/nonexistent"]})
-    told = "fork/exec /nonexistent: no such file or directory"
-    assert results(check, 1, lambda env: None) == [(CRITICAL, told)]
+    output = "fork/exec /nonexistent: no such file or directory"
+    assert results(check, 1, lambda env: None) == [(CRITICAL, output)]

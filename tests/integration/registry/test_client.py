@@ -1,4 +1,4 @@
-"""The registry's own client and `quorate registry`, at members of ours and at a real Consul agent."""
+"""The registry client and `quorate registry`, against Quorate members and against a real Consul agent."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ from quorate.registry.client.errors import RequestRejectedError, UnreachableErro
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
     params=["ours", pytest.param("consul", marks=pytest.mark.skipif(bool(why_no_consul()), reason="no Consul"))],
 )
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """Of two members, or of Consul twice."""
+    """Yield the addresses of two members, or Consul's address twice."""
     if request.param == "ours":
         running: RegistryNodes = request.getfixturevalue("nodes")
         yield running.http
@@ -47,7 +47,7 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
             yield [agent.http, agent.http]
 
 
-def test_registered_for_as_long_as_the_program_runs(addresses: list[str]) -> None:
+def test_instance_is_registered_until_the_client_closes(addresses: list[str]) -> None:
     with Client(addresses[0]) as one, Client(addresses[1]) as two:
         with one.register("web", port=80, address="10.0.0.5", tags=["a", "b"], meta={"zone": "x"}) as registered:
             (found,) = two.instances("web")
@@ -69,8 +69,8 @@ def test_registered_for_as_long_as_the_program_runs(addresses: list[str]) -> Non
         assert two.instances("web", healthy=False) == ()
 
 
-def test_heartbeats(addresses: list[str]) -> None:
-    """An instance with a short time to live stays healthy: no watcher sees it go. Once its program is dead it turns critical."""
+def test_heartbeats_keep_an_instance_healthy(addresses: list[str]) -> None:
+    """An instance with a short TTL stays healthy while its program runs, and turns critical after the program dies."""
     program = "import sys, time; from quorate.registry.client.sync import Client; "
     program += "Client(sys.argv[1]).register('beating', ttl=4.0); print('on', flush=True); time.sleep(60)"
     states: list[int] = []
@@ -83,7 +83,7 @@ def test_heartbeats(addresses: list[str]) -> None:
         for found in client.watch("beating"):
             states.append(len(found))
             if not found:
-                assert process.wait(PATIENCE) == -signal.SIGKILL
+                assert process.wait(TIMEOUT) == -signal.SIGKILL
                 break
         assert states == [1, 0]
         assert [one.status for one in client.instances("beating", healthy=False)] == ["critical"]
@@ -92,41 +92,41 @@ def test_heartbeats(addresses: list[str]) -> None:
         process.stdout.close()
 
 
-def test_registered_again_where_it_was_forgotten(addresses: list[str]) -> None:
+def test_heartbeat_restores_a_deleted_registration(addresses: list[str]) -> None:
     with Client(addresses[0]) as client, client.register("forgotten", ttl=1.5):
         client.deregister("forgotten")
-        wait_until(lambda: bool(client.instances("forgotten")), PATIENCE, "the next heartbeat registers it again")
+        wait_until(lambda: bool(client.instances("forgotten")), TIMEOUT, "the next heartbeat registers it again")
 
 
-def test_a_watch_goes_on_at_another_member(nodes: RegistryNodes) -> None:
-    """What changes while no member answers is seen as well."""
+def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
+    """The watch also sees changes that happen while no member responds."""
     first, second = nodes.nodes
 
     async def work() -> None:
         async with AsyncClient(nodes.http) as client, AsyncClient(second.address) as other:
             states = client.watch("moving")
 
-            async def upto(wanted: Sequence[str]) -> None:
-                async with asyncio.timeout(PATIENCE):
+            async def wait_for_ids(wanted: Sequence[str]) -> None:
+                async with asyncio.timeout(TIMEOUT):
                     while [one.id for one in await anext(states)] != wanted:
                         pass
 
-            await upto([])
+            await wait_for_ids([])
             await other.define("moving", port=1)
-            await upto(["moving-1"])
-            waiting = asyncio.create_task(upto(["moving-1", "moving-2"]))
+            await wait_for_ids(["moving-1"])
+            waiting = asyncio.create_task(wait_for_ids(["moving-1", "moving-2"]))
             await asyncio.sleep(0.1)
             first.process.kill()
             await other.define("moving", port=2)
             await waiting
-            waiting = asyncio.create_task(upto(["moving-2"]))
+            waiting = asyncio.create_task(wait_for_ids(["moving-2"]))
             second.process.kill()
             await asyncio.to_thread(first.start)
             async with AsyncClient(first.address) as third:
                 await third.deregister("moving-1")
             await waiting
             await client.deregister("moving-2")
-            await upto([])
+            await wait_for_ids([])
 
     try:
         asyncio.run(work())
@@ -136,8 +136,8 @@ def test_a_watch_goes_on_at_another_member(nodes: RegistryNodes) -> None:
                 node.start()
 
 
-def test_after_a_fork(nodes: RegistryNodes) -> None:
-    """The child opens its own connections, and leaves its parent's instances alone."""
+def test_client_works_after_fork(nodes: RegistryNodes) -> None:
+    """The child opens its own connections and does not deregister its parent's instances."""
     with Client(nodes.http) as client, client.register("forked") as registered:
 
         def child() -> None:
@@ -149,7 +149,7 @@ def test_after_a_fork(nodes: RegistryNodes) -> None:
         assert len(client.instances("forked")) == 1
 
 
-def test_refusals(nodes: RegistryNodes, tmp_path: Path) -> None:
+def test_client_errors(nodes: RegistryNodes, tmp_path: Path) -> None:
     with Client("127.0.0.1:1", timeout=0.5) as client, pytest.raises(UnreachableError, match=r"127.0.0.1:1: .*refused"):
         client.services()
     with pytest.raises(UsageError, match="'nowhere' is not the address of a member, expected host:port"):
@@ -169,9 +169,7 @@ def test_refusals(nodes: RegistryNodes, tmp_path: Path) -> None:
         client.register("x")
 
 
-def test_the_program_in_the_documentation(
-    nodes: RegistryNodes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_documentation_example(nodes: RegistryNodes, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     program = snippet("registry.md", "registry.register")
     settings = f'[registry]\nensemble = "{nodes.ensemble.addresses}"'
     with KvCluster(tmp_path, 1, settings=settings) as cluster:
@@ -181,73 +179,73 @@ def test_the_program_in_the_documentation(
     assert "".join(f"    {line}\n" for line in output.splitlines()) in (DOCS / "registry.md").read_text()
 
 
-# ---- the command
+# ---- The `quorate registry` command
 
 
-def shell(addresses: list[str], capture: pytest.CaptureFixture[str], *words: str) -> tuple[int, str, str]:
+def run_cli(addresses: list[str], capture: pytest.CaptureFixture[str], *words: str) -> tuple[int, str, str]:
     status = main(["registry", words[0], "--address", ",".join(addresses), *words[1:]])
     return status, *capture.readouterr()
 
 
-def test_the_command(addresses: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_cli_subcommands(addresses: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     options = ("--port", "80", "--host", "10.0.0.5", "--tag", "a", "--tag", "b", "--meta", "zone=x=y")
-    assert shell(addresses, capsys, "register", "site", *options) == (0, "site-80\n", "")
-    status, output, _ = shell(addresses, capsys, "list")
+    assert run_cli(addresses, capsys, "register", "site", *options) == (0, "site-80\n", "")
+    status, output, _ = run_cli(addresses, capsys, "list")
     assert status == 0
     assert ["site", "a,b"] in [line.split() for line in output.splitlines()]
-    status, output, _ = shell(addresses, capsys, "show", "site")
+    status, output, _ = run_cli(addresses, capsys, "show", "site")
     assert [line.split()[:4] for line in output.splitlines()] == [
         ["ID", "ADDRESS", "STATUS", "TAGS"],
         ["site-80", "10.0.0.5:80", "passing", "a,b"],
     ]
-    status, output, _ = shell(addresses, capsys, "show", "site", "--json")
+    status, output, _ = run_cli(addresses, capsys, "show", "site", "--json")
     shown = json.loads(output)
     assert ServiceInstance(**{**shown, "tags": tuple(shown["tags"])}).meta == {"zone": "x=y"}
-    assert shell(addresses, capsys, "watch", "site", "--count", "1") == (0, "site-80\t10.0.0.5:80\tpassing\n", "")
+    assert run_cli(addresses, capsys, "watch", "site", "--count", "1") == (0, "site-80\t10.0.0.5:80\tpassing\n", "")
     state = tmp_path / "state"
     command = ("sh", "-c", 'cat >"$0"', str(state))
-    assert shell(addresses, capsys, "watch", "site", "--count", "1", "--run", *command) == (0, "", "")
+    assert run_cli(addresses, capsys, "watch", "site", "--count", "1", "--run", *command) == (0, "", "")
     assert [one["id"] for one in json.loads(state.read_text())["instances"]] == ["site-80"]
-    assert shell(addresses, capsys, "deregister", "site-80") == (0, "", "")
-    assert shell(addresses, capsys, "deregister", "site-80") == (1, "", "quorate: there is no instance site-80\n")
-    assert shell(addresses, capsys, "show", "site") == (1, "", "quorate: service site has no instance\n")
+    assert run_cli(addresses, capsys, "deregister", "site-80") == (0, "", "")
+    assert run_cli(addresses, capsys, "deregister", "site-80") == (1, "", "quorate: there is no instance site-80\n")
+    assert run_cli(addresses, capsys, "show", "site") == (1, "", "quorate: service site has no instance\n")
 
 
-def test_checks_by_the_members(addresses: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    """A port that is open turns the instance healthy."""
+def test_cli_registers_a_tcp_check(addresses: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    """A TCP check of an open port makes the instance healthy."""
     words = ("register", "checked", "--tcp", addresses[0], "--interval", "1s")
-    assert shell(addresses, capsys, *words) == (0, "checked\n", "")
+    assert run_cli(addresses, capsys, *words) == (0, "checked\n", "")
     with Client(addresses) as client:
         assert any(client.watch("checked"))
         client.deregister("checked")
 
 
-def test_the_command_stays_with_its_instance(addresses: list[str]) -> None:
+def test_cli_register_with_ttl_runs_until_terminated(addresses: list[str]) -> None:
     command = [sys.executable, "-m", "quorate", "registry"]
     environment = {**os.environ, "QUORATE_HTTP": ",".join(addresses)}
     watch = subprocess.Popen([*command, "watch", "job"], stdout=subprocess.PIPE, text=True, env=environment)
-    staying = subprocess.Popen(
+    registration = subprocess.Popen(
         [*command, "register", "job", "--host", "10.0.0.6", "--ttl", "5s"],
         stdout=subprocess.PIPE,
         text=True,
         env=environment,
     )
-    assert staying.stdout is not None
+    assert registration.stdout is not None
     assert watch.stdout is not None
-    assert staying.stdout.readline() == "job\n"
+    assert registration.stdout.readline() == "job\n"
     assert watch.stdout.readline().startswith("job\t10.0.0.6\t")
-    staying.terminate()
-    assert staying.wait(PATIENCE) == 0
+    registration.terminate()
+    assert registration.wait(TIMEOUT) == 0
     while not (line := watch.stdout.readline()).endswith("\tgone\n"):
         assert line
     watch.send_signal(signal.SIGINT)
-    assert watch.wait(PATIENCE) == 130
-    staying.stdout.close()
+    assert watch.wait(TIMEOUT) == 130
+    registration.stdout.close()
     watch.stdout.close()
 
 
-def test_mistakes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_usage_errors(capsys: pytest.CaptureFixture[str]) -> None:
     words = ("register", "x", "--meta", "zone")
-    assert shell(["127.0.0.1:1"], capsys, *words) == (2, "", "quorate: --meta 'zone', expected KEY=VALUE\n")
+    assert run_cli(["127.0.0.1:1"], capsys, *words) == (2, "", "quorate: --meta 'zone', expected KEY=VALUE\n")
     words = ("register", "x", "--port", "70000")
-    assert shell(["127.0.0.1:1"], capsys, *words) == (2, "", "quorate: --port 70000, expected 0 to 65535\n")
+    assert run_cli(["127.0.0.1:1"], capsys, *words) == (2, "", "quorate: --port 70000, expected 0 to 65535\n")

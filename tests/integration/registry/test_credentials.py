@@ -1,4 +1,4 @@
-"""A registry that has credentials for the ensemble keeps its records to itself, and Curator's clients see what is for them."""
+"""With ensemble credentials, the registry's records are private, but Curator clients can read their own znodes."""
 
 import asyncio
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry import PATIENCE, call, fresh, member, stop
+from tests.support.registry import TIMEOUT, call, fresh, member, stop
 
 from quorate.registry.catalog.records import Instance
 from quorate.registry.registry import ROOT
@@ -24,7 +24,7 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield members
 
 
-def test_what_the_registry_keeps_is_closed_to_others(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
+def test_registry_znodes_are_closed_to_other_clients(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
     path = f"{ROOT}/services/web/w1"
 
     async def main() -> None:
@@ -35,27 +35,27 @@ def test_what_the_registry_keeps_is_closed_to_others(ensemble: Ensemble, caplog:
         assert await call(one.register, WEB) == ""
         await fresh(two)
         assert two.catalog.instance(WEB.key) is not None
-        stranger = member(environment, servers, "m3")
+        unauthorized = member(environment, servers, "m3")
         while "is denied: expected the credentials" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        assert not await call(stranger.sync_read)
-        assert not stranger.loaded, "it must not take what it may not see for nothing"
-        await asyncio.to_thread(outside)
-        for registry in (one, two, stranger):
+        assert not await call(unauthorized.sync_read)
+        assert not unauthorized.loaded, "a denied read must not be treated as an empty catalog"
+        await asyncio.to_thread(check_with_kazoo)
+        for registry in (one, two, unauthorized):
             await stop(registry)
 
-    def outside() -> None:
+    def check_with_kazoo() -> None:
         client = KazooClient(ensemble.addresses)
         client.start()
         try:
-            for refused in (client.get, client.delete, lambda path: client.set(path, b""), client.get_children):
+            for operation in (client.get, client.delete, lambda path: client.set(path, b""), client.get_children):
                 with pytest.raises(NoAuthError):
-                    refused(path if refused != client.get_children else ROOT)
+                    operation(path if operation != client.get_children else ROOT)
             with pytest.raises(NoAuthError):
                 client.create(f"{ROOT}/services/web/w2", b"")
-            # Curator's clients have no credentials
+            # Curator clients have no credentials.
             wait_until(
-                lambda: client.exists("/services/web/w1") is not None, PATIENCE, "the instance is shown to Curator"
+                lambda: client.exists("/services/web/w1") is not None, TIMEOUT, "the instance is shown to Curator"
             )
             assert b"10.0.0.5" in client.get("/services/web/w1")[0]
             client.create("/quorate/other", b"")
@@ -65,4 +65,4 @@ def test_what_the_registry_keeps_is_closed_to_others(ensemble: Ensemble, caplog:
             client.stop()
             client.close()
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))

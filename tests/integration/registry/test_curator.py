@@ -1,4 +1,7 @@
-"""What the registry shows to Curator's clients, and what it sees of theirs. Real clients are in tests/integration/registry/test_curator_clients.py."""
+"""The registry exports instances to Curator's znodes and imports Curator's instances.
+
+test_curator_clients.py runs real Curator clients.
+"""
 
 import asyncio
 import json
@@ -16,8 +19,8 @@ from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code
 
 WEB = Instance("web", "w1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
-THEIR_KEY = Key("db", "d1", CURATOR)
-THEIR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
+CURATOR_KEY = Key("db", "d1", CURATOR)
+CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])
@@ -35,28 +38,33 @@ async def connect(registry: Registry, ensemble: Ensemble) -> Client:
     return client
 
 
-async def until(client: Client, path: str, fits: Callable[[Any], bool]) -> Any:
-    """What ``path`` holds once it fits; None stands for no node."""
+async def until(client: Client, path: str, predicate: Callable[[Any], bool]) -> Any:
+    """Return the JSON at ``path`` once it satisfies ``predicate``. None stands for a missing znode."""
     while True:
         reply = await call(client.send, requests.get_data(path))
         found = json.loads(reply.value[0]) if reply.code == 0 else None
-        if fits(found):
+        if predicate(found):
             return found
         await asyncio.sleep(0.01)
 
 
-async def change(registry: Registry, service: str) -> None:
+async def wait_for_change(registry: Registry, service: str) -> None:
     changed = asyncio.Event()
     registry.catalog.watch(service, registry.catalog.index_of(service), changed.set)
     await changed.wait()
 
 
-def test_healthy_instances_are_shown(ensemble: Ensemble) -> None:
+def test_healthy_instances_are_exported(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
-        shown = await until(client, "/services/web/w1", bool)
-        assert (shown["name"], shown["id"], shown["address"], shown["port"]) == ("web", "w1", "10.0.0.5", 80)
+        exported = await until(client, "/services/web/w1", bool)
+        assert (exported["name"], exported["id"], exported["address"], exported["port"]) == (
+            "web",
+            "w1",
+            "10.0.0.5",
+            80,
+        )
         assert await call(two.heartbeat, WEB.key, "c", CRITICAL, "") == ""
         await until(client, "/services/web/w1", lambda found: found is None)
         assert await call(one.heartbeat, WEB.key, "c", PASSING, "") == ""
@@ -65,7 +73,7 @@ def test_healthy_instances_are_shown(ensemble: Ensemble) -> None:
         await until(client, "/services/web/w1", lambda found: found["port"] == 81)
         assert await call(one.deregister, WEB.key) == ""
         await until(client, "/services/web/w1", lambda found: found is None)
-        # nothing of it came back as an instance of Curator's
+        # No exported instance was imported again as a Curator instance.
         await fresh(two)
         assert two.catalog.instances("web") == ()
         client.stop()
@@ -73,42 +81,42 @@ def test_healthy_instances_are_shown(ensemble: Ensemble) -> None:
     run(ensemble, main, "/services")
 
 
-def test_instances_of_curators_clients_are_in_the_catalogue(ensemble: Ensemble) -> None:
+def test_curator_instances_are_imported(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        data = json.dumps(THEIR_NODE).encode()
+        data = json.dumps(CURATOR_NODE).encode()
         for path in ("/services", "/services/db"):
             assert (await call(client.send, requests.create(path, container=True))).code in (0, Code.NODE_EXISTS)
         assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
         (found,) = two.catalog.instances("db")
-        assert (found.key, found.address, found.port, found.health) == (THEIR_KEY, "10.0.0.7", 5432, PASSING)
+        assert (found.key, found.address, found.port, found.health) == (CURATOR_KEY, "10.0.0.7", 5432, PASSING)
         index = two.catalog.index_of("db")
 
-        # a client that reconnects makes its node again: nobody sees that
+        # A client that reconnects recreates its znode. Watchers see no change.
         again = requests.create("/services/db/d1", data, ephemeral=True)
         await asyncio.gather(call(client.send, requests.delete("/services/db/d1")), call(client.send, again))
         await fresh(two)
         assert two.catalog.index_of("db") == index
 
-        assert "only that client can change it" in await call(two.override, THEIR_KEY, "DOWN", "")
+        assert "only that client can change it" in await call(two.override, CURATOR_KEY, "DOWN", "")
         client.stop()
-        await change(two, "db")
+        await wait_for_change(two, "db")
         assert two.catalog.instances("db") == ()
         assert CURATOR not in two.catalog.nodes()
 
     run(ensemble, main, "/services")
 
 
-def test_others_can_remove_them(ensemble: Ensemble) -> None:
+def test_curator_instance_can_be_deregistered(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         await call(client.send, requests.create("/services", container=True))
         await call(client.send, requests.create("/services/db", container=True))
-        data = json.dumps(THEIR_NODE).encode()
+        data = json.dumps(CURATOR_NODE).encode()
         assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
-        assert await call(two.deregister, THEIR_KEY) == ""
+        assert await call(two.deregister, CURATOR_KEY) == ""
         assert two.catalog.instances("db") == ()
         assert (await call(client.send, requests.exists("/services/db/d1"))).value is None
         client.stop()
@@ -116,8 +124,11 @@ def test_others_can_remove_them(ensemble: Ensemble) -> None:
     run(ensemble, main, "/services")
 
 
-def test_a_member_that_lags_behind_does_no_harm_to_theirs(ensemble: Ensemble) -> None:
-    """It changes and deletes a node of ours by its version, which no node has that Curator's client has just made in its place: that is 0."""
+def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: Ensemble) -> None:
+    """Exported znodes have a version above 0, while a znode that a Curator client has just created has version 0.
+
+    A lagging member writes and deletes by version, so it cannot hit a Curator znode that replaced the exported one.
+    """
 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
@@ -129,12 +140,12 @@ def test_a_member_that_lags_behind_does_no_harm_to_theirs(ensemble: Ensemble) ->
     run(ensemble, main, "/services")
 
 
-def test_an_id_that_both_have_is_one_instance(ensemble: Ensemble) -> None:
+def test_id_registered_by_both_is_one_instance(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
         await until(client, "/services/web/w1", bool)
-        theirs = json.dumps({**THEIR_NODE, "name": "web", "id": "w1"}).encode()
+        theirs = json.dumps({**CURATOR_NODE, "name": "web", "id": "w1"}).encode()
         await call(client.send, requests.delete("/services/web/w1"))
         while (await call(client.send, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
             await call(client.send, requests.delete("/services/web/w1"))
@@ -142,7 +153,7 @@ def test_an_id_that_both_have_is_one_instance(ensemble: Ensemble) -> None:
         assert [instance.source for instance in two.catalog.instances("web")] == ["consul"]
         assert await call(one.deregister, WEB.key) == ""
         if [instance.source for instance in two.catalog.instances("web")] != ["curator"]:
-            await change(two, "web")
+            await wait_for_change(two, "web")
         assert [instance.source for instance in two.catalog.instances("web")] == ["curator"]
         client.stop()
 

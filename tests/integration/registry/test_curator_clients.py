@@ -1,4 +1,4 @@
-"""Real Curator clients and the registry: each sees what the other registers, on our ensemble and on Apache's."""
+"""Real Curator clients and the registry see each other's instances, on Quorate's ensemble and on Apache's."""
 
 import subprocess
 from collections.abc import Iterator
@@ -11,13 +11,13 @@ from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 LIBRARY = ROOT / ".deps" / "curator"
 PROGRAM = Path(__file__).parent / "curator" / "Discovery.java"
-PATIENCE = 30
+TIMEOUT = 30
 
 pytestmark = pytest.mark.skipif(not LIBRARY.exists(), reason="no Curator: scripts/curator fetches it")
 
 
 class Curator:
-    """One client; ``payload`` is "plain" or "spring"."""
+    """A Curator client process. ``payload`` is "plain" or "spring"."""
 
     def __init__(self, ensemble: Ensemble, payload: str) -> None:
         command = ["java", "-Xmx128m", *QUICK_JAVA, "-cp", f"{LIBRARY}/*", str(PROGRAM), ensemble.addresses, payload]
@@ -28,7 +28,7 @@ class Curator:
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
-    def ask(self, command: str) -> str:
+    def execute(self, command: str) -> str:
         assert self.process.stdin is not None
         self.process.stdin.write(f"{command}\n")
         self.process.stdin.flush()
@@ -40,7 +40,7 @@ class Curator:
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])
-def place(
+def servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Ensemble, RegistryNode]]:
     folder = tmp_path_factory.mktemp(request.param)
@@ -54,42 +54,42 @@ def place(
 
 
 @pytest.mark.parametrize("payload", ["plain", "spring"])
-def test_curator_and_consul_see_one_another(place: tuple[Ensemble, RegistryNode], payload: str) -> None:
-    ensemble, node = place
+def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, RegistryNode], payload: str) -> None:
+    ensemble, node = servers
     curator = Curator(ensemble, payload)
     try:
         body = {"ID": "w1", "Name": "web", "Address": "10.0.0.5", "Port": 80}
         node.request("PUT", "/v1/agent/service/register", body)
         shown = "w1=http://10.0.0.5:80"
-        wait_until(lambda: curator.ask("find web") == shown, PATIENCE, "Curator finds the instance")
-        wait_until(lambda: curator.ask("cached web") == shown, PATIENCE, "Curator's cache has the instance")
-        assert curator.ask("names") == "web"
+        wait_until(lambda: curator.execute("find web") == shown, TIMEOUT, "Curator finds the instance")
+        wait_until(lambda: curator.execute("cached web") == shown, TIMEOUT, "Curator's cache has the instance")
+        assert curator.execute("names") == "web"
 
         def seen() -> list[tuple[str, int]]:
             entries = node.request("GET", "/v1/health/service/web?passing")
             return sorted((entry["Service"]["ID"], entry["Service"]["Port"]) for entry in entries)
 
-        assert curator.ask("register web c1 10.0.0.7 81") == "done"
+        assert curator.execute("register web c1 10.0.0.7 81") == "done"
         assert seen() == [("c1", 81), ("w1", 80)]
         wait_until(
-            lambda: curator.ask("cached web") == f"c1=http://10.0.0.7:81 {shown}", PATIENCE, "the cache has both"
+            lambda: curator.execute("cached web") == f"c1=http://10.0.0.7:81 {shown}", TIMEOUT, "the cache has both"
         )
-        assert curator.ask("unregister c1") == "done"
-        wait_until(lambda: seen() == [("w1", 80)], PATIENCE, "the registry forgets Curator's instance")
+        assert curator.execute("unregister c1") == "done"
+        wait_until(lambda: seen() == [("w1", 80)], TIMEOUT, "the registry forgets Curator's instance")
 
         node.request("PUT", "/v1/agent/service/deregister/w1")
-        wait_until(lambda: curator.ask("cached web") == "", PATIENCE, "the cache forgets the registry's instance")
+        wait_until(lambda: curator.execute("cached web") == "", TIMEOUT, "the cache forgets the registry's instance")
     finally:
         curator.close()
 
 
-def test_spring_s_clients_find_metadata(tmp_path: Path) -> None:
+def test_spring_clients_see_metadata(tmp_path: Path) -> None:
     with RegistryNodes(tmp_path, extra="spring = true\n") as nodes:
         curator = Curator(nodes.ensemble, "spring")
         try:
             instance = {"ID": "m1", "Name": "meta", "Port": 80, "Meta": {"zone": "a"}}
             nodes.nodes[0].request("PUT", "/v1/agent/service/register", instance)
-            wait_until(lambda: curator.ask("find meta").startswith("m1="), PATIENCE, "Curator finds the instance")
-            assert curator.ask("metadata meta") == "{instance_status=UP, zone=a}"
+            wait_until(lambda: curator.execute("find meta").startswith("m1="), TIMEOUT, "Curator finds the instance")
+            assert curator.execute("metadata meta") == "{instance_status=UP, zone=a}"
         finally:
             curator.close()

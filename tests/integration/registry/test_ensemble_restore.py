@@ -1,4 +1,7 @@
-"""An ensemble that was emptied, or restored from an older copy, refuses a client that has seen more than it has."""
+"""The registry recovers after its ensemble is wiped or restored from a backup.
+
+Such an ensemble refuses a client that has seen a later zxid than its own.
+"""
 
 import asyncio
 import json
@@ -9,7 +12,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.consul_api import ConsulApi, index_of, ports
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registry import PATIENCE, call, fresh, member, stop
+from tests.support.registry import TIMEOUT, call, fresh, member, stop
 
 from quorate.common.environment import MILLISECOND
 from quorate.registry.catalog.records import Node
@@ -17,7 +20,7 @@ from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
-def test_a_member_takes_part_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_rejoins_a_wiped_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
 
     async def main(ensemble: Ensemble) -> None:
@@ -36,12 +39,12 @@ def test_a_member_takes_part_again(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         await stop(registry)
 
     with Ensemble([OURS], tmp_path) as ensemble:
-        asyncio.run(asyncio.wait_for(main(ensemble), PATIENCE))
+        asyncio.run(asyncio.wait_for(main(ensemble), TIMEOUT))
 
 
 def register_as_curator(ensemble: Ensemble, port: int) -> None:
-    client = KazooClient(ensemble.addresses, timeout=PATIENCE)
-    client.start(PATIENCE)
+    client = KazooClient(ensemble.addresses, timeout=TIMEOUT)
+    client.start(TIMEOUT)
     try:
         client.ensure_path("/services/db/one")
         client.set("/services/db/one", json.dumps({"id": "one", "address": "10.0.0.9", "port": port}).encode())
@@ -50,7 +53,7 @@ def register_as_curator(ensemble: Ensemble, port: int) -> None:
         client.close()
 
 
-def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_and_watchers_follow_a_restored_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
     paths = ("health/service/web", "health/service/db", "event/list", "query")
 
@@ -83,18 +86,18 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
         await asyncio.to_thread(server.start)
         await fresh(old)
         assert old.catalog.nodes()["host"].address == "10.0.0.1"
-        web, db, events, queries = answers = await asyncio.gather(*waiting)
+        web, db, events, queries = responses = await asyncio.gather(*waiting)
         assert ports(web) == ports(db) == [1]
         assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 1
 
-        # the watchers move to a member that never saw the lost changes
+        # The watchers move to a member that never saw the lost changes.
         new = member(env, servers, "m2", "/services")
         second = ConsulApi(new)
         await fresh(new)
         await write(3)
         web, db, events, queries = [
-            await second.send("GET", path, index=str(index_of(answer)))[1]
-            for path, answer in zip(paths, answers, strict=True)
+            await second.send("GET", path, index=str(index_of(response)))[1]
+            for path, response in zip(paths, responses, strict=True)
         ]
         assert ports(web) == ports(db) == [3]
         assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 2
@@ -103,4 +106,4 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
         await stop(new)
 
     with Ensemble([OURS], tmp_path) as ensemble:
-        asyncio.run(asyncio.wait_for(main(ensemble), 2 * PATIENCE))
+        asyncio.run(asyncio.wait_for(main(ensemble), 2 * TIMEOUT))

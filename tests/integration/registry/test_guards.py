@@ -1,4 +1,4 @@
-"""A write for one record never hits its successor, although both znodes have the same path and version."""
+"""A write for one record never changes its successor, although both znodes have the same path and version."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -28,14 +28,14 @@ async def guards(registry: Registry) -> list[str]:
     return [] if reply.code else [f"{ROOT}/guards/{name}" for name in reply.value[0]]
 
 
-async def without_guards(registry: Registry) -> None:
-    """Leave the ensemble as an older version of the registry does."""
+async def delete_guards(registry: Registry) -> None:
+    """Delete all guard znodes, which leaves the ensemble as an older version of the registry does."""
     for path in [*await guards(registry), f"{ROOT}/guards"]:
         await call(registry._ensemble.submit, requests.delete(path))
     await fresh(registry)
 
 
-async def registered_again(registry: Registry) -> Instance:
+async def recreate(registry: Registry) -> Instance:
     assert await call(registry.deregister, JOB.key) == ""
     assert await call(registry.register, JOB) == ""
     return registry.catalog.instances("job")[0]
@@ -43,17 +43,19 @@ async def registered_again(registry: Registry) -> Instance:
 
 @WRITES
 @pytest.mark.parametrize("removals", [0, 1, 2])
-def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Instance | None, removals: int) -> None:
+def test_in_flight_write_does_not_change_a_recreated_record(
+    ensemble: Ensemble, written: Instance | None, removals: int
+) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        await without_guards(one)
+        await delete_guards(one)
         assert await call(one.register, JOB) == ""
         for _ in range(removals):
-            await registered_again(one)
+            await recreate(one)
         (old,) = one.catalog.instances("job")
         held = hold_write(one)
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
         release = await held
-        new = await registered_again(two)
+        new = await recreate(two)
         assert new.version == old.version
         release()
         assert await change == ""
@@ -62,7 +64,7 @@ def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Ins
     run(ensemble, main)
 
 
-def test_a_write_on_its_way_spares_a_new_node(ensemble: Ensemble) -> None:
+def test_in_flight_write_does_not_change_a_recreated_node(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.change_node, "host", lambda _: Node("host")) == ""
         old, held = one.catalog.nodes()["host"], hold_write(one)
@@ -79,24 +81,22 @@ def test_a_write_on_its_way_spares_a_new_node(ensemble: Ensemble) -> None:
 
 
 @WRITES
-def test_a_guard_that_is_read_before_its_record_lets_no_old_write_pass(
-    ensemble: Ensemble, written: Instance | None
-) -> None:
+def test_guard_read_before_its_record_blocks_a_stale_write(ensemble: Ensemble, written: Instance | None) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        await without_guards(one)
+        await delete_guards(one)
         assert await call(one.register, JOB) == ""
-        old = await registered_again(one)
+        old = await recreate(one)
         (guard,) = await guards(one)
-        mirror = one._ensemble._caches[0]
+        cache = one._ensemble._caches[0]
         reads: asyncio.Queue[tuple[Any, ...]] = asyncio.Queue()
         rounds: list[Callable[[], None]] = []
         with pytest.MonkeyPatch.context() as patch:
-            # a round begins for the guard alone, as after the removal of another record
-            patch.setattr(mirror, "_submit", lambda *arguments: reads.put_nowait(arguments))
+            # A refresh starts for the guard alone, as it does after the removal of another record.
+            patch.setattr(cache, "_submit", lambda *arguments: reads.put_nowait(arguments))
             await call(two._ensemble.submit, requests.set_data(guard, b""))
             read = await reads.get()
-            new = await registered_again(two)
-            patch.setattr(mirror, "_soon", rounds.append)
+            new = await recreate(two)
+            patch.setattr(cache, "_soon", rounds.append)
             one._ensemble.submit(*read)
             await call(one._ensemble.submit, requests.sync("/"))
 
@@ -111,16 +111,16 @@ def test_a_guard_that_is_read_before_its_record_lets_no_old_write_pass(
 
 
 @pytest.mark.parametrize("after", [1, 2], ids=["before it is read", "after it is read"])
-def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, after: int) -> None:
+def test_write_over_an_invalid_record_does_not_change_a_new_record(ensemble: Ensemble, after: int) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        # keeps the service's znode
+        # This instance keeps the service's znode from being deleted.
         assert await call(one.register, JOB._replace(id="other")) == ""
         assert (await call(one._ensemble.submit, requests.create(PATH, b"nonsense"))).code == 0
         held = hold_write(one, after)
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: before or JOB._replace(port=1)))
         release = await held
         assert await call(two.register, JOB) == ""
-        new = await registered_again(two)
+        new = await recreate(two)
         release()
         assert await change == ""
         assert one.catalog.instance(JOB.key) == new
@@ -128,16 +128,16 @@ def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, 
     run(ensemble, main)
 
 
-def test_many_removals_at_once_repeat_few_writes(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_removals_cause_few_retries(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        await without_guards(one)
+        await delete_guards(one)
         jobs = [JOB._replace(id=f"j{number}") for number in range(2000)]
         assert set(await asyncio.gather(*(call(one.register, job) for job in jobs))) == {""}
-        assert await guards(one) == [], "a registration costs no guard"
+        assert await guards(one) == [], "a registration creates no guard"
         await fresh(two)
         sent: list[object] = []
-        for way in (one._ensemble, two._ensemble):
-            monkeypatch.setattr(way, "submit", lambda *given, submit=way.submit: sent.append(submit(*given)))
+        for link in (one._ensemble, two._ensemble):
+            monkeypatch.setattr(link, "submit", lambda *given, submit=link.submit: sent.append(submit(*given)))
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
         assert set(await asyncio.gather(*removals)) == {""}
         assert len(sent) < 3 * len(jobs)

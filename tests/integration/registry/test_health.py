@@ -1,4 +1,4 @@
-"""Heartbeats, their end, and the end of the member that heard them."""
+"""Heartbeats, TTL expiry, and failover when the member that received the heartbeats stops."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
@@ -21,7 +21,7 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bool]) -> None:
-    """Watch the instances of web until they meet the condition, which they may do already."""
+    """Watch the instances of ``web`` until they meet the condition. Return at once if they already do."""
     await fresh(registry)
     while not condition(registry.catalog.instances("web")):
         changed = asyncio.Event()
@@ -29,7 +29,7 @@ async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bo
         await changed.wait()
 
 
-def test_without_heartbeats_a_check_turns_critical_and_the_instance_is_removed(ensemble: Ensemble) -> None:
+def test_expired_check_turns_critical_and_the_instance_is_removed(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=3000, output="all well")
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
@@ -44,7 +44,7 @@ def test_without_heartbeats_a_check_turns_critical_and_the_instance_is_removed(e
     run(ensemble, main)
 
 
-def test_a_lease_that_ends_removes_the_instance_whatever_its_status(ensemble: Ensemble) -> None:
+def test_expired_lease_removes_the_instance_in_any_status(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
@@ -53,12 +53,12 @@ def test_a_lease_that_ends_removes_the_instance_whatever_its_status(ensemble: En
     run(ensemble, main)
 
 
-def test_heartbeats_at_any_member_keep_an_instance_and_write_nothing(ensemble: Ensemble) -> None:
+def test_heartbeats_at_any_member_keep_an_instance_without_writes(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
         index = two.catalog.index
-        for _ in range(80):  # twice the time to live
+        for _ in range(80):  # This lasts twice the TTL.
             await asyncio.sleep(0.1)
             assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
         await fresh(two)
@@ -67,7 +67,7 @@ def test_heartbeats_at_any_member_keep_an_instance_and_write_nothing(ensemble: E
     run(ensemble, main)
 
 
-def test_another_member_takes_over_when_one_is_gone(ensemble: Ensemble) -> None:
+def test_another_member_takes_over_from_a_stopped_one(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -80,7 +80,7 @@ def test_another_member_takes_over_when_one_is_gone(ensemble: Ensemble) -> None:
     run(ensemble, main)
 
 
-def test_a_heartbeat_is_written_if_no_other_member_can_be_reached(ensemble: Ensemble) -> None:
+def test_heartbeat_is_written_if_no_other_member_is_reachable(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB._replace(checks=(LEASE._replace(ttl_ms=600_000),))) == ""
         await fresh(two)

@@ -22,7 +22,7 @@ NAME = {"TLSServerName": "web.example"}
 TLS = {"GRPCUseTLS": True}
 REJECTED = "the certificate is not accepted"
 
-# "trusted" has a certificate for its IP address, "named" one for web.example, "unknown" one of an unknown authority.
+# "trusted" has a certificate for its IP address, "named" one for web.example, and "unknown" one from an unknown CA.
 CASES: dict[str, tuple[dict[str, Any], str, str]] = {
     "http": ({"HTTP": "http://{http_plain}/200"}, "passing", "200 OK"),
     "http-by-name": ({"HTTP": "http://localhost:{http_port}/200"}, "passing", "200 OK"),
@@ -59,7 +59,7 @@ CASES: dict[str, tuple[dict[str, Any], str, str]] = {
 
 
 class Handler(BaseHTTPRequestHandler):
-    """The path is the status to send, the query a Location. The body shows what the TLS handshake carried."""
+    """Responds with the status in the path and the Location in the query. The body shows the SNI and ALPN values."""
 
     def do_GET(self) -> None:
         status, _, location = self.path[1:].partition("?")
@@ -110,7 +110,7 @@ def serve_grpc(stack: ExitStack, certificate: trustme.LeafCert | None) -> str:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
-    """A registry process that runs all checks of CASES."""
+    """Yield a registry process that runs all checks in CASES."""
     folder, authority = tmp_path_factory.mktemp("checks"), trustme.CA()
     authority.cert_pem.write_to_path(folder / "ca.pem")
     certificates = {
@@ -123,21 +123,23 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
     (node,) = nodes.nodes
     node.process.command[:0] = ["env", f"SSL_CERT_FILE={folder / 'ca.pem'}"]
     with ExitStack() as stack:
-        places = {"closed": f"127.0.0.1:{free_ports(1)[0]}"}
+        addresses = {"closed": f"127.0.0.1:{free_ports(1)[0]}"}
         for name, certificate in certificates.items():
-            places[f"http_{name}"] = serve_http(stack, certificate)
-            places[f"grpc_{name}"] = serve_grpc(stack, certificate)
-        places["http_port"] = places["http_plain"].rpartition(":")[2]
+            addresses[f"http_{name}"] = serve_http(stack, certificate)
+            addresses[f"grpc_{name}"] = serve_grpc(stack, certificate)
+        addresses["http_port"] = addresses["http_plain"].rpartition(":")[2]
         stack.enter_context(nodes)
         for name, (definition, _, _) in CASES.items():
-            check = {key: value.format(**places) if type(value) is str else value for key, value in definition.items()}
+            check = {
+                key: value.format(**addresses) if type(value) is str else value for key, value in definition.items()
+            }
             node.request("PUT", "/v1/agent/service/register", {"Name": name, "Check": {**check, "Interval": "1s"}})
         yield node
     assert "Traceback" not in node.process.output()
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_check_reports_the_state_of_its_server(node: RegistryNode, name: str) -> None:
+def test_check_reports_the_state_of_its_server(node: RegistryNode, name: str) -> None:
     def check() -> Any:
         return node.request("GET", "/v1/agent/checks")[f"service:{name}"]
 
@@ -148,7 +150,7 @@ def test_a_check_reports_the_state_of_its_server(node: RegistryNode, name: str) 
 
 
 @pytest.mark.parametrize("definition", [{"TCP": "127.0.0.1:1", "TCPUseTLS": True}, {"H2PING": "127.0.0.1:1"}])
-def test_kinds_of_tls_checks_that_do_not_exist_are_refused(node: RegistryNode, definition: dict[str, Any]) -> None:
+def test_unsupported_tls_check_types_are_rejected(node: RegistryNode, definition: dict[str, Any]) -> None:
     with pytest.raises(HTTPError) as raised:
         node.request("PUT", "/v1/agent/service/register", {"Name": "other", "Check": {**definition, "Interval": "1s"}})
     with raised.value as response:

@@ -1,4 +1,4 @@
-"""What our registry refuses: names that belong to others, and malformed parameters."""
+"""The registry rejects names that a token may not write, and malformed parameters."""
 
 import http.client
 import json
@@ -24,7 +24,7 @@ def put(node: str, token: str, path: str, body: object = None) -> int:
 
 
 def statuses(node: str, id_: str) -> dict[str, str]:
-    """Of the checks with that name, by their services."""
+    """Return the status of each check with this name, by service name."""
     found = json.loads(send_request(node, "GET", "/v1/health/state/any", None)[1])
     return {check["ServiceName"]: check["Status"] for check in found if check["Name"] == id_}
 
@@ -35,7 +35,7 @@ def service(name: str, id_: str) -> dict[str, object]:
 
 @pytest.mark.parametrize("field", ["vipAddress", "secureVipAddress"])
 @pytest.mark.parametrize(("vip", "status"), [("db", 401), ("web,db", 401), ("WEB,web-2", 204), ("", 204), (None, 204)])
-def test_a_vip_address_needs_the_right_to_its_name(node: str, field: str, vip: str | None, status: int) -> None:
+def test_vip_address_requires_permission_for_its_name(node: str, field: str, vip: str | None, status: int) -> None:
     center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
     instance = {"app": "WEB", "hostName": "h", "ipAddr": "10.0.0.5", "dataCenterInfo": center, field: vip}
     headers = {"X-Consul-Token": WEB, "Content-Type": "application/json"}
@@ -47,7 +47,7 @@ def test_a_vip_address_needs_the_right_to_its_name(node: str, field: str, vip: s
         connection.close()
 
 
-def test_the_id_of_a_check_needs_the_right_to_its_owner(node: str) -> None:
+def test_check_id_requires_permission_for_its_owner(node: str) -> None:
     assert put(node, ALL, "agent/check/register", {"Name": "disk", "TTL": "1h"}) == 200
     assert put(node, ALL, "agent/service/register", service("db", "alive")) == 200
     assert put(node, WEB, "agent/service/register", {"Name": "web-1"}) == 200
@@ -59,7 +59,7 @@ def test_the_id_of_a_check_needs_the_right_to_its_owner(node: str) -> None:
         assert put(node, WEB, "catalog/register", entry) == status
 
 
-def test_a_node_gets_its_heartbeats_though_a_service_had_the_id_first(node: str) -> None:
+def test_node_check_gets_heartbeats_when_a_service_used_its_id_first(node: str) -> None:
     assert put(node, WEB, "agent/service/register", service("web-2", "memory")) == 200
     assert put(node, ALL, "agent/check/register", {"Name": "memory", "TTL": "1h"}) == 200
     assert put(node, ALL, "agent/check/pass/memory") == 200
@@ -67,14 +67,14 @@ def test_a_node_gets_its_heartbeats_though_a_service_had_the_id_first(node: str)
     assert statuses(node, "memory") == {"": "passing", "web-2": "warning"}
 
 
-def test_a_client_with_both_rights_moves_a_check_to_a_service(node: str) -> None:
+def test_token_with_both_permissions_moves_a_check_to_a_service(node: str) -> None:
     assert put(node, ALL, "agent/check/register", {"Name": "load", "TTL": "1h"}) == 200
     assert put(node, ALL, "agent/service/register", service("web-3", "load")) == 200
     assert put(node, ALL, "agent/check/pass/load") == 200
     assert statuses(node, "load") == {"web-3": "passing"}
 
 
-def test_the_name_of_a_template_is_bounded(node: str) -> None:
+def test_template_name_length_is_limited(node: str) -> None:
     query = {"Name": "a" * 1025, "Template": {"Type": "name_prefix_match"}, "Service": {"Service": "web"}}
     assert b"Name has 1025 characters, expected at most 1024" in send_request(node, "POST", "/v1/query", query)[1]
 
@@ -88,7 +88,7 @@ def test_the_name_of_a_template_is_bounded(node: str) -> None:
     ],
     ids=["limit", "timestamp", "index"],
 )
-def test_an_odd_number_gets_a_proper_answer(node: str, method: str, path: str, status: int, text: bytes) -> None:
+def test_malformed_number_gets_a_proper_response(node: str, method: str, path: str, status: int, text: bytes) -> None:
     found, body = send_request(node, method, path, None)
     assert found == status
     assert text in body

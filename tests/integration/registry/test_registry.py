@@ -1,4 +1,4 @@
-"""Members of the registry on an ensemble of ours and on Apache's: what one writes, all see."""
+"""All registry members see each other's writes, on Quorate's ensemble and on Apache's."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -21,25 +21,25 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield members
 
 
-def test_all_members_see_a_registration_its_changes_and_its_end(ensemble: Ensemble) -> None:
+def test_all_members_see_registration_update_and_deregistration(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
-        mine = one.catalog.instance(WEB.key)
-        assert mine is not None
-        assert (mine.address, mine.health, mine.owner) == ("10.0.0.5", CRITICAL, "m1")
+        instance = one.catalog.instance(WEB.key)
+        assert instance is not None
+        assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, "m1")
         await fresh(two)
-        assert two.catalog.instances("web") == (mine,)
-        assert one.catalog.index == two.catalog.index == mine.modified
+        assert two.catalog.instances("web") == (instance,)
+        assert one.catalog.index == two.catalog.index == instance.modified
 
         woken = asyncio.Event()
-        two.catalog.watch("web", mine.modified, woken.set)
+        two.catalog.watch("web", instance.modified, woken.set)
         assert await call(one.heartbeat, WEB.key, "c", PASSING, "fine") == ""
         await woken.wait()
         assert two.catalog.instances("web")[0].health == PASSING
         index = two.catalog.index_of("web")
-        assert index > mine.modified
+        assert index > instance.modified
 
-        # the same again changes nothing
+        # Repeating the heartbeat and the registration changes nothing.
         assert await call(two.heartbeat, WEB.key, "c", PASSING, "fine") == ""
         assert await call(two.register, WEB) == ""
         assert two.catalog.index_of("web") == index
@@ -57,7 +57,7 @@ def test_all_members_see_a_registration_its_changes_and_its_end(ensemble: Ensemb
     run(ensemble, main)
 
 
-def test_changes_of_one_record_by_two_members_at_once_are_all_kept(ensemble: Ensemble) -> None:
+def test_concurrent_updates_of_one_record_are_all_kept(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -77,7 +77,7 @@ def test_changes_of_one_record_by_two_members_at_once_are_all_kept(ensemble: Ens
     run(ensemble, main)
 
 
-def test_a_node_goes_with_its_instances(ensemble: Ensemble) -> None:
+def test_deregistering_a_node_removes_its_instances(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         node = Node("db 1", address="10.0.0.9")
         assert await call(one.change_node, node.name, lambda _: node) == ""
@@ -97,7 +97,7 @@ def test_a_node_goes_with_its_instances(ensemble: Ensemble) -> None:
     run(ensemble, main)
 
 
-def test_a_member_that_comes_later_has_the_same_index(ensemble: Ensemble) -> None:
+def test_late_member_has_the_same_index(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         for number in range(30):
             assert await call(one.register, WEB._replace(id=f"w{number}")) == ""
@@ -114,7 +114,7 @@ def test_a_member_that_comes_later_has_the_same_index(ensemble: Ensemble) -> Non
     run(ensemble, main)
 
 
-def test_what_is_no_record_is_left_out_and_can_be_replaced(ensemble: Ensemble) -> None:
+def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         path = f"{ROOT}/services/web/w1"
@@ -130,26 +130,26 @@ def test_what_is_no_record_is_left_out_and_can_be_replaced(ensemble: Ensemble) -
 
 @pytest.mark.parametrize("step", ["_soon", "_submit"], ids=["before the read", "during the read"])
 @pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
-def test_a_write_for_an_old_record_spares_a_new_one_that_was_told_of(
+def test_stale_write_does_not_change_a_new_record_after_its_notification(
     ensemble: Ensemble, step: str, written: Instance | None
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, JOB) == ""
         (old,) = one.catalog.instances("job")
-        mirror = one._ensemble._caches[0]
-        go_on, held = getattr(mirror, step), []
-        setattr(mirror, step, lambda *arguments: held.append(arguments))
+        cache = one._ensemble._caches[0]
+        original, held = getattr(cache, step), []
+        setattr(cache, step, lambda *arguments: held.append(arguments))
         assert await call(two.deregister, JOB.key) == ""
         assert await call(two.register, JOB) == ""
         (new,) = two.catalog.instances("job")
-        # the watch fires before this is answered
+        # The watch fires before the sync completes.
         await call(one._ensemble.submit, requests.sync("/"))
 
         def change(done: Callable[[str], None]) -> None:
             one.change(JOB.key, lambda before: written if before == old else before, done)
-            setattr(mirror, step, go_on)
+            setattr(cache, step, original)
             for arguments in held:
-                go_on(*arguments)
+                original(*arguments)
 
         assert await call(change) == ""
         assert new.version == old.version

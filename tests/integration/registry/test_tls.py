@@ -1,4 +1,4 @@
-"""The registry with TLS on all its ports: clients of each API, members among themselves, and nobody without a certificate."""
+"""The registry with mutual TLS on all ports, for clients of each API and between members."""
 
 import http.client
 import json
@@ -18,7 +18,7 @@ from tests.support.registry_nodes import RegistryNode, rejected_request_lines
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client
 
-PATIENCE = 30
+TIMEOUT = 30
 TTL = 4
 TABLE = """[tls]
 certificate = "tls/node.pem"
@@ -28,8 +28,8 @@ client_certificates = "required"
 """
 
 
-class Secured:
-    """Two nodes, and a client that has a certificate."""
+class TlsNodes:
+    """Two nodes with TLS, and a client that has a certificate."""
 
     def __init__(self, folder: Path, ensemble: Ensemble) -> None:
         tls = folder / "tls"
@@ -37,7 +37,7 @@ class Secured:
         authority = trustme.CA()
         authority.cert_pem.write_to_path(tls / "ca.pem")
         issue(authority, tls, "node")
-        self.nameless = ssl.create_default_context(cafile=tls / "ca.pem")
+        self.anonymous_context = ssl.create_default_context(cafile=tls / "ca.pem")
         self.context = ssl.create_default_context(cafile=tls / "ca.pem")
         self.context.load_cert_chain(*issue(authority, tls, "client"))
         self.nodes = [RegistryNode(folder, sid, ensemble, TABLE) for sid in (1, 2)]
@@ -47,7 +47,7 @@ class Secured:
 
     def _start(self, node: RegistryNode) -> None:
         node.process.start()
-        wait_until(lambda: self._serves(node), PATIENCE, f"{node.address} serves")
+        wait_until(lambda: self._serves(node), TIMEOUT, f"{node.address} serves")
 
     def _serves(self, node: RegistryNode) -> bool:
         assert node.process.alive, node.process.output()[-2000:]
@@ -57,25 +57,25 @@ class Secured:
             return False
 
     def request(self, node: RegistryNode, method: str, path: str, body: object = None) -> Any:
-        """Raises OSError."""
+        """Send a request and return its JSON body. Raises OSError if the connection fails."""
         host, _, port = node.address.partition(":")
-        connection = http.client.HTTPSConnection(host, int(port), context=self.context, timeout=PATIENCE)
+        connection = http.client.HTTPSConnection(host, int(port), context=self.context, timeout=TIMEOUT)
         try:
             headers = {"Accept": "application/json", "Content-Type": "application/json"}
             connection.request(method, path, None if body is None else json.dumps(body), headers)
-            answer = connection.getresponse()
-            text = answer.read()
-            assert answer.status < 300, text
+            response = connection.getresponse()
+            text = response.read()
+            assert response.status < 300, text
             return json.loads(text) if text else None
         finally:
             connection.close()
 
 
 @pytest.fixture(scope="module")
-def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsNodes]:
     folder = tmp_path_factory.mktemp("tls")
     with Ensemble([OURS], folder / "ensemble") as ensemble:
-        found = Secured(folder, ensemble)
+        found = TlsNodes(folder, ensemble)
         try:
             yield found
         finally:
@@ -83,7 +83,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
                 node.process.stop()
 
 
-def test_all_see_what_a_client_registers(secured: Secured) -> None:
+def test_registration_is_visible_through_every_api(secured: TlsNodes) -> None:
     first, second = secured.nodes
     with Client(secured.addresses[0], tls=secured.context) as client:
         with client.register("web", port=80, address="10.0.0.5"):
@@ -94,7 +94,7 @@ def test_all_see_what_a_client_registers(secured: Secured) -> None:
         assert secured.request(first, "GET", "/v1/health/service/web") == []
 
 
-def test_members_tell_one_another_of_heartbeats(secured: Secured) -> None:
+def test_members_forward_heartbeats_over_tls(secured: TlsNodes) -> None:
     first, second = secured.nodes
     check = {"TTL": f"{TTL}s", "Status": "passing"}
     secured.request(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": check})
@@ -106,7 +106,7 @@ def test_members_tell_one_another_of_heartbeats(secured: Secured) -> None:
     secured.request(first, "PUT", "/v1/agent/service/deregister/beats")
 
 
-def test_nobody_without_a_certificate_is_served(secured: Secured) -> None:
-    for context in (secured.nameless, None):
+def test_client_without_a_certificate_is_rejected(secured: TlsNodes) -> None:
+    for context in (secured.anonymous_context, None):
         with Client(secured.addresses, timeout=1.0, tls=context) as client, pytest.raises(UnreachableError):
             client.services()

@@ -1,4 +1,4 @@
-"""Members with access control lists: clients of each API have a token where their protocols put it, and members have one for one another."""
+"""Registry members with ACLs. Each API's clients send a token in their own way, and members send one to each other."""
 
 import http.client
 import subprocess
@@ -29,45 +29,50 @@ def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         yield running
 
 
-def opened(nodes: RegistryNodes, path: str, password: str = "", method: str = "GET", body: bytes | None = None) -> int:
-    """The status, as Eureka's clients and browsers ask."""
+def status_of(
+    nodes: RegistryNodes, path: str, password: str = "", method: str = "GET", body: bytes | None = None
+) -> int:
+    """Return the status of a request with HTTP Basic authentication, as Eureka clients and browsers send it."""
     headers = {"Authorization": f"Basic {b64encode(f'any:{password}'.encode()).decode()}"} if password else {}
     request = urllib.request.Request(f"http://{nodes.http[0]}{path}", body, headers, method=method)
     try:
         with urllib.request.urlopen(request) as found:
             return int(found.status)
-    except urllib.error.HTTPError as refused:
-        # a browser asks for the password only with that header
-        asked = refused.headers["WWW-Authenticate"] == 'Basic realm="quorate"'
-        return refused.code if asked == (refused.code == 401) else 0
+    except urllib.error.HTTPError as error:
+        # A browser prompts for the password only if this header is present.
+        challenged = error.headers["WWW-Authenticate"] == 'Basic realm="quorate"'
+        return error.code if challenged == (error.code == 401) else 0
 
 
-def test_nobody_without_a_token_is_served(nodes: RegistryNodes) -> None:
+def test_client_without_a_valid_token_is_denied(nodes: RegistryNodes) -> None:
     with Client(nodes.http) as client:
         assert client.services() == {}
         with pytest.raises(RequestRejectedError, match="Permission denied: Missing service:write on web"):
             client.define("web", port=80)
     with Client(nodes.http, token="wrong") as client, pytest.raises(RequestRejectedError, match="ACL not found"):
         client.services()
-    assert opened(nodes, "/v1/status/leader") == 200
+    assert status_of(nodes, "/v1/status/leader") == 200
 
 
-def test_a_password_opens_what_its_token_may_see(nodes: RegistryNodes) -> None:
+def test_basic_auth_password_acts_as_a_token(nodes: RegistryNodes) -> None:
     paths = ("/", "/eureka/apps", "/quorate/registry/v2/votes")
-    asked = {password: [opened(nodes, path, password) for path in paths] for password in ("", "wrong", "other", "look", "secret")}  # fmt: skip
+    statuses = {
+        password: [status_of(nodes, path, password) for path in paths]
+        for password in ("", "wrong", "other", "look", "secret")
+    }
     refused = [401, 401, 401]
-    assert asked == {
+    assert statuses == {
         "": refused,
         "wrong": refused,
         "other": refused,
         "look": [200, 200, 401],
         "secret": [200, 200, 405],
     }
-    leases = {app: opened(nodes, f"/eureka/apps/{app}/none", "other", "DELETE") for app in ("WEB-1", "DB")}
+    leases = {app: status_of(nodes, f"/eureka/apps/{app}/none", "other", "DELETE") for app in ("WEB-1", "DB")}
     assert leases == {"WEB-1": 404, "DB": 401}
 
 
-def test_each_client_has_its_way_to_send_it(nodes: RegistryNodes) -> None:
+def test_each_client_can_send_its_token(nodes: RegistryNodes) -> None:
     host, _, port = nodes.http[1].partition(":")
     with Client(nodes.http[0], token="other") as client, client.register("web", port=80, address="10.0.0.5"):
         theirs = consul.Consul(host, int(port), token="secret")
@@ -79,7 +84,7 @@ def test_each_client_has_its_way_to_send_it(nodes: RegistryNodes) -> None:
             assert b"10.0.0.5" in found.read()
 
 
-def test_members_have_it_for_one_another(nodes: RegistryNodes) -> None:
+def test_members_authenticate_to_each_other(nodes: RegistryNodes) -> None:
     one, two = [consul.Consul(port=int(address.rpartition(":")[2]), token="secret") for address in nodes.http]
     one.agent.service.register("beats", port=80, check=consul.Check.ttl(f"{TTL}s"))
     two.agent.check.ttl_pass("service:beats")
@@ -90,8 +95,8 @@ def test_members_have_it_for_one_another(nodes: RegistryNodes) -> None:
     assert not rejected_request_lines(nodes.nodes[1].process)
 
 
-def test_pages_of_other_people_reach_nothing(nodes: RegistryNodes) -> None:
-    """Neither by a name that they bind to the member's address, nor with a form that they send."""
+def test_cross_site_requests_are_rejected(nodes: RegistryNodes) -> None:
+    """Another site cannot reach the API by DNS rebinding or by submitting a form."""
     host, _, port = nodes.http[0].partition(":")
     connection = http.client.HTTPConnection(host, int(port))
     found = []
@@ -103,19 +108,22 @@ def test_pages_of_other_people_reach_nothing(nodes: RegistryNodes) -> None:
         ("POST", {}),
     ):
         connection.request(method, "/eureka/apps/WEB", b"", {"X-Consul-Token": "secret", **headers})
-        answer = connection.getresponse()
-        answer.read()
-        found.append(answer.status)
+        response = connection.getresponse()
+        response.read()
+        found.append(response.status)
     connection.close()
     assert found == [403, 404, 404, 403, 415]
 
 
-def test_programs_are_run_only_where_that_is_allowed(
+def test_script_checks_require_enable_script_checks(
     nodes: RegistryNodes, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     check = {"Args": ["sh", "-c", "echo from a program"], "Interval": "1s"}
     refused = send_request(nodes.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})
-    assert refused == (500, b"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true")  # fmt: skip
+    assert refused == (
+        500,
+        b"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true",
+    )
     with RegistryNodes(tmp_path_factory.mktemp("scripts"), extra="enable_script_checks = true\n") as allowed:
         assert (
             send_request(allowed.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})[0]
@@ -127,8 +135,8 @@ def test_programs_are_run_only_where_that_is_allowed(
         assert found[0]["Checks"][1]["Output"] == "from a program\n"
 
 
-def test_programs_in_go_make_tokens(nodes: RegistryNodes) -> None:
-    """Consul's own client library."""
+def test_go_client_manages_tokens(nodes: RegistryNodes) -> None:
+    """The program uses Consul's Go client library."""
     program = build_go_program(
         "consultokens", ["go", "install", "./consultokens"], Path(__file__).parents[1] / "consul" / "consulgo"
     )

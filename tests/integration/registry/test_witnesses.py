@@ -1,4 +1,4 @@
-"""Votes among three members: with wrong addresses, on busy records, and on many checks at once."""
+"""Expiry votes among three members: with wrong addresses, on frequently written records, and on many checks."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
@@ -27,8 +27,13 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
         yield members
 
 
-def silent(ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine[Any, Any, None]]) -> None:
-    """Run with three members that would vote for the instance's expiry. None asks before ``HealthMonitor.age``."""
+def run_without_heartbeats(
+    ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine[Any, Any, None]]
+) -> None:
+    """Run ``main`` with three members that would vote to expire the instance.
+
+    No member starts a poll before ``HealthMonitor.age`` is called.
+    """
 
     async def three(one: Registry, two: Registry) -> None:
         servers = [(server.host, server.client_port) for server in ensemble.members]
@@ -50,12 +55,12 @@ def web(registry: Registry) -> Instance:
     return registry.catalog.instances("web")[0]
 
 
-async def critical(registry: Registry) -> None:
+async def wait_until_critical(registry: Registry) -> None:
     while web(registry).health != CRITICAL:
         await fresh(registry)
 
 
-def test_a_member_does_not_answer_for_others(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
+def test_member_does_not_vote_for_other_members(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
     async def main(one: Registry, *others: Registry) -> None:
         for other in others:
             one.members.found(other.member, one.members.alive["m1"])
@@ -63,35 +68,35 @@ def test_a_member_does_not_answer_for_others(ensemble: Ensemble, caplog: pytest.
             assert not await call(one.health.witnesses.broadcast, CheckMessage(WEB.key, "c", PASSING))
         expiry = CheckMessage(WEB.key, "c", f"{web(one).created}/0")
         assert not await call(one.health.witnesses.poll, expiry, 0)
-        # with the right addresses, the same question is agreed to
+        # A member that has the right addresses wins the same poll.
         while not await call(others[0].health.witnesses.poll, expiry, 0):
             await fresh(others[0])
 
-    silent(ensemble, WEB, main)
+    run_without_heartbeats(ensemble, WEB, main)
     assert "set `http`" in caplog.text
 
 
-def test_the_checks_of_a_record_expire_in_one_write(ensemble: Ensemble) -> None:
+def test_checks_of_one_record_expire_in_one_write(ensemble: Ensemble) -> None:
     async def main(one: Registry, *_: Registry) -> None:
         one.health.age(LONG)
-        await critical(one)
+        await wait_until_critical(one)
         assert ({check.status for check in web(one).checks}, web(one).version) == ({CRITICAL}, 1)
 
-    silent(ensemble, MANY, main)
+    run_without_heartbeats(ensemble, MANY, main)
 
 
-def test_polls_are_bounded_and_refused_ones_starve_no_other(
+def test_polls_are_bounded_and_rejected_polls_do_not_starve_others(
     ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(one: Registry, *others: Registry) -> None:
-        poll, under_way = one.health.witnesses.poll, [0]
+        poll, in_flight = one.health.witnesses.poll, [0]
 
         def counted(expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
             def ended(agreed: bool) -> None:
-                under_way.append(under_way[-1] - 1)
+                in_flight.append(in_flight[-1] - 1)
                 decided(agreed)
 
-            under_way.append(under_way[-1] + 1)
+            in_flight.append(in_flight[-1] + 1)
             poll(expiry, ttl, ended)
 
         monkeypatch.setattr(one.health.witnesses, "poll", counted)
@@ -99,16 +104,18 @@ def test_polls_are_bounded_and_refused_ones_starve_no_other(
             for check in MANY.checks[:4] + MANY.checks[5:]:
                 other.health.hear(CheckMessage(WEB.key, check.id, PASSING))
         one.health.age(LONG)
-        await critical(one)
+        await wait_until_critical(one)
         assert [check.id for check in web(one).checks if check.status == CRITICAL] == ["c4"]
-        assert max(under_way) == 2
+        assert max(in_flight) == 2
 
     monkeypatch.setattr(monitor, "_IN_FLIGHT_MAX", 2)
     monkeypatch.setattr(monitor, "_RETRY_DELAY", 1)
-    silent(ensemble, MANY, main)
+    run_without_heartbeats(ensemble, MANY, main)
 
 
-def test_other_writes_void_neither_a_vote_nor_its_promise(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_writes_invalidate_neither_a_vote_nor_its_promise(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main(one: Registry, *_: Registry) -> None:
         poll, vouched = one.health.witnesses.poll, []
 
@@ -124,17 +131,17 @@ def test_other_writes_void_neither_a_vote_nor_its_promise(ensemble: Ensemble, mo
 
         monkeypatch.setattr(one.health.witnesses, "poll", overtaken)
         one.health.age(LONG)
-        await critical(one)
+        await wait_until_critical(one)
         assert set(vouched) == {False}
 
-    silent(ensemble, WEB, main)
+    run_without_heartbeats(ensemble, WEB, main)
 
 
-def test_skipped_versions_renew_only_the_checks_that_they_renewed(ensemble: Ensemble) -> None:
+def test_skipped_versions_renew_only_the_changed_checks(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry, _: Registry) -> None:
         before, listeners = web(two), two.catalog.listeners
         two.catalog.listeners = []
-        # c0 goes and returns; c1 changes and changes back
+        # c0 is removed and added again. c1 is changed and changed back.
         changed = (MANY.checks[1]._replace(notes="other"), *MANY.checks[2:])
         assert await call(one.change, WEB.key, lambda _: MANY._replace(checks=changed)) == ""
         assert await call(one.change, WEB.key, lambda _: MANY) == ""
@@ -149,13 +156,11 @@ def test_skipped_versions_renew_only_the_checks_that_they_renewed(ensemble: Ense
         assert await call(one.change, WEB.key, lambda _: MANY) == ""
         assert web(one).version == version
 
-    silent(ensemble, MANY, main)
+    run_without_heartbeats(ensemble, MANY, main)
 
 
 @pytest.mark.parametrize("remove_after_ms", [NEVER, 0], ids=["check", "lease"])
-def test_an_expiry_on_its_way_spares_a_record_that_is_registered_again(
-    ensemble: Ensemble, remove_after_ms: int
-) -> None:
+def test_in_flight_expiry_does_not_affect_a_recreated_record(ensemble: Ensemble, remove_after_ms: int) -> None:
     instance = WEB._replace(checks=(CHECK._replace(remove_after_ms=remove_after_ms),))
 
     async def main(one: Registry, two: Registry, _: Registry) -> None:
@@ -171,4 +176,4 @@ def test_an_expiry_on_its_way_spares_a_record_that_is_registered_again(
             await fresh(one)
         assert one.catalog.instances("web") == (new,)
 
-    silent(ensemble, instance, main)
+    run_without_heartbeats(ensemble, instance, main)

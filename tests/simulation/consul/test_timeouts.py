@@ -1,7 +1,8 @@
-"""How long things last behind Consul's API, as its clients count on it: whole members on a virtual clock.
+"""The timeouts of Consul's API that clients rely on, tested with complete members in virtual time.
 
-Where the numbers come from: Consul's documentation and behaviour (``tests/compat/consul/test_kv.py`` compares the ends of sessions), and its
-clients. Go's lock renews every half TTL and gives up after one; Patroni asks for half of its own TTL and gives up after the whole of it.
+The numbers come from Consul's documentation, its behaviour (``tests/compat/consul/test_kv.py`` compares session expiry)
+and its clients. The Go client's lock renews every half TTL and gives up after one TTL. Patroni requests half of its own
+TTL and gives up after the whole TTL.
 """
 
 from collections.abc import Iterator
@@ -19,26 +20,26 @@ def store() -> Iterator[VirtualConsul]:
 
 
 def held(store: VirtualConsul, key: str = "lock", sid: int = 0) -> bool:
-    """Whether a session holds the lock."""
+    """Return whether a session holds the lock."""
     (entry,) = store.request(sid or store.world.leader(), "GET", f"/v1/kv/{key}").json
     return "Session" in entry
 
 
-def test_a_session_ends_after_two_of_its_ttls(store: VirtualConsul) -> None:
+def test_session_expires_after_twice_its_ttl(store: VirtualConsul) -> None:
     session = store.session(1, TTL="10s")
     assert store.request(2, "PUT", f"/v1/kv/lock?acquire={session}", "").json is True
-    made = store.now
-    store.sleep_until(made + 19.8)
+    created = store.now
+    store.sleep_until(created + 19.8)
     assert held(store)
     assert store.request(3, "PUT", f"/v1/session/renew/{session}").json[0]["TTL"] == "10s"
-    store.sleep_until(made + 39.5)
+    store.sleep_until(created + 39.5)
     assert held(store)
-    store.sleep_until(made + 40.5)
+    store.sleep_until(created + 40.5)
     assert not held(store)
     assert store.request(3, "PUT", f"/v1/session/renew/{session}").status == 404
 
 
-def test_a_client_that_renews_once_a_ttl_keeps_its_lock(store: VirtualConsul) -> None:
+def test_renewing_once_per_ttl_keeps_the_lock(store: VirtualConsul) -> None:
     session = store.session(1, TTL="15s")
     store.request(2, "PUT", f"/v1/kv/lock?acquire={session}", "")
     for renewal in range(20):
@@ -47,7 +48,7 @@ def test_a_client_that_renews_once_a_ttl_keeps_its_lock(store: VirtualConsul) ->
     assert held(store)
 
 
-def test_a_new_leader_gives_every_session_its_whole_time_again(store: VirtualConsul) -> None:
+def test_new_leader_restarts_every_session_ttl(store: VirtualConsul) -> None:
     session = store.session(1, TTL="10s")
     store.request(1, "PUT", f"/v1/kv/lock?acquire={session}", "")
     store.advance(19)
@@ -61,8 +62,8 @@ def test_a_new_leader_gives_every_session_its_whole_time_again(store: VirtualCon
     assert not held(store)
 
 
-def test_a_leader_that_is_cut_off_renews_nothing_for_long(store: VirtualConsul) -> None:
-    """Its clients would go on with a lock that the others give away."""
+def test_partitioned_leader_soon_stops_renewing_sessions(store: VirtualConsul) -> None:
+    """Otherwise its clients would keep using a lock that the majority grants to another session."""
     session = store.session(1, TTL="10s")
     old = store.world.leader()
     store.request(old, "PUT", f"/v1/kv/lock?acquire={session}", "")
@@ -70,10 +71,10 @@ def test_a_leader_that_is_cut_off_renews_nothing_for_long(store: VirtualConsul) 
     cut = store.now
     renewed = cut
     while store.now < cut + 60:
-        asked = store.send(old, "PUT", f"/v1/session/renew/{session}")
+        exchange = store.send(old, "PUT", f"/v1/session/renew/{session}")
         store.advance(0.5)
-        if asked.status == 200:
-            renewed = asked.at
+        if exchange.status == 200:
+            renewed = exchange.at
     new = store.world.leader()
     assert new != old
     assert renewed < cut + 3
@@ -81,42 +82,39 @@ def test_a_leader_that_is_cut_off_renews_nothing_for_long(store: VirtualConsul) 
 
 
 @pytest.mark.parametrize("behaviour", ["release", "delete"])
-def test_a_lost_lock_is_kept_from_others_for_its_delay_after_the_session_ended(
-    behaviour: str, store: VirtualConsul
-) -> None:
+def test_lock_delay_starts_when_the_session_expires(behaviour: str, store: VirtualConsul) -> None:
     lost, other = store.session(1, TTL="10s", Behavior=behaviour), store.session(1)
     store.request(1, "PUT", f"/v1/kv/lock?acquire={lost}", "")
-    made = store.now
-    store.sleep_until(made + 20.5)
+    created = store.now
+    store.sleep_until(created + 20.5)
     assert store.request(1, "GET", f"/v1/session/info/{lost}").json == []
     assert store.request(1, "PUT", f"/v1/kv/lock?acquire={other}", "").json is False
-    store.sleep_until(made + 34.5)
+    store.sleep_until(created + 34.5)
     assert store.request(1, "PUT", f"/v1/kv/lock?acquire={other}", "").json is False
-    store.sleep_until(made + 35.5)
+    store.sleep_until(created + 35.5)
     assert store.request(1, "PUT", f"/v1/kv/lock?acquire={other}", "").json is True
 
 
-@pytest.mark.parametrize(("asked", "wait"), [("", 300), ("&wait=16s", 16), ("&wait=2h", 600)])
-def test_a_blocking_read_returns_after_its_wait_and_up_to_a_sixteenth_more(
-    asked: str, wait: int, store: VirtualConsul
-) -> None:
+@pytest.mark.parametrize(("query", "wait"), [("", 300), ("&wait=16s", 16), ("&wait=2h", 600)])
+def test_blocking_query_returns_after_wait_plus_up_to_a_sixteenth(query: str, wait: int, store: VirtualConsul) -> None:
     store.request(1, "PUT", "/v1/kv/key", "")
     response = store.request(2, "GET", "/v1/kv/key").response
     assert response is not None
     index = dict(response.headers)["X-Consul-Index"]
     began = store.now
-    found = store.request(2, "GET", f"/v1/kv/key?index={index}{asked}")
+    found = store.request(2, "GET", f"/v1/kv/key?index={index}{query}")
     assert wait <= found.at - began <= wait * 17 / 16 + 0.1
 
 
-def test_a_change_of_leaders_is_a_delay_and_no_error(store: VirtualConsul) -> None:
-    """Consul holds requests for 7 s while nobody leads; Go's locks take the first error of a read for the loss of the lock."""
+def test_leader_change_delays_requests_without_errors(store: VirtualConsul) -> None:
+    """Consul holds requests for 7 s without a leader. The Go client treats any read error as a lost lock."""
     session = store.session(1, TTL="10s")
     store.request(1, "PUT", "/v1/kv/key", "1")
     old = store.world.leader()
     (one, _) = [sid for sid in MEMBERS if sid != old]
     store.world.kill(old, powered=True)
-    store.until(lambda: store.world.service(one, 1).leader == 0, "the leader is missed")  # type: ignore[union-attr]  # it runs
+    # The member is running.
+    store.until(lambda: store.world.service(one, 1).leader == 0, "the follower notices that the leader is gone")  # type: ignore[union-attr]
     requests = [
         ("GET", "/v1/kv/key"),
         ("GET", "/v1/kv/key?consistent"),
@@ -124,71 +122,73 @@ def test_a_change_of_leaders_is_a_delay_and_no_error(store: VirtualConsul) -> No
         ("PUT", f"/v1/session/renew/{session}"),
         ("PUT", "/v1/session/create"),
     ]
-    asked = [store.send(one, method, target) for method, target in requests]
+    exchanges = [store.send(one, method, target) for method, target in requests]
     stale = store.send(one, "GET", "/v1/kv/key?stale")
-    assert stale.response is not None, "any member answers that, at any time"
+    assert stale.response is not None, "any member serves a stale read immediately"
     headers = dict(stale.response.headers)
     assert (headers["X-Consul-KnownLeader"], int(headers["X-Consul-LastContact"]) > 0) == ("false", True)
-    store.until(lambda: all(found.response is not None for found in asked), "all are answered")
-    assert [found.status for found in asked] == [200] * len(requests)
+    store.until(lambda: all(found.response is not None for found in exchanges), "all requests complete")
+    assert [found.status for found in exchanges] == [200] * len(requests)
 
 
-def test_without_a_majority_requests_are_refused_after_seven_seconds(store: VirtualConsul) -> None:
+def test_requests_fail_after_seven_seconds_without_a_majority(store: VirtualConsul) -> None:
     (one, *others) = MEMBERS
     for sid in others:
         store.world.kill(sid, powered=True)
     store.advance(3)
     began = store.now
     for method in ("GET", "PUT"):
-        asked = store.request(one, method, "/v1/kv/key")
-        assert asked.response is not None
-        assert (asked.status, asked.response.body) == (500, b"No cluster leader")
-        assert 6.99 <= asked.at - began < 8
-        began = asked.at
+        exchange = store.request(one, method, "/v1/kv/key")
+        assert exchange.response is not None
+        assert (exchange.status, exchange.response.body) == (500, b"No cluster leader")
+        assert 6.99 <= exchange.at - began < 8
+        began = exchange.at
 
 
-def test_a_renewal_that_a_lost_leader_does_not_answer_is_asked_of_the_next(store: VirtualConsul) -> None:
+def test_renewal_is_retried_on_the_new_leader(store: VirtualConsul) -> None:
     session = store.session(1, TTL="10s")
     old = store.world.leader()
     one = next(sid for sid in MEMBERS if sid != old)
     store.world.machines[old].pause(store.world.scheduler.now + 60 * SECOND)
     began = store.now
-    asked = store.request(one, "PUT", f"/v1/session/renew/{session}")
-    assert asked.status == 200
-    assert asked.at - began < 5, "as soon as there is another leader"
+    exchange = store.request(one, "PUT", f"/v1/session/renew/{session}")
+    assert exchange.status == 200
+    assert exchange.at - began < 5, "the renewal completes as soon as a new leader is elected"
 
 
-def test_a_leader_that_slept_renews_nothing_that_the_next_one_has_ended(store: VirtualConsul) -> None:
+def test_resumed_leader_does_not_renew_an_expired_session(store: VirtualConsul) -> None:
     session = store.session(1, TTL="10s")
     old = store.world.leader()
     one = next(sid for sid in MEMBERS if sid != old)
     store.world.machines[old].pause(store.world.scheduler.now + 60 * SECOND)
-    # it is the first thing that it finds when it wakes up
-    asked = store.send(old, "PUT", f"/v1/session/renew/{session}")
+    # This is the first request that the leader sees when it resumes.
+    exchange = store.send(old, "PUT", f"/v1/session/renew/{session}")
     store.advance(40)
     assert store.request(one, "GET", f"/v1/session/info/{session}").json == []
-    assert asked.response is None
-    store.until(lambda: asked.response is not None, "it wakes up")
-    assert asked.status == 404
+    assert exchange.response is None
+    store.until(lambda: exchange.response is not None, "the old leader resumes")
+    assert exchange.status == 404
 
 
-def test_reads_of_sessions_wait_for_a_change_of_them(store: VirtualConsul) -> None:
+def test_session_queries_block_until_a_session_changes(store: VirtualConsul) -> None:
     session = store.session(1, TTL="10s")
-    made = store.now
+    created = store.now
     response = store.request(2, "GET", "/v1/session/list").response
     assert response is not None
     index = dict(response.headers)["X-Consul-Index"]
-    asked = [store.send(2, "GET", f"/v1/session/{what}?index={index}&wait=5m") for what in ("list", f"info/{session}")]
+    exchanges = [
+        store.send(2, "GET", f"/v1/session/{what}?index={index}&wait=5m") for what in ("list", f"info/{session}")
+    ]
     store.request(1, "PUT", "/v1/kv/key", "a change of a key is none of sessions")
-    store.sleep_until(made + 19)
-    assert [found.response for found in asked] == [None, None]
-    store.until(lambda: all(found.response is not None for found in asked), "they are answered")
-    assert [found.json for found in asked] == [[], []]
-    assert asked[0].at - made < 21
+    store.sleep_until(created + 19)
+    assert [found.response for found in exchanges] == [None, None]
+    store.until(lambda: all(found.response is not None for found in exchanges), "both reads complete")
+    assert [found.json for found in exchanges] == [[], []]
+    assert exchanges[0].at - created < 21
 
 
-def test_a_short_wait_is_no_way_around_a_fresh_read(store: VirtualConsul) -> None:
-    """A member that is cut off does not answer with what it had."""
+def test_short_wait_does_not_allow_a_stale_read(store: VirtualConsul) -> None:
+    """A partitioned member does not respond with stale data."""
     one = next(sid for sid in MEMBERS if sid != store.world.leader())
     store.request(one, "PUT", "/v1/kv/key", "1")
     store.cut_off(one)
@@ -196,13 +196,13 @@ def test_a_short_wait_is_no_way_around_a_fresh_read(store: VirtualConsul) -> Non
     assert store.request(one, "GET", "/v1/kv/key?index=1000&wait=1s").status == 500
 
 
-def test_a_read_that_waits_goes_on_waiting_after_a_snapshot() -> None:
-    """Its member missed more changes than the others keep, and none of them was of its key."""
+def test_blocking_query_survives_a_snapshot_install() -> None:
+    """The member missed more changes than the others retain, and none of them touched the watched key."""
     with VirtualConsul(snapshot_entries=5, kept_entries=0, history=5) as store:
         one = next(sid for sid in MEMBERS if sid != store.world.leader())
         store.request(one, "PUT", "/v1/kv/key", "1")
         (found,) = store.request(one, "GET", "/v1/kv/key").json
-        asked = store.send(one, "GET", f"/v1/kv/key?index={found['ModifyIndex']}&wait=10m")
+        exchange = store.send(one, "GET", f"/v1/kv/key?index={found['ModifyIndex']}&wait=10m")
         store.advance(1)
         store.cut_off(one)
         for number in range(50):
@@ -211,14 +211,14 @@ def test_a_read_that_waits_goes_on_waiting_after_a_snapshot() -> None:
         store.world.network.heal()
         assert store.request(one, "GET", "/v1/kv/other").status == 200
         assert store.world.probes["snapshot adopted"]
-        assert asked.response is None
+        assert exchange.response is None
         changed = store.now
         store.request(store.world.leader(), "PUT", "/v1/kv/key", "2")
-        store.until(lambda: asked.response is not None, "the key has changed")
-        assert asked.at - changed < 5
+        store.until(lambda: exchange.response is not None, "the key has changed")
+        assert exchange.at - changed < 5
 
 
-def test_a_list_over_shards_is_fresh_in_each_of_them() -> None:
+def test_list_over_shards_is_up_to_date_in_every_shard() -> None:
     with VirtualConsul(groups=2) as store:
         world = store.world
         store.until(lambda: world.leader(2) != 0, "the second shard has a leader")
@@ -235,25 +235,25 @@ def test_a_list_over_shards_is_fresh_in_each_of_them() -> None:
         for source, target in ((one, second), (second, one)):
             world.network.block(world.machines[source], world.machines[target])
         store.request(second, "PUT", "/v1/kv/z", "1")
-        asked = store.send(one, "GET", "/v1/kv/?keys")
+        exchange = store.send(one, "GET", "/v1/kv/?keys")
         store.advance(0.1)
         world.network.heal()
-        store.until(lambda: asked.response is not None, "it is answered")
-        assert asked.json == ["a", "z"]
+        store.until(lambda: exchange.response is not None, "the read completes")
+        assert exchange.json == ["a", "z"]
 
 
-def test_a_list_over_shards_waits_for_a_change_in_any_of_them() -> None:
-    """The first shard has seen more changes than the second one."""
+def test_list_over_shards_wakes_on_a_change_in_any_shard() -> None:
+    """The first shard has a higher revision than the second."""
     with VirtualConsul(groups=2) as store:
         for number in range(5):
             store.request(1, "PUT", "/v1/kv/a", str(number))
         response = store.request(1, "GET", "/v1/kv/?keys").response
         assert response is not None
-        asked = store.send(1, "GET", f"/v1/kv/?keys&index={dict(response.headers)['X-Consul-Index']}&wait=10m")
+        exchange = store.send(1, "GET", f"/v1/kv/?keys&index={dict(response.headers)['X-Consul-Index']}&wait=10m")
         store.advance(1)
-        assert asked.response is None
+        assert exchange.response is None
         changed = store.now
         store.request(1, "PUT", "/v1/kv/z", "1")
-        store.until(lambda: asked.response is not None, "it is answered")
-        assert asked.json == ["a", "z"]
-        assert asked.at - changed < 1
+        store.until(lambda: exchange.response is not None, "the read completes")
+        assert exchange.json == ["a", "z"]
+        assert exchange.at - changed < 1

@@ -1,4 +1,4 @@
-"""Consul's transactions without writes are linearizable reads: whole members on a virtual clock."""
+"""Read-only Consul transactions are linearizable reads. The tests run complete members in virtual time."""
 
 from base64 import b64decode
 
@@ -7,7 +7,7 @@ from tests.support.virtual_consul import MEMBERS, VirtualConsul
 GET = [{"KV": {"Verb": "get", "Key": "a"}}]
 
 
-def test_reads_add_nothing_to_the_log() -> None:
+def test_read_only_transaction_does_not_write_to_the_log() -> None:
     with VirtualConsul() as store:
         store.request(1, "PUT", "/v1/kv/a", "old")
         store.advance(1)
@@ -20,7 +20,7 @@ def test_reads_add_nothing_to_the_log() -> None:
         assert leader.replica.applied == before
 
 
-def test_a_leader_that_is_cut_off_reads_nothing_old() -> None:
+def test_partitioned_leader_serves_no_stale_read() -> None:
     with VirtualConsul() as store:
         old = store.world.leader()
         store.request(old, "PUT", "/v1/kv/a", "old")
@@ -31,5 +31,5 @@ def test_a_leader_that_is_cut_off_reads_nothing_old() -> None:
         held = store.send(old, "PUT", "/v1/txn", GET)
         store.advance(2)
         store.world.network.heal()
-        store.until(lambda: held.status != 0, "the held read is answered")
+        store.until(lambda: held.status != 0, "the pending read completes")
         assert b64decode(held.json["Results"][0]["KV"]["Value"]) == b"new"

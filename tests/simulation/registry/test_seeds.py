@@ -1,4 +1,4 @@
-"""The service registry over simulated ensembles: no healthy instance expires, and no consistent read misses what was acknowledged."""
+"""The registry on simulated ensembles: no healthy instance expires, and consistent reads see acknowledged writes."""
 
 from collections.abc import Callable, Sequence
 
@@ -23,21 +23,21 @@ MEMBERS_FAIL = {
     "observers": 0,
     "curator": False,
 }
-"""Members of the registry are paused, killed and cut off, over a sound ensemble."""
+"""Options that pause, kill and partition registry members while the ensemble stays healthy."""
 
 
-def test_fixed_seeds_keep_every_promise() -> None:
+def test_fixed_seeds_violate_no_invariant() -> None:
     totals = passed("registry", range(1, FIXED + 1))
     assert totals.seeds == FIXED
     assert totals.operations > 10 * FIXED
     assert {"consistent read", "fault: node_dies", "death judged while a node is at fault"} <= set(totals.probes)
 
 
-def test_runs_that_found_a_bug() -> None:
+def test_regression_seeds() -> None:
     found_again("registry")
 
 
-def test_a_thousand_instances_at_once_while_members_die() -> None:
+def test_thousand_instances_while_members_die() -> None:
     options = {
         "instances": 1000,
         "duration": 15_000_000_000,
@@ -48,38 +48,38 @@ def test_a_thousand_instances_at_once_while_members_die() -> None:
     assert SIMULATION.run(1, {**options, "faults": 3, "changes": 5, "curator": False}).failure == ""
 
 
-def test_the_last_death_is_judged_once_all_nodes_have_a_server_again() -> None:
+def test_last_death_is_checked_after_all_nodes_reconnect() -> None:
     assert SIMULATION.run(814379257946).failure == ""
 
 
-def test_a_trace_changes_nothing() -> None:
+def test_tracing_does_not_change_the_digest() -> None:
     for seed in (4, 27):
         assert SIMULATION.run(seed, None, True).digest == SIMULATION.run(seed).digest
 
 
-def _confirmed_unseen(mirror: TreeCache, done: Callable[[bool], None]) -> None:
-    done(mirror.connected)
+def _confirm_without_reading(cache: TreeCache, done: Callable[[bool], None]) -> None:
+    done(cache.connected)
 
 
 @pytest.mark.parametrize(
     ("where", "name", "bug", "seeds", "found"),
     [
-        (TreeCache, "after", _confirmed_unseen, (2, 5), "consistency"),
+        (TreeCache, "after", _confirm_without_reading, (2, 5), "consistency"),
         (_Change, "_end_if_synced", _Change._end, (13,), "consistency"),
     ],
 )
-def test_bugs_that_are_planted_are_found(
+def test_planted_bugs_are_detected(
     where: type, name: str, bug: Callable[..., None], seeds: Sequence[int], found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(where, name, bug)
     assert found in {SIMULATION.run(seed).failure.partition(":")[0] for seed in seeds}
 
 
-_tell, _poll, _vouch = Witnesses.broadcast, Witnesses.poll, HealthMonitor.vouch
+_broadcast, _poll, _vouch = Witnesses.broadcast, Witnesses.poll, HealthMonitor.vouch
 
 
 def _no_witness(witnesses: Witnesses, heartbeat: CheckMessage, witnessed: ReplyCallback) -> None:
-    _tell(witnesses, heartbeat, lambda _: None)
+    _broadcast(witnesses, heartbeat, lambda _: None)
     witnessed(True)
 
 
@@ -106,7 +106,7 @@ def _every_vote(witnesses: Witnesses, expiry: CheckMessage, ttl: int, decided: R
         (Witnesses, "poll", _every_vote, (1, 2), "lateness"),
     ],
 )
-def test_each_rule_of_expiry_is_needed(
+def test_every_expiry_rule_is_necessary(
     where: type, name: str, bug: Callable[..., None], seeds: Sequence[int], found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert SIMULATION.run(seeds[0], MEMBERS_FAIL).failure == ""

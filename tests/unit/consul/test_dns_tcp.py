@@ -1,4 +1,4 @@
-"""DNS over TCP, with clients that ask much and take little."""
+"""The DNS server over TCP, with clients that send many queries and read slowly."""
 
 from tests.support.clock import Clock
 from tests.support.line import Line
@@ -11,66 +11,66 @@ LONG = 60_000
 QUESTION = (5).to_bytes(2) + b"where"
 
 
-def test_answers_are_made_as_they_are_taken() -> None:
+def test_responses_are_generated_only_as_fast_as_the_client_reads() -> None:
     clock = Clock()
-    names = DnsTcpServer(clock, lambda query, client: query + bytes(LONG - len(query)))
-    handler = names.accept()
+    server = DnsTcpServer(clock, lambda query, client: query + bytes(LONG - len(query)))
+    handler = server.accept()
     line = Line(clock, handler)
     handler.received(QUESTION * 500 + QUESTION[:3])
     clock.go()
     assert len(line.sent) < WRITE_HIGH_WATER + 2 * LONG
     assert not line.is_reading()
-    taken = 0
+    received = 0
     while data := line.take():
-        taken += len(data)
+        received += len(data)
         clock.go()
-    assert taken == 500 * (LONG + 2)
+    assert received == 500 * (LONG + 2)
     assert line.is_reading()
     handler.received(QUESTION[3:])
     assert len(line.take()) == LONG + 2
     clock.go(2 * IDLE // MILLISECOND)
     assert not line.is_open()
-    assert names.count == 0
+    assert server.count == 0
 
 
-def test_many_questions_at_once_leave_time_for_others() -> None:
+def test_pipelined_queries_yield_to_other_work() -> None:
     clock = Clock()
-    asked: list[bytes] = []
+    queries: list[bytes] = []
 
-    def answer(query: bytes, client: str) -> bytes:
-        asked.append(query)
+    def respond(query: bytes, client: str) -> bytes:
+        queries.append(query)
         return b""
 
-    handler = DnsTcpServer(clock, answer).accept()
+    handler = DnsTcpServer(clock, respond).accept()
     Line(clock, handler)
     handler.received(QUESTION * 1000)
-    assert len(asked) == TURN
+    assert len(queries) == TURN
     clock.go()
-    assert len(asked) == 1000
+    assert len(queries) == 1000
 
 
-def test_a_question_that_fails_here_ends_its_connection_alone() -> None:
+def test_handler_exception_closes_the_connection() -> None:
     clock = Clock()
 
-    def answer(query: bytes, client: str) -> bytes:
+    def respond(query: bytes, client: str) -> bytes:
         raise ZeroDivisionError
 
-    handler = DnsTcpServer(clock, answer).accept()
+    handler = DnsTcpServer(clock, respond).accept()
     line = Line(clock, handler)
     handler.received(QUESTION)
     clock.go()
     assert not line.is_open()
 
 
-def test_one_address_leaves_connections_to_others() -> None:
+def test_connection_limit_of_one_address_leaves_room_for_others() -> None:
     class Other(Line):
         peer = ("10.0.0.8", 50000)
 
     clock = Clock()
-    names = DnsTcpServer(clock, lambda query, client: query)
-    lines = [Line(clock, names.accept()) for _ in range(CONNECTIONS_MAX)]
+    server = DnsTcpServer(clock, lambda query, client: query)
+    lines = [Line(clock, server.accept()) for _ in range(CONNECTIONS_MAX)]
     assert not lines[-1].is_open()
-    assert Other(clock, names.accept()).is_open()
+    assert Other(clock, server.accept()).is_open()
     clock.go(2 * IDLE // MILLISECOND)
-    assert names.count == 0
-    assert Line(clock, names.accept()).is_open()
+    assert server.count == 0
+    assert Line(clock, server.accept()).is_open()

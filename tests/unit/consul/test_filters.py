@@ -1,4 +1,4 @@
-"""Filters and patterns of clients, without a server. That they mean what they mean to Consul is compared in tests/compat."""
+"""Filter expressions and regular expressions, without a server. tests/compat compares them with Consul."""
 
 import random
 import re
@@ -44,17 +44,36 @@ def test_expressions(expression: str, expected: bool) -> None:
         "and",
     ],
 )
-def test_what_is_no_expression_is_refused(expression: str) -> None:
+def test_invalid_expression_is_rejected(expression: str) -> None:
     with pytest.raises(HttpError, match="Failed to create boolean expression evaluator"):
         compile_filter(expression, INSTANCE)
 
 
-def test_any_text_is_an_expression_or_refused() -> None:
+def test_random_text_compiles_or_raises_http_error() -> None:
     seed = soaking.seed()
-    draw = random.Random(seed)
-    words = ["Service.ID", "Checks", "==", "!=", "in", "not", "is", "empty", "and", "or", "(", ")", "matches", '"a"', "`", "[", "1", " "]  # fmt: skip
+    rng = random.Random(seed)
+    words = [
+        "Service.ID",
+        "Checks",
+        "==",
+        "!=",
+        "in",
+        "not",
+        "is",
+        "empty",
+        "and",
+        "or",
+        "(",
+        ")",
+        "matches",
+        '"a"',
+        "`",
+        "[",
+        "1",
+        " ",
+    ]
     for _ in range(3000):
-        text = "".join(draw.choice(words) + draw.choice(("", " ")) for _ in range(draw.randrange(9)))
+        text = "".join(rng.choice(words) + rng.choice(("", " ")) for _ in range(rng.randrange(9)))
         try:
             compile_filter(text, INSTANCE)(WEB)
         except HttpError:
@@ -64,27 +83,27 @@ def test_any_text_is_an_expression_or_refused() -> None:
             raise
 
 
-def drawn_pattern(draw: random.Random, depth: int = 0) -> str:
-    kind = draw.randrange(9 if depth < 4 else 3)
+def random_pattern(rng: random.Random, depth: int = 0) -> str:
+    kind = rng.randrange(9 if depth < 4 else 3)
     if kind < 2:
-        return draw.choice("ab.")
+        return rng.choice("ab.")
     if kind == 2:
-        return draw.choice(["[ab]", "[^a]", "[a-c]", r"\w", r"\D"])
-    inner = drawn_pattern(draw, depth + 1)
+        return rng.choice(["[ab]", "[^a]", "[a-c]", r"\w", r"\D"])
+    inner = random_pattern(rng, depth + 1)
     if kind == 4:
-        return f"(?:{inner}|{drawn_pattern(draw, depth + 1)})"
+        return f"(?:{inner}|{random_pattern(rng, depth + 1)})"
     if kind == 5:
-        return f"({inner})" + draw.choice(["*", "+", "?", "{2}", "{1,2}", "{0,}", "*?"])
+        return f"({inner})" + rng.choice(["*", "+", "?", "{2}", "{1,2}", "{0,}", "*?"])
     if kind > 7:
-        return draw.choice([f"^{inner}", f"{inner}$"])
-    return inner + drawn_pattern(draw, depth + 1)
+        return rng.choice([f"^{inner}", f"{inner}$"])
+    return inner + random_pattern(rng, depth + 1)
 
 
-def test_patterns_find_what_pythons_find() -> None:
+def test_regex_agrees_with_python_re() -> None:
     seed = soaking.seed()
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(3000):
-        pattern, text = drawn_pattern(draw), "".join(draw.choice("abc") for _ in range(draw.randrange(6)))
+        pattern, text = random_pattern(rng), "".join(rng.choice("abc") for _ in range(rng.randrange(6)))
         assert Regex(pattern, max_length=LENGTH_MAX).search(text) is bool(re.search(pattern, text)), (
             seed,
             pattern,
@@ -92,14 +111,16 @@ def test_patterns_find_what_pythons_find() -> None:
         )
 
 
-@pytest.mark.parametrize("pattern", ["(", ")", "a**", "*", "[a", "[b-a]", "a{2000}", "((((){900}){900}){900}){900}", "\\", "(?P<", "(" * 99])  # fmt: skip
-def test_bad_patterns(pattern: str) -> None:
+@pytest.mark.parametrize(
+    "pattern", ["(", ")", "a**", "*", "[a", "[b-a]", "a{2000}", "((((){900}){900}){900}){900}", "\\", "(?P<", "(" * 99]
+)
+def test_invalid_regex_is_rejected(pattern: str) -> None:
     with pytest.raises(RegexError):
         Regex(pattern, max_length=LENGTH_MAX)
 
 
-def test_a_hostile_pattern_ends() -> None:
-    """With backtracking it would not."""
+def test_pathological_regex_terminates() -> None:
+    """A backtracking engine would not finish this search."""
     assert not Regex("(a*)*(a|a)*(a*)*b$", max_length=LENGTH_MAX).search("a" * 10_000 + "c")
 
 

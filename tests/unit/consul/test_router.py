@@ -1,4 +1,4 @@
-"""A second service on Consul's HTTP face, beside the store: it brings endpoints and an index of its own, and no plumbing."""
+"""A second service shares Consul's HTTP router with the store. It supplies only its endpoints and its own index."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ from quorate.net.http.message import Pending, Request, Response
 
 
 class Catalog:
-    """Services of one member, each with its port."""
+    """A minimal catalog that maps the service names of one member to ports."""
 
     def __init__(self, env: Environment) -> None:
         self.env = env
@@ -32,9 +32,9 @@ class Catalog:
         }
 
     def register(self, request: Request, rest: str) -> Response:
-        wanted = json.loads(request.body)
+        definition = json.loads(request.body)
         self.index += 1
-        self.ports[wanted["Name"]] = wanted["Port"]
+        self.ports[definition["Name"]] = definition["Port"]
         for changed in list(self.waiting.values()):
             changed()
         return Response(200)
@@ -45,20 +45,20 @@ class Catalog:
         return json_response(self.ports[rest])
 
     def show(self, request: Request, rest: str) -> Pending:
-        def look() -> QueryResult:
+        def poll() -> QueryResult:
             index, found = self.index, [self.ports[rest]] if rest in self.ports else []
             return index, lambda: json_response(found, index)
 
-        return CatalogRead(self, request, look).start()
+        return CatalogRead(self, request, poll).start()
 
 
 class CatalogRead(BlockingQuery):
-    def __init__(self, catalog: Catalog, request: Request, look: Callable[[], QueryResult]) -> None:
-        super().__init__(catalog.env, request, look)
+    def __init__(self, catalog: Catalog, request: Request, poll: Callable[[], QueryResult]) -> None:
+        super().__init__(catalog.env, request, poll)
         self._waiting = catalog.waiting
 
-    def sync_read(self, told: Callable[[bool], None], staleness: int = 0) -> None:
-        told(True)
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        callback(True)
 
     def watch(self) -> None:
         self._waiting[self] = self.changed
@@ -68,53 +68,53 @@ class CatalogRead(BlockingQuery):
 
 
 class LateRead(CatalogRead):
-    """Of a member so busy that it finds out only after the time to wait for a leader that there was none for a moment."""
+    """A read on an overloaded member, which notices a brief loss of the leader only after the leader timeout."""
 
     def __init__(self, catalog: Catalog, request: Request) -> None:
         super().__init__(catalog, request, lambda: (1, lambda: json_response("read", 1)))
         self._tried = False
 
-    def sync_read(self, told: Callable[[bool], None], staleness: int = 0) -> None:
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         if self._tried:
-            told(True)
+            callback(True)
         else:
             self._tried = True
-            self._env.call_at(self._env.now() + 2 * HOLD, lambda: told(False))
+            self._env.call_at(self._env.now() + 2 * HOLD, lambda: callback(False))
 
 
 @pytest.fixture(scope="module")
-def both() -> Iterator[VirtualConsul]:
+def consul() -> Iterator[VirtualConsul]:
     with VirtualConsul(others=lambda env: Catalog(env).endpoints()) as running:
         yield running
 
 
-def index_of(asked: Exchange) -> int:
-    assert asked.response is not None
-    return int(dict(asked.response.headers)["X-Consul-Index"])
+def index_of(exchange: Exchange) -> int:
+    assert exchange.response is not None
+    return int(dict(exchange.response.headers)["X-Consul-Index"])
 
 
-def test_each_service_has_its_own_index(both: VirtualConsul) -> None:
-    both.request(1, "PUT", "/v1/kv/key", "1")
+def test_each_service_has_its_own_index(consul: VirtualConsul) -> None:
+    consul.request(1, "PUT", "/v1/kv/key", "1")
     index, revision = (
-        index_of(both.request(1, "GET", "/v1/catalog/service/web")),
-        index_of(both.request(1, "GET", "/v1/kv/key")),
+        index_of(consul.request(1, "GET", "/v1/catalog/service/web")),
+        index_of(consul.request(1, "GET", "/v1/kv/key")),
     )
-    services = both.send(1, "GET", f"/v1/catalog/service/web?index={index}")
-    key = both.send(1, "GET", f"/v1/kv/key?index={revision}")
-    both.request(1, "PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
-    both.until(lambda: services.response is not None, "the catalog has changed")
+    services = consul.send(1, "GET", f"/v1/catalog/service/web?index={index}")
+    key = consul.send(1, "GET", f"/v1/kv/key?index={revision}")
+    consul.request(1, "PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
+    consul.until(lambda: services.response is not None, "the catalog has changed")
     assert (services.json, index_of(services), key.response) == ([80], index + 1, None)
-    services = both.send(1, "GET", f"/v1/catalog/service/web?index={index + 1}&wait=16s")
-    both.request(1, "PUT", "/v1/kv/key", "2")
-    both.until(lambda: key.response is not None, "the key has changed")
+    services = consul.send(1, "GET", f"/v1/catalog/service/web?index={index + 1}&wait=16s")
+    consul.request(1, "PUT", "/v1/kv/key", "2")
+    consul.until(lambda: key.response is not None, "the key has changed")
     assert index_of(key) > revision
     assert services.response is None
-    both.until(lambda: services.response is not None, "the wait is over")
+    consul.until(lambda: services.response is not None, "the wait is over")
     assert index_of(services) == index + 1
 
 
-def test_a_read_waits_for_a_leader_from_when_it_missed_one(both: VirtualConsul) -> None:
-    assert both.request(1, "GET", "/v1/catalog/late").json == "read"
+def test_leader_timeout_starts_when_the_read_finds_no_leader(consul: VirtualConsul) -> None:
+    assert consul.request(1, "GET", "/v1/catalog/late").json == "read"
 
 
 @pytest.mark.parametrize(
@@ -125,26 +125,31 @@ def test_a_read_waits_for_a_leader_from_when_it_missed_one(both: VirtualConsul) 
         ("GET", "/v1/catalog/service/db?pretty", 200, "[]\n"),
         ("GET", "/v1/catalog/service/db?index=x", 400, "Invalid index"),
         ("GET", "/v1/catalog/service/db?dc=dc2", 500, "No path to datacenter"),
-        ("GET", "/v1/catalog/service/db?stale&consistent", 400, "Cannot specify ?stale with ?consistent, conflicting semantics."),
+        (
+            "GET",
+            "/v1/catalog/service/db?stale&consistent",
+            400,
+            "Cannot specify ?stale with ?consistent, conflicting semantics.",
+        ),
         ("GET", "/v1/catalog/none", 404, ""),
     ],
-)  # fmt: skip
-def test_the_router_answers_for_every_service(
-    method: str, target: str, status: int, body: str, both: VirtualConsul
+)
+def test_router_handles_errors_and_options_for_every_service(
+    method: str, target: str, status: int, body: str, consul: VirtualConsul
 ) -> None:
-    found = both.request(1, method, target).response
+    found = consul.request(1, method, target).response
     assert found is not None
     assert (found.status, found.body.decode()) == (status, body)
 
 
-def test_each_endpoint_has_its_own_limit(both: VirtualConsul) -> None:
-    router = both.routers[1]
+def test_each_endpoint_has_its_own_body_limit(consul: VirtualConsul) -> None:
+    router = consul.routers[1]
     assert router.max_body == 100
-    refused = {
+    errors = {
         path: router.larger(Request("PUT", path, [], {}, b"", ("10.0.1.1", 1)), 101)
         for path in ("/v1/agent/service/register", "/v1/kv/key", "/v1/txn")
     }
-    assert [path for path, refusal in refused.items() if refusal is not None] == ["/v1/agent/service/register"]
-    refusal = refused["/v1/agent/service/register"]
-    assert refusal is not None
-    assert refusal.body == b"Request body(101 bytes) too large, max size: 100 bytes. See https://registry.test/limits."
+    assert [path for path, error in errors.items() if error is not None] == ["/v1/agent/service/register"]
+    error = errors["/v1/agent/service/register"]
+    assert error is not None
+    assert error.body == b"Request body(101 bytes) too large, max size: 100 bytes. See https://registry.test/limits."

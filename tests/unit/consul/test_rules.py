@@ -1,4 +1,4 @@
-"""Consul's rules: how they are read, and which of them counts."""
+"""Parsing and precedence of Consul's ACL rules."""
 
 import re
 
@@ -16,7 +16,7 @@ operator = "read"
 """
 
 
-def test_the_exact_name_counts_then_the_longest_prefix() -> None:
+def test_exact_name_wins_over_longest_prefix() -> None:
     rules = Rules(parse(TEXT), allowed=False)
     found = {
         name: (rules.allows("key", name, False), rules.allows("key", name, True)) for name in ("a/b", "a/bc", "b", "")
@@ -27,7 +27,7 @@ def test_the_exact_name_counts_then_the_longest_prefix() -> None:
     assert (rules.allows("operator", "", False), rules.allows("operator", "", True)) == (True, False)
 
 
-def test_a_prefix_as_a_whole_needs_every_rule_below_it() -> None:
+def test_prefix_access_requires_every_rule_below_the_prefix() -> None:
     rules = Rules(parse(TEXT), allowed=False)
     assert [rules.allows_prefix("key", prefix, True) for prefix in ("a/", "a/bc", "a", "")] == [
         False,
@@ -43,19 +43,19 @@ def test_a_prefix_as_a_whole_needs_every_rule_below_it() -> None:
     ]
 
 
-def test_the_default_is_for_what_no_rule_names() -> None:
+def test_default_policy_applies_when_no_rule_matches() -> None:
     rules = Rules(parse('key "a" { policy = "read" }'), allowed=True)
     assert [rules.allows(kind, "a", True) for kind in ("key", "node", "operator", "acl")] == [False, True, True, False]
 
 
 @pytest.mark.parametrize("first", ["read", "write", "deny"])
-def test_the_strictest_of_equal_rules_counts(first: str) -> None:
+def test_strictest_of_duplicate_rules_wins(first: str) -> None:
     text = "".join(f'node "n" {{ policy = "{policy}" }}\n' for policy in (first, "write", "read"))
     assert Rules(parse(text), allowed=False).allows("node", "n", True) == (first != "deny")
 
 
 @pytest.mark.parametrize(
-    ("text", "wrong"),
+    ("text", "message"),
     [
         ('\nkeys "a" { policy = "read" }', "line 2: keys is not known, expected one of agent"),
         ('key "a" { policy = "all" }', "line 1: key: invalid policy 'all', expected read, write or deny"),
@@ -69,6 +69,6 @@ def test_the_strictest_of_equal_rules_counts(first: str) -> None:
         ('{"key": ["a"]}', "key: expected"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_told_with_its_line(text: str, wrong: str) -> None:
-    with pytest.raises(ValueError, match=f"^{re.escape(wrong)}"):
+def test_syntax_error_reports_its_line(text: str, message: str) -> None:
+    with pytest.raises(ValueError, match=f"^{re.escape(message)}"):
         parse(text)

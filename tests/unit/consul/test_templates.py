@@ -1,4 +1,4 @@
-"""Templates of prepared queries: what Consul's answers in tests/compat do not show."""
+"""Prepared query templates: the limits that the comparison with Consul in tests/compat does not cover."""
 
 import json
 from typing import Any
@@ -21,12 +21,12 @@ def template(service: str, pattern: str = "") -> dict[str, Any]:
     }
 
 
-def test_a_hostile_pattern_takes_no_time() -> None:
-    """Python's own ``re`` would not end."""
+def test_pathological_pattern_terminates() -> None:
+    """Python's ``re`` would not finish this match."""
     assert render(template("${match(0)}!", "^(a+)+$"), "a" * 1000 + "b")["Service"]["Service"] == "!"
 
 
-def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
+def test_template_size_is_limited() -> None:
     body = json.dumps(template("${name.full}" * 2000)).encode()
     request = Request("POST", "/v1/query", [], {}, body, ("10.0.0.5", 1))
     request.authorizer = ALLOW_ALL
@@ -35,7 +35,7 @@ def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
 
 
 @pytest.mark.parametrize(
-    ("pattern", "why"),
+    ("pattern", "message"),
     [
         ("a" * 1025, "1025 characters, expected at most 1024"),
         ("(a)" * 33, "33 groups, expected at most 32"),
@@ -43,12 +43,12 @@ def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
     ],
     ids=["length", "groups", "program"],
 )
-def test_a_pattern_is_bounded_whenever_it_is_used(pattern: str, why: str) -> None:
-    """So the limits also hold for a query that an older build has stored."""
-    with pytest.raises(TemplateError, match=why):
+def test_pattern_limits_are_checked_on_every_use(pattern: str, message: str) -> None:
+    """The limits therefore also apply to a query that an older build stored."""
+    with pytest.raises(TemplateError, match=message):
         render(template("web", pattern), "a-b")
 
 
 @pytest.mark.parametrize("pattern", [r"^(\pL+)-(\pL+)$", "^(.{1,63})-(.{1,63})$", "(a)-(b)" + "(c)?" * 30])
-def test_usual_patterns_are_within_the_bounds(pattern: str) -> None:
+def test_typical_patterns_are_within_the_limits(pattern: str) -> None:
     assert render(template("${match(2)}", pattern), "a-b")["Service"]["Service"] == "b"

@@ -1,4 +1,4 @@
-"""The recent changes that Eureka's clients may ask for."""
+"""The recent changes that Eureka clients fetch as a delta."""
 
 from tests.support.kafka_logs import VirtualTime
 
@@ -9,7 +9,7 @@ from quorate.registry.catalog.records import Instance
 from quorate.simulation.engine.scheduler import Scheduler
 
 
-def test_old_changes_are_dropped_though_no_client_asks_for_them() -> None:
+def test_old_changes_are_dropped_without_a_delta_request() -> None:
     scheduler, catalog = Scheduler(), Catalog()
     env = VirtualTime(scheduler, 1)
     applications = Applications(env, catalog, Backlog(env))

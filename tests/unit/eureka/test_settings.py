@@ -1,4 +1,4 @@
-"""The table of the Eureka face."""
+"""The ``[registry.eureka]`` table of node.toml."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from quorate.errors import ConfigError
 from quorate.eureka.settings import Peer, load
 
 
-def test_peers() -> None:
+def test_peer_urls_are_parsed() -> None:
     texts = ["http://10.0.0.9:8761/eureka/", "http://me:a%40b@[::1]/eureka"]
     settings = load(Table({"peers": texts, "self_preservation": True}, "registry.eureka", "node.toml"))
     assert settings == (
@@ -18,6 +18,6 @@ def test_peers() -> None:
 
 
 @pytest.mark.parametrize("text", ["10.0.0.9:8761", "https://10.0.0.9/eureka/", "http:///eureka/", "http://h:x/", ""])
-def test_mistakes(text: str) -> None:
+def test_invalid_peer_url_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match=r"registry\.eureka\.peers: expected .http://host:port/eureka/., found"):
         load(Table({"peers": [text]}, "registry.eureka", "node.toml"))

@@ -1,11 +1,11 @@
-"""XML from clients: Eureka's own, and hostile one."""
+"""The XML codec, with Eureka's documents and with hostile ones."""
 
 import pytest
 
 from quorate.eureka.xml_codec import DEPTH_MAX, element, parse
 
 
-def test_there_and_back() -> None:
+def test_round_trip() -> None:
     value = {
         "port": {"@enabled": "true", "$": "80"},
         "metadata": {"a": "<&>\"'", "zone": "é"},
@@ -15,7 +15,7 @@ def test_there_and_back() -> None:
     assert parse(element("root", value).encode()) == {"root": value}
 
 
-def test_names_and_characters_that_xml_does_not_have() -> None:
+def test_invalid_xml_names_and_characters_are_escaped() -> None:
     text = element("metadata", {"a b": "\x00\ud800", "1/2": "x", "": "y"})
     assert text == "<metadata><a_.0020b>\ufffd\ufffd</a_.0020b><_.0031_.002f2>x</_.0031_.002f2><_>y</_></metadata>"
     assert parse(text.encode())
@@ -33,6 +33,6 @@ def test_names_and_characters_that_xml_does_not_have() -> None:
         b"<a>" * (DEPTH_MAX + 1) + b"</a>" * (DEPTH_MAX + 1),
     ],
 )
-def test_refused(text: bytes) -> None:
+def test_malformed_or_hostile_xml_is_rejected(text: bytes) -> None:
     with pytest.raises(ValueError, match=r"not XML|not allowed|too many"):
         parse(text)

@@ -1,4 +1,4 @@
-"""Deadlines on a clock that the test turns."""
+"""``Deadlines`` on a manual clock."""
 
 from collections.abc import Callable
 from random import Random
@@ -13,7 +13,7 @@ SECOND = 1000 * MILLISECOND
 
 
 class Clock:
-    """As much of an environment as is needed."""
+    """The part of ``Environment`` that ``Deadlines`` uses."""
 
     random = Random(1)
 
@@ -29,8 +29,8 @@ class Clock:
         self.timers[call] = when, callback
         return call
 
-    def turn(self, to: int) -> None:
-        """To the time ``to`` at once, as after a stop of the process."""
+    def jump(self, to: int) -> None:
+        """Jump to the time ``to`` and fire the due timers, as after a pause of the process."""
         self.time = to
         while due := [call for call, (when, _) in self.timers.items() if when <= to]:
             self.timers.pop(due[0])[1]()
@@ -44,55 +44,55 @@ class Call:
         self._clock.timers.pop(self, None)
 
 
-def made() -> tuple[Clock, Deadlines[str], list[str]]:
+def make_deadlines() -> tuple[Clock, Deadlines[str], list[str]]:
     clock, due = Clock(), list[str]()
     return clock, Deadlines(cast(Environment, clock), due.append), due
 
 
-def test_each_is_due_once_and_at_its_latest_time() -> None:
-    clock, deadlines, due = made()
+def test_deadline_fires_once_at_its_last_set_time() -> None:
+    clock, deadlines, due = make_deadlines()
     deadlines.set("a", 100)
     deadlines.set("b", 50)
     deadlines.set("c", 70)
     deadlines.set("b", 200)
     deadlines.drop("c")
-    clock.turn(99)
+    clock.jump(99)
     assert due == []
-    clock.turn(100)
+    clock.jump(100)
     assert due == ["a"]
     deadlines.set("b", 150)
-    clock.turn(150)
+    clock.jump(150)
     assert due == ["a", "b"]
-    clock.turn(1000)
+    clock.jump(1000)
     assert due == ["a", "b"]
     assert len(clock.timers) == len(deadlines) == 0
 
 
 def run(clock: Clock, to: int) -> None:
-    """As a process that is never late."""
+    """Advance to the time ``to`` and fire every timer on time."""
     while clock.timers and (first := min(when for when, _ in clock.timers.values())) <= to:
-        clock.turn(max(first, clock.time))
-    clock.turn(to)
+        clock.jump(max(first, clock.time))
+    clock.jump(to)
 
 
 @pytest.mark.parametrize("seconds", [1.0, 2.5, 7.0])
-def test_only_time_in_which_the_process_runs_counts(seconds: float) -> None:
-    clock, deadlines, due = made()
+def test_process_pause_extends_deadlines(seconds: float) -> None:
+    clock, deadlines, due = make_deadlines()
     deadlines.set("a", 3 * SECOND)
     run(clock, SECOND)
-    stood = int(seconds * SECOND)
-    # what waited unread comes before the timer
-    clock.time += stood
+    pause = int(seconds * SECOND)
+    # Input that queued up during the pause is handled before the timer fires.
+    clock.time += pause
     deadlines.set("b", clock.time + SECOND)
-    run(clock, 3 * SECOND + stood - SECOND // 4 - 1)
+    run(clock, 3 * SECOND + pause - SECOND // 4 - 1)
     assert due == ["b"]
-    run(clock, 3 * SECOND + stood)
+    run(clock, 3 * SECOND + pause)
     assert due == ["b", "a"]
 
 
-def test_a_process_that_is_always_late_ends_what_is_dead() -> None:
-    clock, deadlines, due = made()
+def test_deadline_fires_even_if_every_timer_is_late() -> None:
+    clock, deadlines, due = make_deadlines()
     deadlines.set("a", 3 * SECOND)
     while not due:
-        clock.turn(clock.time + SECOND)
+        clock.jump(clock.time + SECOND)
         assert clock.time < 60 * SECOND

@@ -1,4 +1,4 @@
-"""Records come back from their JSON as they were, and whatever else a znode holds is refused."""
+"""Records survive a round trip through JSON, and any other znode content is rejected."""
 
 import pytest
 
@@ -23,7 +23,7 @@ WEB = Instance(
 )
 
 
-def test_what_is_packed_comes_back() -> None:
+def test_pack_and_unpack_round_trip() -> None:
     assert unpack_instance(pack(WEB)) == WEB
     assert unpack_instance(pack(Instance("web", "w1"))) == Instance("web", "w1")
     node = Node("n1", "some-uuid", "10.0.0.5", {"lan": "10.0.0.5"}, {"a": "b"}, (CHECK,))
@@ -57,14 +57,14 @@ def test_fields_of_a_later_version_are_ignored() -> None:
         b'{"service":"web","id":"w1","checks":[7]}',
     ],
 )
-def test_anything_else_is_refused(data: bytes) -> None:
+def test_invalid_record_is_rejected(data: bytes) -> None:
     with pytest.raises(InvalidRecordError):
         unpack_instance(data)
 
 
 @pytest.mark.parametrize("id", ["w1", "host:web:80", "a/b", ".", "..", "ä@n", "%2F"])
 @pytest.mark.parametrize("node", ["quorate", "n1", "a@b"])
-def test_names_of_znodes_come_back(id: str, node: str) -> None:
+def test_znode_name_round_trip(id: str, node: str) -> None:
     name = instance_name(id, node)
     assert "/" not in name
     assert name not in (".", "..")

@@ -1,4 +1,4 @@
-"""Which leases end while heartbeats stay away, by a clock of the test's own."""
+"""Self-preservation limits how many leases may expire when heartbeats stop."""
 
 from quorate.registry.health.self_preservation import SelfPreservation
 from quorate.simulation.engine.scheduler import SECOND
@@ -11,7 +11,7 @@ class Clock:
         return self.time
 
 
-def test_few_end_and_many_at_once_do_not() -> None:
+def test_few_leases_expire_but_mass_expiry_is_blocked() -> None:
     clock = Clock()
     leases: SelfPreservation[int] = SelfPreservation(clock)  # type: ignore[arg-type]
     for number in range(20):
@@ -22,13 +22,13 @@ def test_few_end_and_many_at_once_do_not() -> None:
     assert not leases.may_end(3)
     assert not leases.may_end(3)
     assert not leases.may_end(4)
-    # a heartbeat after all
+    # A late heartbeat arrives.
     leases.keep(4)
     clock.time = 61 * SECOND
     assert leases.may_end(3)
 
 
-def test_of_few_none_ends() -> None:
+def test_no_lease_expires_in_a_small_registry() -> None:
     leases: SelfPreservation[int] = SelfPreservation(Clock())  # type: ignore[arg-type]
     leases.keep(1)
     leases.keep(2)

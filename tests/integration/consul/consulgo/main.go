@@ -1,5 +1,5 @@
-// Uses the store as programs in Go use Consul: through github.com/hashicorp/consul/api, unmodified. Prints one line for each thing that works,
-// and ends with status 1 and a sentence at the first that does not.
+// Uses the key-value store through the unmodified github.com/hashicorp/consul/api.
+// Prints one line per step that passes. At the first failure, it prints a message and exits with status 1.
 //
 //	consulgo host:port host:port …
 package main
@@ -97,7 +97,7 @@ func transaction(clients []*api.Client) {
 	check(!done && len(answer.Errors) == 1 && answer.Errors[0].OpIndex == 1, "a txn that fails", done, answer)
 	pair, _, err := clients[0].KV().Get("txn/b", nil)
 	must(err)
-	check(pair == nil, "what it would have written", pair)
+	check(pair == nil, "a write of the failed txn", pair)
 	fmt.Println("transaction")
 }
 
@@ -119,7 +119,7 @@ func blocking(clients []*api.Client) {
 	fmt.Println("blocking")
 }
 
-// A counter that is read and written under a lock: nothing is lost only if nobody else was in between.
+// Increments a counter under a lock. An update is lost unless the lock is exclusive.
 func locks(clients []*api.Client) {
 	var group sync.WaitGroup
 	for worker := 0; worker < workers; worker++ {
@@ -131,7 +131,7 @@ func locks(clients []*api.Client) {
 				must(err)
 				lost, err := lock.Lock(nil)
 				must(err)
-				check(lost != nil, "the lock is not had")
+				check(lost != nil, "the lock was not acquired")
 				pair, _, err := client.KV().Get("counter", &api.QueryOptions{RequireConsistent: true})
 				must(err)
 				value := 0
@@ -175,7 +175,7 @@ func semaphores(clients []*api.Client) {
 	fmt.Println("semaphores")
 }
 
-// A key that goes with its session.
+// An ephemeral key is deleted with its session.
 func ephemeral(clients []*api.Client) {
 	session, _, err := clients[0].Session().Create(&api.SessionEntry{Behavior: api.SessionBehaviorDelete, TTL: "10s"}, nil)
 	must(err)

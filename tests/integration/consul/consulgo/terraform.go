@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// What Terraform's Consul backend asks of the store, in the same order and by the same library: a lock with a session of its own, a state that is
-// written in one transaction, and in pieces if that is refused as "too large".
+// Sends the requests of Terraform's Consul backend, in the same order and through the same library. It takes a lock
+// with its own session and writes the state in one transaction, or in chunks if that fails as "too large".
 
 const statePath, chunk = "tfstate/project", 524288
 
@@ -31,21 +31,21 @@ func terraform(clients []*api.Client) {
 	check(refused == nil, "a state was locked twice")
 	info, _, err := other.KV().Get(statePath+"/.lockinfo", nil)
 	must(err)
-	check(info != nil && string(info.Value) == session, "who has the lock", info)
+	check(info != nil && string(info.Value) == session, "the lock holder", info)
 
 	large := make([]byte, 3*chunk/2)
 	rand.New(rand.NewSource(1)).Read(large)
 	index := writeState(one, 0, large)
-	check(bytes.Equal(readState(other), large), "a state in pieces")
+	check(bytes.Equal(readState(other), large), "a chunked state")
 	var packed bytes.Buffer
 	writer := gzip.NewWriter(&packed)
 	_, err = writer.Write([]byte(strings.Repeat(`{"version": 4}`, 100_000)))
 	must(err)
 	must(writer.Close())
 	later := writeState(one, index, packed.Bytes())
-	check(later > index && bytes.Equal(readState(other), packed.Bytes()), "a packed state")
+	check(later > index && bytes.Equal(readState(other), packed.Bytes()), "a compressed state")
 	_, _, err = store(other, index, []byte("{}"))
-	check(err != nil && strings.Contains(err.Error(), "index is stale"), "a state that somebody else changed", err)
+	check(err != nil && strings.Contains(err.Error(), "index is stale"), "a state that another client changed", err)
 
 	must(lock.Unlock())
 	_, err = one.KV().Delete(statePath+"/.lockinfo", nil)
@@ -62,7 +62,7 @@ func terraform(clients []*api.Client) {
 	fmt.Println("terraform")
 }
 
-// Returns nil if somebody else has the lock.
+// Returns nil if another client holds the lock.
 func lockState(client *api.Client) (*api.Lock, string) {
 	session, _, err := client.Session().Create(&api.SessionEntry{Name: api.DefaultLockSessionName, TTL: "15s", LockDelay: time.Millisecond}, nil)
 	must(err)
@@ -85,7 +85,7 @@ func lockState(client *api.Client) (*api.Lock, string) {
 	return lock, session
 }
 
-// Writes the state on the condition that it was last changed at index (0: on none); the index that it has then.
+// Writes the state if its ModifyIndex equals index (0 means no condition), and returns the new index.
 func store(client *api.Client, index uint64, value []byte) (uint64, bool, error) {
 	verb := api.KVCAS
 	if index == 0 {

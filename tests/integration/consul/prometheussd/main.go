@@ -1,4 +1,5 @@
-// Finds targets as Prometheus does, by its own discovery for Consul and Eureka, unmodified. Prints one line of JSON for each change: address to labels.
+// Discovers targets with Prometheus's unmodified Consul and Eureka service discovery.
+// Prints one line of JSON per change, which maps each address to its labels.
 //
 //	prometheussd consul host:port [service …]
 //	prometheussd eureka http://host:port/eureka

@@ -8,7 +8,7 @@ import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.cloud.client.discovery.DiscoveryClient;
 
-/** Spring Cloud's Eureka client. For each service that it reads it writes the URIs of the instances that it knows, in one line. */
+/** Spring Cloud's Eureka client. For each service name on stdin, it prints the instances' URIs on one line. */
 @EnableAutoConfiguration
 public class Discovery {
     public static void main(String[] arguments) throws Exception {

@@ -14,7 +14,10 @@ import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.curator.x.discovery.UriSpec;
 import org.springframework.cloud.zookeeper.discovery.ZookeeperInstance;
 
-/** Curator's service discovery by lines of text: a command a line, an answer a line. Arguments: the servers; "plain" or "spring" for the payload's class. */
+/**
+ * Curator's service discovery behind a line protocol: one command per line, and one response per line.
+ * The arguments are the ZooKeeper servers and the payload class, "plain" or "spring".
+ */
 public class Discovery {
     static <T> void serve(String servers, Class<T> payload) throws Exception {
         CuratorFramework client = CuratorFrameworkFactory.newClient(servers, 10000, 10000, new RetryOneTime(100));

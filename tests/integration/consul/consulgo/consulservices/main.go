@@ -1,5 +1,5 @@
-// Registers and finds services as programs in Go do with Consul: through github.com/hashicorp/consul/api, unmodified. Prints one line for each thing
-// that works, and ends with status 1 and a sentence at the first that does not.
+// Registers and discovers services through the unmodified github.com/hashicorp/consul/api.
+// Prints one line per step that passes. At the first failure, it prints a message and exits with status 1.
 //
 //	consulservices host:port host:port …
 package main
@@ -56,8 +56,8 @@ func register(one, other *api.Client) {
 	must(err)
 	check(len(found) == 1 && meta.KnownLeader && meta.LastIndex > 0, "a registration", found, meta)
 	entry := found[0]
-	check(entry.Node.Node == name && entry.Service.Address == "10.0.0.7" && entry.Service.Port == 80 && entry.Service.Meta["env"] == "prod", "its fields", entry.Service)
-	check(entry.Checks.AggregatedStatus() == api.HealthCritical, "its health", entry.Checks)
+	check(entry.Node.Node == name && entry.Service.Address == "10.0.0.7" && entry.Service.Port == 80 && entry.Service.Meta["env"] == "prod", "the service's fields", entry.Service)
+	check(entry.Checks.AggregatedStatus() == api.HealthCritical, "the service's health", entry.Checks)
 	passing, _, err := other.Health().Service("go-web", "", true, nil)
 	must(err)
 	check(len(passing) == 1 && passing[0].Service.ID == "go-2" && passing[0].Node.Address != "", "a service without checks", passing)
@@ -74,7 +74,7 @@ func register(one, other *api.Client) {
 	fmt.Println("register")
 }
 
-// Each change arrives, in order, through Consul's own plans for watches.
+// Consul's watch plans deliver every change in order.
 func watching(one, other *api.Client) {
 	plan, err := watch.Parse(map[string]any{"type": "service", "service": "go-watched", "passingonly": true})
 	must(err)
@@ -160,6 +160,6 @@ func ending(one, other *api.Client) {
 	must(one.Agent().ServiceDeregister("go-2"))
 	found, _, err := other.Health().Service("go-web", "", false, nil)
 	must(err)
-	check(len(found) == 0, "what is deregistered", found)
+	check(len(found) == 0, "deregistered services", found)
 	fmt.Println("ending")
 }

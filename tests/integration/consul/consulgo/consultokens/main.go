@@ -1,5 +1,5 @@
-// Makes policies and tokens as programs in Go do with Consul: through github.com/hashicorp/consul/api, unmodified. Prints one line for each thing that
-// works, and ends with status 1 and a sentence at the first that does not.
+// Creates policies and tokens through the unmodified github.com/hashicorp/consul/api.
+// Prints one line per step that passes. At the first failure, it prints a message and exits with status 1.
 //
 //	consultokens host:port management-token
 package main
@@ -39,7 +39,7 @@ func main() {
 	fmt.Println("token")
 
 	must(owner.Agent().ServiceRegister(&api.AgentServiceRegistration{Name: "go-web"}))
-	check(owner.Agent().ServiceRegister(&api.AgentServiceRegistration{Name: "web"}) != nil, "a service that it may not register")
+	check(owner.Agent().ServiceRegister(&api.AgentServiceRegistration{Name: "web"}) != nil, "a service that the token may not register")
 	fmt.Println("rights")
 
 	_, err = acl.TokenDelete(token.AccessorID, nil)
