@@ -1,8 +1,9 @@
-"""Peer cores under a test's control.
+"""Test drivers for Zab peer cores.
 
-:class:`Solo` is one core whose peers are the test itself: it says what comes in and sees all that goes out.
-:class:`Ensemble` is several cores on links that deliver in order or break, driven in a fixed order; its disks write at once
-unless they are held. Faults at random moments are the simulation's business (tests/simulation).
+:class:`Solo` is one core. The test plays its peers: it supplies all input and sees all output.
+
+:class:`Ensemble` is several cores, driven in a fixed order, on links that deliver in order or break. Writes complete
+immediately unless the member's disk is held. Random faults are covered by tests/simulation.
 """
 
 from collections import deque
@@ -64,7 +65,7 @@ def settings(sid: int, voters: Iterable[int] = (1, 2, 3), observers: Iterable[in
 
 
 class Solo:
-    """One Peer. ``drain`` adds what came out to ``writes``, ``events`` and ``sent``; nothing is durable until ``persist``."""
+    """One Peer. ``drain`` collects its output in ``writes``, ``events`` and ``sent``. ``persist`` completes writes."""
 
     def __init__(
         self,
@@ -88,7 +89,7 @@ class Solo:
         self.peer.start(0)
         self.drain()
 
-    # ---- driving
+    # ---- Driving
 
     def drain(self) -> ZabOutput:
         drained = self.peer.drain()
@@ -112,7 +113,7 @@ class Solo:
         self.drain()
 
     def persist(self, count: int = -1) -> list[WriteRequest]:
-        """Carry out the next ``count`` writes (-1: all, those that follow from them included); what they were."""
+        """Complete and return the next ``count`` writes. -1 completes all, including the writes that they trigger."""
         done = []
         while self.writes and count != 0:
             write = self.writes.pop(0)
@@ -139,14 +140,14 @@ class Solo:
     def look(self, sender: int, vote: Vote, round: int = 1) -> None:
         self.receive(sender, Notification(State.LOOKING, vote, round))
 
-    # ---- shortcuts to a role
+    # ---- Shortcuts to a role
 
     def follow(self, leader: int, link: int = -1) -> None:
-        """Convinced by ``leader``'s vote and connected to it; FOLLOWERINFO is sent."""
+        """Elect ``leader``, connect to it and send FOLLOWERINFO."""
         vote = Vote(leader, zxid(1 << 20, 1), 1 << 20)
         self.peer.reachable(self.now, frozenset({leader}))
         for sid in (leader, *self.peer.settings.voters):
-            # a voter needs the leader's vote alone, an observer a quorum of them
+            # A voter needs only the leader's vote. An observer needs a quorum of votes.
             if sid != self.peer.settings.sid and self.peer.learner is None:
                 self.look(sid, vote, self.peer.election.round)
         assert self.dialled[-1] == leader
@@ -154,7 +155,7 @@ class Solo:
         self.drain()
 
     def serve(self, leader: int, epoch: int, opening: Packet, *history: Packet, link: int = -1) -> None:
-        """Follow through discovery and synchronisation until UPTODATE."""
+        """Follow ``leader`` through discovery and synchronization until UPTODATE."""
         self.follow(leader, link)
         self.receive(link, LeaderInfo(epoch))
         self.persist()
@@ -163,7 +164,7 @@ class Solo:
         self.receive(link, UpToDate())
 
     def lead(self) -> None:
-        """Elected by all the others, who are reachable."""
+        """Win the election with the votes of all other voters."""
         own = self.peer.election.vote
         others = [sid for sid in self.peer.settings.voters if sid != self.peer.settings.sid]
         self.peer.reachable(self.now, frozenset(others))
@@ -172,12 +173,12 @@ class Solo:
         assert self.peer.leader is not None
 
     def inform(self, link: int, sid: int, accepted_epoch: int = 0, observer: bool = False) -> None:
-        """A learner calls and introduces itself."""
+        """Accept a learner's connection and receive its FOLLOWERINFO."""
         self.peer.accepted(self.now, link)
         self.receive(link, FollowerInfo(sid, accepted_epoch, observer))
 
     def establish(self, link: int = -1, sid: int = 1) -> int:
-        """Lead an established epoch with one follower, whose history is ours; the epoch."""
+        """Establish an epoch as leader, with one follower that has the same history. Return the epoch."""
         self.lead()
         self.inform(link, sid)
         self.persist()
@@ -192,7 +193,7 @@ class Solo:
 
 
 class Store:
-    """What a member of an Ensemble has on disk."""
+    """The durable state of an Ensemble member."""
 
     def __init__(self) -> None:
         self.base = 0
@@ -218,7 +219,7 @@ class Store:
 
 
 class Member:
-    """A running core of an Ensemble, and its disk."""
+    """A running core of an Ensemble and its disk."""
 
     def __init__(self, ensemble: "Ensemble", sid: int, store: Store) -> None:
         self.sid = sid
@@ -238,7 +239,7 @@ class Member:
         self.events: list[ServiceEvent] = []
         self.sent: list[Message] = []
         self.links: dict[int, tuple[int, int]] = {}
-        """The other end of each link: sid and link there."""
+        """The remote end of each link, as (sid, link number at that member)."""
         self.numbers = 0
 
     def number(self, other: tuple[int, int]) -> int:
@@ -256,7 +257,7 @@ class Member:
 
 
 class Ensemble:
-    """Cores that talk. ``run`` delivers everything that is under way, one message after the other, and lets no time pass."""
+    """Connected cores. ``run`` delivers all messages in flight, one at a time, without advancing the clock."""
 
     def __init__(self, voters: Iterable[int] = (1, 2, 3), observers: Iterable[int] = (), window: int = WINDOW) -> None:
         self.voters = tuple(voters)
@@ -270,7 +271,7 @@ class Ensemble:
         """(from, to, channel at the receiver, message)."""
         self.errors: list[RemoteProtocolError] = []
 
-    # ---- lives and links
+    # ---- Process and link faults
 
     def start(self, *sids: int) -> None:
         for sid in sids:
@@ -280,7 +281,7 @@ class Ensemble:
         self._report_reachable()
 
     def crash(self, sid: int) -> None:
-        """It loses what it has not written; the others see their connections end."""
+        """Crash a member. It loses its pending writes, and its peers see their connections close."""
         member = self.members.pop(sid)
         self.flight = deque(item for item in self.flight if sid not in item[:2])
         for link, (other, far) in list(member.links.items()):
@@ -288,7 +289,7 @@ class Ensemble:
         self._report_reachable()
 
     def cut(self, one: int, other: int) -> None:
-        """No connection between the two, of either port."""
+        """Partition two members from each other, on both the election port and the quorum port."""
         self.cuts.add(frozenset((one, other)))
         self.flight = deque(item for item in self.flight if {*item[:2]} != {one, other})
         self.drop_links(one, other)
@@ -299,7 +300,7 @@ class Ensemble:
         self._report_reachable()
 
     def drop_links(self, one: int, other: int) -> None:
-        """Break what connects them on the quorum port; what was under way on it is lost."""
+        """Break the quorum port links between two members and drop the messages in flight on them."""
         for link, (peer, far) in list(self.members[one].links.items()):
             if peer == other:
                 self._unlink(one, link, other, far)
@@ -321,10 +322,10 @@ class Ensemble:
                 self.now, frozenset(other for other in self.members if other != sid and self.connected(sid, other))
             )
 
-    # ---- driving
+    # ---- Driving
 
     def run(self, until: Callable[[], bool] = lambda: False) -> None:
-        """Until the condition holds or nothing is under way."""
+        """Run until the condition holds or nothing is in flight."""
         for _ in range(100_000):
             if until():
                 return
@@ -336,10 +337,10 @@ class Ensemble:
                 moved = True
             if not moved:
                 return
-        raise AssertionError("the ensemble does not come to rest")
+        raise AssertionError("the ensemble does not become idle")
 
     def wait(self, nanoseconds: int, until: Callable[[], bool] = lambda: False) -> None:
-        """Let time pass, deadline by deadline."""
+        """Advance the clock from one deadline to the next."""
         end = self.now + nanoseconds
         while True:
             self.run(until)
@@ -378,7 +379,7 @@ class Ensemble:
         return moved
 
     def write(self, sid: int, count: int = -1) -> bool:
-        """Carry out the next writes of a member (-1: all that it has asked for)."""
+        """Complete a member's next ``count`` writes, or all pending writes for -1."""
         member = self.members[sid]
         queue = member.queue[:] if count < 0 else member.queue[:count]
         del member.queue[: len(queue)]
@@ -417,7 +418,7 @@ class Ensemble:
             self.errors.append(error)
             self._unlink(target, channel, *member.links[channel])
 
-    # ---- looking on
+    # ---- Inspection
 
     def leader(self) -> Member:
         leaders = [member for member in self.members.values() if member.peer.leading]
@@ -425,7 +426,7 @@ class Ensemble:
         return leaders[0]
 
     def established(self, *sids: int) -> bool:
-        """Whether these serve in one epoch, under one of them."""
+        """Return whether these members serve in the same epoch under a running leader."""
         roles = [self.members[sid].role for sid in sids if sid in self.members and self.members[sid].events]
         return len(roles) == len(sids) and all(
             role.serving and role.epoch == roles[0].epoch and role.leader in self.members for role in roles

@@ -1,4 +1,4 @@
-"""When a leader holds writes back, and for how long."""
+"""When and for how long a leader delays writes to batch them."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,7 +11,7 @@ START = 1000 * MS
 
 
 def after_a_batch(size: int, took: int) -> Batching:
-    """Committed at START."""
+    """Return the state after a batch that was committed at START."""
     batching = Batching()
     assert not batching.holds(size, 0, START - took)
     assert not batching.holds(0, 0, START)
@@ -23,7 +23,7 @@ def test_few_clients_never_wait() -> None:
     assert not any(batching.holds(1, in_flight, START) for in_flight in range(SIBLINGS - 1))
 
 
-def test_groups_that_took_turns_become_one() -> None:
+def test_alternating_batches_merge() -> None:
     batching = Batching()
     assert not batching.holds(10, 0, START)
     assert batching.holds(6, 10, START)

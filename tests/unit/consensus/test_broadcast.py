@@ -1,4 +1,4 @@
-"""Broadcast: proposals, acknowledgements, commits, and the leader's and learners' ways out of it."""
+"""Zab's broadcast phase: proposals, acknowledgements, commits, and how leaders and learners leave the phase."""
 
 import pytest
 from tests.unit.consensus.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
@@ -31,7 +31,7 @@ SECOND = 1000 * MILLISECOND
 
 
 def leader(voters: int = 3, observers: int = 0) -> Solo:
-    """Sid 9 leads epoch 1; followers 1, 2, ... are on links -1, -2, ..., as many as a quorum needs."""
+    """Return sid 9 as leader of epoch 1, with just enough followers (1, 2, ... on links -1, -2, ...) for a quorum."""
     sids = range(1, voters)
     solo = Solo(9, voters=(*sids, 9), observers=range(20, 20 + observers))
     solo.lead()
@@ -50,7 +50,7 @@ def leader(voters: int = 3, observers: int = 0) -> Solo:
 
 
 def join(solo: Solo, link: int, sid: int, observer: bool = False) -> None:
-    """A further learner, up to its acknowledgement of NEWLEADER."""
+    """Add another learner, up to its acknowledgement of NEWLEADER."""
     solo.inform(link, sid, observer=observer)
     solo.receive(link, AckEpoch(0, 0))
     solo.receive(link, Acks(first_zxid(1), first_zxid(1)))
@@ -71,7 +71,7 @@ def test_one_write_and_one_message_carry_all_proposals_of_a_drain() -> None:
     assert solo.take(-1) == [Proposals(write.entries)]
 
 
-def test_a_proposal_leaves_before_it_is_durable_here_but_is_not_counted() -> None:
+def test_proposal_is_sent_before_local_sync_but_counted_after() -> None:
     solo = leader()
     solo.peer.propose(b"a")
     solo.drain()
@@ -95,7 +95,7 @@ def test_nothing_is_committed_without_a_quorum() -> None:
     assert solo.applied() == [zxid(1, 1)]
 
 
-def test_a_quorum_commits_as_far_as_it_has_all_of_it() -> None:
+def test_commit_stops_at_highest_zxid_acknowledged_by_quorum() -> None:
     solo = leader(5)
     for _ in range(5):
         solo.peer.propose(b"a")
@@ -106,7 +106,7 @@ def test_a_quorum_commits_as_far_as_it_has_all_of_it() -> None:
     assert solo.applied() == [zxid(1, 1), zxid(1, 2)]
 
 
-def test_an_observer_is_informed_of_what_is_committed_and_counts_for_nothing() -> None:
+def test_observer_is_informed_of_commits_and_does_not_count() -> None:
     solo = leader(observers=1)
     join(solo, -5, 20, observer=True)
     solo.sent.clear()
@@ -122,7 +122,7 @@ def test_an_observer_is_informed_of_what_is_committed_and_counts_for_nothing() -
     assert inform.inform
 
 
-def test_a_late_learner_gets_what_is_uncommitted_and_then_the_broadcast() -> None:
+def test_late_learner_gets_uncommitted_entries_then_broadcast() -> None:
     solo = leader()
     solo.peer.propose(b"a")
     solo.drain()
@@ -146,13 +146,13 @@ def test_a_late_learner_gets_what_is_uncommitted_and_then_the_broadcast() -> Non
 
 
 @pytest.mark.parametrize("acks", [Acks(zxid(1, 1), zxid(1, 9)), Acks(zxid(2, 1), zxid(2, 1))])
-def test_an_acknowledgement_of_what_was_never_proposed_is_the_learners_fault(acks: Acks) -> None:
+def test_ack_of_unproposed_zxid_is_protocol_error(acks: Acks) -> None:
     solo = leader()
     with pytest.raises(RemoteProtocolError, match="never proposed"):
         solo.peer.receive(-1, acks)
 
 
-# ---- the follower
+# ---- Follower
 
 
 def test_a_follower_acknowledges_when_its_log_is_durable() -> None:
@@ -169,14 +169,14 @@ def test_a_follower_acknowledges_when_its_log_is_durable() -> None:
     assert solo.take(-1) == [Acks(zxid(1, 3), zxid(1, 3))]
 
 
-def test_a_follower_delivers_what_is_committed_and_no_more() -> None:
+def test_follower_delivers_only_committed_entries() -> None:
     solo = Solo(1)
     solo.serve(3, 1, Diff(0))
     solo.receive(-1, Proposals(entries(1, 1, 3)), Commits(zxid(1, 1), zxid(1, 2)))
     assert solo.applied() == [zxid(1, 1), zxid(1, 2)]
 
 
-def test_a_repeated_proposal_in_broadcast_is_the_leaders_fault() -> None:
+def test_duplicate_proposal_is_protocol_error() -> None:
     solo = Solo(1)
     solo.serve(3, 1, Diff(0))
     solo.receive(-1, Proposals(entries(1, 1, 3)))
@@ -184,7 +184,7 @@ def test_a_repeated_proposal_in_broadcast_is_the_leaders_fault() -> None:
         solo.peer.receive(-1, Proposals(entries(1, 3, 3)))
 
 
-def test_a_follower_without_word_from_its_leader_looks_for_another() -> None:
+def test_follower_starts_election_when_leader_is_silent() -> None:
     solo = Solo(1)
     solo.serve(3, 1, Diff(0))
     solo.tick(SYNC_LIMIT * TICK - 1)
@@ -196,7 +196,7 @@ def test_a_follower_without_word_from_its_leader_looks_for_another() -> None:
     assert solo.disconnects == [-1]
 
 
-def test_a_ping_is_answered() -> None:
+def test_follower_responds_to_ping() -> None:
     solo = Solo(1)
     solo.serve(3, 1, Diff(0))
     solo.sent.clear()
@@ -204,7 +204,7 @@ def test_a_ping_is_answered() -> None:
     assert solo.take(-1) == [Ping(zxid(1, 7), b"")]
 
 
-# ---- the leader's learners
+# ---- Learners of the leader
 
 
 def test_learners_are_pinged_twice_a_tick_and_silent_ones_dropped() -> None:
@@ -244,7 +244,7 @@ def test_a_leader_steps_down_as_soon_as_too_few_are_connected() -> None:
     assert solo.role.state == State.LOOKING
 
 
-def test_what_a_leader_proposed_gets_to_its_log_when_it_steps_down() -> None:
+def test_leader_logs_pending_proposals_when_stepping_down() -> None:
     solo = leader()
     solo.peer.propose(b"a")
     solo.peer.disconnected(solo.now, -1)
@@ -258,7 +258,7 @@ def test_what_a_leader_proposed_gets_to_its_log_when_it_steps_down() -> None:
 def test_the_last_zxid_of_an_epoch_ends_it() -> None:
     solo = leader()
     assert solo.peer.leader is not None
-    # as if 2**32 - 2 proposals had been made
+    # Pretend that 2**32 - 2 proposals were made.
     solo.peer.replica.history = solo.peer.replica.history.replacement(zxid(1, LAST_COUNTER - 1))
     solo.peer.leader.last_proposed = zxid(1, LAST_COUNTER - 1)
     assert solo.peer.propose(b"last") == zxid(1, LAST_COUNTER)
@@ -270,10 +270,10 @@ def test_the_last_zxid_of_an_epoch_ends_it() -> None:
     assert [type(write) for write in solo.persist()] == [Append]
 
 
-# ---- the service's messages
+# ---- Service messages
 
 
-def test_a_sync_waits_for_what_was_proposed_before_it() -> None:
+def test_sync_waits_for_earlier_proposals() -> None:
     solo = leader()
     solo.peer.sync(0, "early")
     solo.drain()
@@ -289,8 +289,8 @@ def test_a_sync_waits_for_what_was_proposed_before_it() -> None:
     assert solo.events[-1] == Synced(0, "late")
 
 
-def test_a_sync_has_its_place_among_what_is_committed_at_once() -> None:
-    """A client hears of what it asked for in that order, so nothing that was asked after the sync may be applied before it."""
+def test_sync_keeps_its_order_within_commit_batch() -> None:
+    """Responses are sent in request order, so a later request must not be applied before the sync."""
     solo = leader()
     join(solo, -2, 2)
     solo.drain()
@@ -305,14 +305,14 @@ def test_a_sync_has_its_place_among_what_is_committed_at_once() -> None:
     solo.sent.clear()
     solo.receive(-1, Acks(zxid(1, 1), zxid(1, 2)))
     solo.drain()
-    told = [event.zxid if isinstance(event, ZabEntry) else event for event in solo.events[before:]]
-    assert told == [zxid(1, 1), Synced(0, "here"), zxid(1, 2)]
+    delivered = [event.zxid if isinstance(event, ZabEntry) else event for event in solo.events[before:]]
+    assert delivered == [zxid(1, 1), Synced(0, "here"), zxid(1, 2)]
     one, two = Commits(zxid(1, 1), zxid(1, 1)), Commits(zxid(1, 2), zxid(1, 2))
     assert solo.take(-1) == [one, Service(SYNC, None, zxid=0), two]
     assert solo.take(-2) == [one, two]
 
 
-def test_the_sync_of_a_learner_that_is_gone_is_nobodys() -> None:
+def test_sync_of_disconnected_learner_is_dropped() -> None:
     solo = leader()
     solo.peer.propose(b"a")
     solo.peer.sync(-2, "there")
@@ -325,15 +325,15 @@ def test_the_sync_of_a_learner_that_is_gone_is_nobodys() -> None:
     assert solo.take(-1) == [Commits(zxid(1, 1), zxid(1, 1))]
 
 
-def test_requests_travel_between_a_learner_in_sync_and_its_leader() -> None:
-    request, answer = Service(REQUEST, b"r"), Service(SYNC, b"a")
+def test_requests_are_forwarded_only_for_synced_learner() -> None:
+    request, response = Service(REQUEST, b"r"), Service(SYNC, b"a")
     solo = leader()
     solo.receive(-1, request)
     assert solo.events[-1] == Received(-1, request)
-    solo.peer.send_to_learner(-1, answer)
-    solo.peer.send_to_learner(-77, answer)
+    solo.peer.send_to_learner(-1, response)
+    solo.peer.send_to_learner(-77, response)
     solo.drain()
-    assert solo.take(-1) == [answer]
+    assert solo.take(-1) == [response]
     solo.inform(-2, 2)
     with pytest.raises(RemoteProtocolError, match="before it is in sync"):
         solo.peer.receive(-2, request)
@@ -352,10 +352,10 @@ def test_a_request_needs_a_leader() -> None:
         solo.peer.propose(b"")
 
 
-# ---- dials
+# ---- Connecting to the leader
 
 
-def test_a_leader_that_is_dead_is_given_up_soon() -> None:
+def test_follower_abandons_unreachable_leader_quickly() -> None:
     solo = Solo(1)
     solo.peer.reachable(0, frozenset({2, 3}))
     for sid in (2, 3):
@@ -370,7 +370,7 @@ def test_a_leader_that_is_dead_is_given_up_soon() -> None:
     assert solo.role.state == State.LOOKING
 
 
-def test_a_leader_that_does_not_lead_yet_is_called_again() -> None:
+def test_follower_redials_leader_that_is_not_ready() -> None:
     solo = Solo(1)
     solo.follow(3)
     for attempt in range(2, CONNECT_ATTEMPTS + 1):
@@ -386,23 +386,23 @@ def test_a_leader_that_does_not_lead_yet_is_called_again() -> None:
     assert solo.role.state == State.LOOKING
 
 
-def test_a_leader_that_looks_again_is_not_waited_for() -> None:
+def test_follower_abandons_leader_that_starts_new_election() -> None:
     solo = Solo(1)
     solo.follow(3)
     solo.look(3, first_vote(3), round=solo.peer.election.round)
-    assert solo.role.state == State.FOLLOWING, "it may not have settled yet"
+    assert solo.role.state == State.FOLLOWING, "the leader may still be finishing the election"
     solo.look(3, first_vote(3), round=solo.peer.election.round + 1)
     assert solo.role.state == State.LOOKING
 
 
-def test_nobody_is_let_in_by_a_member_that_does_not_lead() -> None:
+def test_non_leader_rejects_learner_connections() -> None:
     solo = Solo(1)
     solo.peer.accepted(0, -1)
     solo.drain()
     assert solo.disconnects == [-1]
 
 
-# ---- whole ensembles
+# ---- Whole ensembles
 
 
 def test_a_follower_with_a_longer_tail_than_the_new_leader_is_truncated() -> None:
@@ -411,7 +411,7 @@ def test_a_follower_with_a_longer_tail_than_the_new_leader_is_truncated() -> Non
     ensemble.wait(SECOND)
     ensemble.propose(2)
     ensemble.run()
-    # the leader logs two more that nobody else gets
+    # The leader logs two more entries that no other member receives.
     for other in (1, 2):
         ensemble.drop_links(3, other)
     ensemble.members[3].store.log += entries(1, 3, 4)
@@ -426,7 +426,7 @@ def test_a_follower_with_a_longer_tail_than_the_new_leader_is_truncated() -> Non
     assert ensemble.errors == []
 
 
-def test_what_a_quorum_logged_survives_its_leader_uncommitted_as_it_was() -> None:
+def test_entry_logged_by_quorum_survives_leader_crash_before_commit() -> None:
     ensemble = Ensemble()
     ensemble.start(1, 2, 3)
     ensemble.wait(SECOND)
@@ -454,7 +454,7 @@ def test_a_follower_that_fell_behind_the_window_gets_a_snapshot() -> None:
     assert ensemble.errors == []
 
 
-def test_a_leader_cut_from_its_followers_commits_nothing_and_follows_later() -> None:
+def test_partitioned_leader_commits_nothing_and_rejoins_as_follower() -> None:
     ensemble = Ensemble()
     ensemble.start(1, 2, 3)
     ensemble.wait(SECOND)
@@ -470,8 +470,8 @@ def test_a_leader_cut_from_its_followers_commits_nothing_and_follows_later() -> 
     assert ensemble.leader().sid == 2
 
 
-def test_acknowledgements_of_synced_proposals_may_come_before_newleaders() -> None:
-    """Apache's followers acknowledge what they get during synchronisation too; it counts once they are in sync."""
+def test_proposal_acks_may_precede_newleader_ack() -> None:
+    """Apache's followers also acknowledge proposals during synchronization. These count once they are in sync."""
     solo = leader()
     solo.peer.propose(b"a")
     solo.drain()

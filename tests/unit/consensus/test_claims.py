@@ -1,4 +1,4 @@
-"""Numbers that end an ensemble's life are refused, and those that one can have are not."""
+"""Validation of epochs and election rounds: values that would exhaust the counters are rejected."""
 
 import pytest
 
@@ -24,11 +24,11 @@ from quorate.errors import RemoteProtocolError
 
 NOW = 1_798_000_000_000
 LAST = (1 << 31) - 1
-"""The greatest epoch that fits."""
+"""The largest representable epoch."""
 
 
-def said(epoch: int) -> list[Notification | Packet]:
-    """Every message that names an epoch."""
+def messages_with_epoch(epoch: int) -> list[Notification | Packet]:
+    """Return one of each message that contains an epoch."""
     zxid = first_zxid(epoch) + 5
     return [
         Notification(State.LOOKING, Vote(1, zxid, 0), 7),
@@ -44,20 +44,20 @@ def said(epoch: int) -> list[Notification | Packet]:
     ]
 
 
-@pytest.mark.parametrize("number", range(len(said(0))))
-def test_epochs(number: int) -> None:
-    for wall_ms in (NOW, 0):  # a clock may never have been set
-        check(said(100_000_000)[number], wall_ms)
+@pytest.mark.parametrize("number", range(len(messages_with_epoch(0))))
+def test_implausible_epoch_is_rejected(number: int) -> None:
+    for wall_ms in (NOW, 0):  # the clock may never have been set
+        check(messages_with_epoch(100_000_000)[number], wall_ms)
         with pytest.raises(RemoteProtocolError, match="is greater than any ensemble can have by now"):
-            check(said(LAST)[number], wall_ms)
+            check(messages_with_epoch(LAST)[number], wall_ms)
 
 
-def test_rounds_of_elections() -> None:
+def test_implausible_election_round_is_rejected() -> None:
     check(Notification(State.LOOKING, Vote(1, 0, 0), 100_000_000_000), NOW)
     with pytest.raises(RemoteProtocolError, match="round 9223372036854775807"):
         check(Notification(State.LOOKING, Vote(1, 0, 0), (1 << 63) - 1), NOW)
 
 
-def test_members_without_a_vote_and_words_about_what_is_known() -> None:
+def test_empty_votes_and_acks_pass_validation() -> None:
     check(Notification(State.LOOKING, Vote(NO_VOTE, NO_VOTE, NO_VOTE), 1), NOW)
     check(Acks(first_zxid(LAST), first_zxid(LAST)), NOW)

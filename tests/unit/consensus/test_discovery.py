@@ -1,4 +1,4 @@
-"""Discovery: accepted epochs, and the refusal of what is older."""
+"""Zab's discovery phase: accepting new epochs and rejecting older ones."""
 
 import pytest
 from tests.unit.consensus.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, settings, zxid
@@ -25,10 +25,10 @@ def sent_types(solo: Solo, link: int) -> list[type]:
     return [type(message) for message in solo.take(link)]
 
 
-# ---- the learner
+# ---- Learner
 
 
-def test_a_learner_introduces_itself_with_its_accepted_epoch() -> None:
+def test_learner_sends_accepted_epoch_in_followerinfo() -> None:
     solo = Solo(1, accepted_epoch=4, current_epoch=3)
     solo.follow(3)
     assert solo.take(-1) == [FollowerInfo(1, 4, False)]
@@ -46,7 +46,7 @@ def test_the_accepted_epoch_is_durable_before_it_is_acknowledged() -> None:
     assert solo.take(-1) == [AckEpoch(zxid(3, 2), 3)]
 
 
-def test_an_epoch_accepted_before_is_acknowledged_for_no_quorum() -> None:
+def test_previously_accepted_epoch_is_acknowledged_with_minus_one() -> None:
     solo = Solo(1, tail=entries(3, 1, 2), accepted_epoch=4, current_epoch=3)
     solo.follow(3)
     solo.take(-1)
@@ -55,8 +55,8 @@ def test_an_epoch_accepted_before_is_acknowledged_for_no_quorum() -> None:
     assert solo.take(-1) == [AckEpoch(zxid(3, 2), -1)]
 
 
-def test_nothing_is_acknowledged_before_what_was_recovered_is_durable() -> None:
-    """A killed process may have left its last writes in the system's cache alone."""
+def test_no_ack_before_recovered_state_is_durable() -> None:
+    """After a process is killed, its last writes may be only in the page cache."""
     peer = Peer(settings(1), 0, entries(3, 1, 2), 4, 3, 500)
     recovered = peer.recovering()
     peer.start(0)
@@ -82,8 +82,8 @@ def test_an_older_epoch_is_refused() -> None:
     assert solo.peer.replica.accepted_epoch == 4
 
 
-def test_what_the_acknowledgement_says_of_the_history_is_on_disk() -> None:
-    """The tail of the epoch before is still being written when the next leader asks."""
+def test_ackepoch_reports_only_durable_history() -> None:
+    """The tail of the previous epoch is still being written when the next leader sends LEADERINFO."""
     solo = Solo(1)
     solo.serve(3, 1, Diff(0))
     solo.receive(-1, Proposals(entries(1, 1, 2)))
@@ -98,7 +98,7 @@ def test_what_the_acknowledgement_says_of_the_history_is_on_disk() -> None:
     assert solo.take(-2) == [AckEpoch(zxid(1, 2), 1)]
 
 
-# ---- the leader
+# ---- Leader
 
 
 def test_the_new_epoch_is_greater_than_all_accepted_ones_and_durable_before_it_is_proposed() -> None:
@@ -120,7 +120,7 @@ def test_no_epoch_is_proposed_without_a_quorum_of_accepted_ones() -> None:
     assert len(solo.writes) == 1
 
 
-def test_an_observer_has_no_say_in_discovery() -> None:
+def test_observer_does_not_count_in_discovery() -> None:
     solo = Solo(3, observers=(4, 5))
     solo.lead()
     solo.inform(-1, 4, accepted_epoch=9, observer=True)
@@ -132,7 +132,7 @@ def test_an_observer_has_no_say_in_discovery() -> None:
     solo.receive(-1, AckEpoch(0, 0))
     solo.receive(-2, AckEpoch(0, 0))
     assert solo.peer.leader is not None
-    assert solo.take(-3) == [], "an observer's acknowledgement is no voter's"
+    assert solo.take(-3) == [], "an observer's acknowledgement does not count"
 
 
 def test_the_leader_enters_the_epoch_once_a_quorum_acknowledged_it() -> None:
@@ -150,7 +150,7 @@ def test_the_leader_enters_the_epoch_once_a_quorum_acknowledged_it() -> None:
 @pytest.mark.parametrize(
     ("epoch", "last"), [(2, zxid(2, 1)), (1, zxid(1, 3))], ids=["greater current epoch", "greater zxid"]
 )
-def test_a_leader_that_meets_a_more_recent_history_gives_up(epoch: int, last: int) -> None:
+def test_leader_steps_down_for_more_recent_history(epoch: int, last: int) -> None:
     solo = Solo(3, tail=entries(1, 1, 2), accepted_epoch=1, current_epoch=1)
     solo.lead()
     solo.inform(-1, 1, accepted_epoch=2)
@@ -161,7 +161,7 @@ def test_a_leader_that_meets_a_more_recent_history_gives_up(epoch: int, last: in
     assert solo.disconnects == [-1]
 
 
-def test_a_current_epoch_counts_more_than_a_zxid() -> None:
+def test_current_epoch_outranks_zxid() -> None:
     solo = Solo(3, tail=entries(1, 1, 2), accepted_epoch=2, current_epoch=2)
     solo.lead()
     solo.inform(-1, 1, accepted_epoch=2)
@@ -170,7 +170,7 @@ def test_a_current_epoch_counts_more_than_a_zxid() -> None:
     assert solo.role.state == State.LEADING
 
 
-def test_an_acknowledgement_of_minus_one_counts_for_no_quorum() -> None:
+def test_ackepoch_of_minus_one_does_not_count() -> None:
     solo = Solo(3, voters=(1, 2, 3, 4, 5))
     solo.lead()
     solo.inform(-1, 1)
@@ -182,8 +182,8 @@ def test_an_acknowledgement_of_minus_one_counts_for_no_quorum() -> None:
     assert NewLeader not in sent_types(solo, -1)
 
 
-def test_a_leader_that_cannot_be_acknowledged_by_a_quorum_any_more_gives_up_at_once() -> None:
-    """A voter accepted the epoch, but its word was lost on the way: it comes back with it, and must not be counted."""
+def test_leader_steps_down_when_ack_quorum_is_impossible() -> None:
+    """A voter accepted the epoch, but its ACKEPOCH was lost. It reconnects with that epoch and must not be counted."""
     solo = Solo(3)
     solo.lead()
     solo.inform(-1, 1)
@@ -196,7 +196,7 @@ def test_a_leader_that_cannot_be_acknowledged_by_a_quorum_any_more_gives_up_at_o
     assert solo.role.state == State.LOOKING
 
 
-def test_an_acknowledgement_stays_when_the_link_goes() -> None:
+def test_ackepoch_still_counts_after_disconnect() -> None:
     solo = Solo(5, voters=(1, 2, 3, 4, 5))
     solo.lead()
     solo.inform(-1, 1)
@@ -210,7 +210,7 @@ def test_an_acknowledgement_stays_when_the_link_goes() -> None:
     assert NewLeader in sent_types(solo, -3)
 
 
-def test_a_learner_of_a_newer_epoch_ends_the_leader() -> None:
+def test_leader_steps_down_for_learner_with_newer_epoch() -> None:
     solo = Solo(3)
     solo.establish()
     solo.inform(-2, 2, accepted_epoch=5)
@@ -218,7 +218,7 @@ def test_a_learner_of_a_newer_epoch_ends_the_leader() -> None:
     assert "accepted epoch 5" in solo.peer.reason
 
 
-def test_a_voter_that_calls_again_replaces_its_older_link() -> None:
+def test_reconnecting_voter_replaces_its_old_link() -> None:
     solo = Solo(3)
     solo.establish(link=-1, sid=1)
     solo.inform(-2, 1, accepted_epoch=1)
@@ -226,10 +226,10 @@ def test_a_voter_that_calls_again_replaces_its_older_link() -> None:
     assert solo.role.serving
 
 
-# ---- leaders that wait for nothing
+# ---- Leaders that cannot get a quorum
 
 
-def test_a_leader_that_no_quorum_calls_gives_up_after_sync_limit() -> None:
+def test_leader_without_connected_quorum_steps_down_after_sync_limit() -> None:
     solo = Solo(3)
     solo.lead()
     solo.tick(SYNC_LIMIT * TICK - 1)
@@ -238,7 +238,7 @@ def test_a_leader_that_no_quorum_calls_gives_up_after_sync_limit() -> None:
     assert solo.role.state == State.LOOKING
 
 
-def test_a_leader_that_no_quorum_acknowledges_gives_up_after_init_limit() -> None:
+def test_leader_without_ack_quorum_steps_down_after_init_limit() -> None:
     solo = Solo(3)
     solo.lead()
     solo.inform(-1, 1)
@@ -248,17 +248,17 @@ def test_a_leader_that_no_quorum_acknowledges_gives_up_after_init_limit() -> Non
     assert solo.role.state == State.LOOKING
 
 
-def test_a_leader_whose_supporters_look_again_gives_up_at_once() -> None:
+def test_leader_steps_down_when_supporters_start_new_election() -> None:
     solo = Solo(3)
     solo.lead()
     vote = solo.peer.election.vote
     solo.look(1, Vote(1, 0, 0), round=2)
-    assert solo.role.state == State.LEADING, "2 may still come"
+    assert solo.role.state == State.LEADING, "member 2 may still connect"
     solo.look(2, vote, round=2)
     assert solo.role.state == State.LOOKING
 
 
-def test_a_supporter_that_was_restarted_is_one_that_left() -> None:
+def test_restarted_supporter_counts_as_lost() -> None:
     solo = Solo(3)
     solo.look(1, Vote(1, 0, 0), round=4)
     solo.lead()
@@ -268,7 +268,7 @@ def test_a_supporter_that_was_restarted_is_one_that_left() -> None:
     assert solo.role.state == State.LOOKING
 
 
-def test_a_leader_that_is_left_alone_gives_up_at_once() -> None:
+def test_isolated_leader_steps_down_immediately() -> None:
     solo = Solo(3)
     solo.lead()
     solo.peer.reachable(0, frozenset())
@@ -276,10 +276,10 @@ def test_a_leader_that_is_left_alone_gives_up_at_once() -> None:
     assert solo.role.state == State.LOOKING
 
 
-# ---- order of packets
+# ---- Packet order
 
 
-def test_packets_out_of_turn_are_the_peers_fault() -> None:
+def test_out_of_order_packets_are_protocol_errors() -> None:
     solo = Solo(3)
     solo.lead()
     solo.peer.accepted(0, -1)
@@ -298,7 +298,7 @@ def test_packets_out_of_turn_are_the_peers_fault() -> None:
         follower.peer.receive(-1, NewLeader(first_zxid(1)))
 
 
-def test_nobody_may_call_itself_by_the_leaders_own_sid() -> None:
+def test_learner_with_leaders_sid_is_rejected() -> None:
     solo = Solo(3)
     solo.lead()
     solo.peer.accepted(0, -1)

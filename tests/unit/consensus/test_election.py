@@ -1,4 +1,4 @@
-"""Fast leader election, rule by rule."""
+"""The rules of fast leader election."""
 
 import pytest
 from tests.unit.consensus.harness import Ensemble, Solo, entries, zxid
@@ -14,7 +14,7 @@ def notified(solo: Solo, channel: int) -> list[Notification]:
     return [message for message in solo.take(channel) if isinstance(message, Notification)]
 
 
-# ---- the order of votes
+# ---- Vote order
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_votes_are_ordered_by_epoch_zxid_sid(worse: Vote, better: Vote) -> None:
     assert worse.order() < better.order()
 
 
-def test_a_better_vote_is_adopted_and_told_to_all() -> None:
+def test_better_vote_is_adopted_and_broadcast() -> None:
     solo = Solo(1, voters=(1, 2, 3, 4, 5))
     solo.sent.clear()
     better = Vote(3, zxid(1, 1), 1)
@@ -52,23 +52,23 @@ def test_the_member_with_the_most_recent_history_is_elected() -> None:
     assert ensemble.members[1].applied == ensemble.members[3].applied == [zxid(1, n) for n in range(1, 8)]
 
 
-# ---- rounds
+# ---- Rounds
 
 
-def test_a_newer_round_is_joined_with_the_better_of_its_vote_and_our_own() -> None:
+def test_newer_round_is_joined_with_better_of_received_and_own_vote() -> None:
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1, 3}))
     solo.look(3, Vote(3, zxid(1, 1), 1))
     assert solo.peer.election.vote.leader == 3
     solo.sent.clear()
     solo.look(1, Vote(1, 0, 0), round=7)
-    # the vote adopted in the old round is forgotten with it
+    # The vote adopted in the old round is discarded with that round.
     assert solo.peer.election.round == 7
     assert solo.peer.election.vote == Vote(2, 0, 0)
     assert [(message.round, message.vote.leader) for message in notified(solo, 1)] == [(7, 2)]
 
 
-def test_an_older_round_is_answered_and_not_counted() -> None:
+def test_older_round_gets_reply_but_is_not_counted() -> None:
     solo = Solo(2)
     solo.look(3, Vote(3, 0, 0), round=5)
     solo.sent.clear()
@@ -77,8 +77,10 @@ def test_an_older_round_is_answered_and_not_counted() -> None:
     assert notified(solo, 3) == []
 
 
-def test_a_worse_vote_of_the_round_is_answered() -> None:
-    """Its sender followed when we told it ours, and forgot it: it would wait for the next repetition."""
+def test_worse_vote_in_same_round_gets_reply() -> None:
+    """The sender was following when it received this member's vote and dropped it. It would wait for the next
+    resend.
+    """
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1, 3}))
     solo.drain()
@@ -89,7 +91,7 @@ def test_a_worse_vote_of_the_round_is_answered() -> None:
     assert notified(solo, 3) == []
 
 
-def test_the_first_equal_vote_of_the_round_is_answered_once() -> None:
+def test_equal_vote_in_same_round_gets_one_reply() -> None:
     solo = Solo(2, voters=(1, 2, 3, 4, 5))
     solo.sent.clear()
     solo.look(1, Vote(2, 0, 0))
@@ -98,14 +100,14 @@ def test_the_first_equal_vote_of_the_round_is_answered_once() -> None:
     assert notified(solo, 1) == []
 
 
-def test_a_vote_without_a_history_or_for_a_stranger_is_ignored() -> None:
+def test_vote_without_history_or_for_unknown_member_is_ignored() -> None:
     solo = Solo(2)
     solo.look(3, Vote(3, -1, 9))
     solo.look(3, Vote(8, zxid(9, 9), 9))
     assert solo.peer.election.vote == Vote(2, 0, 0)
 
 
-def test_votes_are_repeated_while_nothing_happens() -> None:
+def test_votes_are_resent_while_idle() -> None:
     solo = Solo(1)
     solo.sent.clear()
     solo.tick(RESEND_MIN - 1)
@@ -116,7 +118,7 @@ def test_votes_are_repeated_while_nothing_happens() -> None:
     assert notified(solo, 2) == []
 
 
-def test_a_member_that_becomes_reachable_is_told_our_vote() -> None:
+def test_vote_is_sent_to_newly_reachable_member() -> None:
     solo = Solo(1)
     solo.sent.clear()
     solo.peer.reachable(0, frozenset({3}))
@@ -125,17 +127,17 @@ def test_a_member_that_becomes_reachable_is_told_our_vote() -> None:
     assert notified(solo, 2) == []
 
 
-# ---- the end of an election
+# ---- Ending an election
 
 
-def test_it_ends_at_once_when_all_that_are_reachable_voted() -> None:
+def test_election_ends_when_all_reachable_members_voted() -> None:
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1}))
     solo.look(1, Vote(2, 0, 0))
     assert solo.role.state == State.LEADING
 
 
-def test_it_waits_for_a_better_vote_of_a_member_that_is_reachable() -> None:
+def test_election_waits_for_vote_of_reachable_member() -> None:
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1, 3}))
     solo.look(1, Vote(2, 0, 0))
@@ -145,7 +147,7 @@ def test_it_waits_for_a_better_vote_of_a_member_that_is_reachable() -> None:
     assert (solo.role.state, solo.role.leader) == (State.FOLLOWING, 3)
 
 
-def test_it_ends_after_the_wait_if_the_reachable_one_stays_silent() -> None:
+def test_election_ends_after_finalize_wait() -> None:
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1, 3}))
     solo.look(1, Vote(2, 0, 0))
@@ -155,7 +157,7 @@ def test_it_ends_after_the_wait_if_the_reachable_one_stays_silent() -> None:
     assert solo.role.state == State.LEADING
 
 
-def test_it_ends_when_the_silent_one_is_gone() -> None:
+def test_election_ends_when_silent_member_becomes_unreachable() -> None:
     solo = Solo(2)
     solo.peer.reachable(0, frozenset({1, 3}))
     solo.look(1, Vote(2, 0, 0))
@@ -164,7 +166,7 @@ def test_it_ends_when_the_silent_one_is_gone() -> None:
     assert solo.role.state == State.LEADING
 
 
-def test_a_minority_elects_nobody() -> None:
+def test_minority_elects_no_leader() -> None:
     solo = Solo(5, voters=(1, 2, 3, 4, 5))
     solo.peer.reachable(0, frozenset({1}))
     solo.look(1, Vote(5, 0, 0))
@@ -172,21 +174,21 @@ def test_a_minority_elects_nobody() -> None:
     assert solo.role.state == State.LOOKING
 
 
-# ---- settled members
+# ---- Members that lead or follow
 
 
-def test_a_settled_member_answers_those_that_look() -> None:
+def test_leader_replies_only_to_looking_members() -> None:
     solo = Solo(3)
     solo.lead()
     solo.sent.clear()
     solo.look(1, Vote(1, 0, 0), round=1)
-    (answer,) = notified(solo, 1)
-    assert (answer.state, answer.vote.leader) == (State.LEADING, 3)
+    (response,) = notified(solo, 1)
+    assert (response.state, response.vote.leader) == (State.LEADING, 3)
     solo.receive(1, Notification(State.FOLLOWING, Vote(3, 0, 0), 1))
     assert notified(solo, 1) == []
 
 
-def test_joins_the_leader_that_it_and_those_behind_it_make_a_quorum_for() -> None:
+def test_member_joins_leader_when_it_completes_the_quorum() -> None:
     solo = Solo(1, voters=(1, 2, 3, 4, 5))
     vote = Vote(5, 0, 4)
     solo.receive(5, Notification(State.LEADING, vote, 9))
@@ -195,14 +197,14 @@ def test_joins_the_leader_that_it_and_those_behind_it_make_a_quorum_for() -> Non
     assert (solo.role.state, solo.role.leader) == (State.FOLLOWING, 5)
 
 
-def test_a_leader_that_lacks_us_alone_is_joined() -> None:
-    """It would wait for initLimit, and we for it."""
+def test_member_joins_leader_that_needs_only_its_vote() -> None:
+    """Otherwise the leader would wait for initLimit while this member waits for the leader."""
     solo = Solo(1)
     solo.receive(3, Notification(State.LEADING, Vote(3, 0, 0), 9))
     assert (solo.role.state, solo.role.leader) == (State.FOLLOWING, 3)
 
 
-def test_a_leader_is_not_joined_on_hearsay() -> None:
+def test_leader_is_joined_only_after_its_own_notification() -> None:
     solo = Solo(1, voters=(1, 2, 3, 4, 5))
     for sid in (2, 3, 4):
         solo.receive(sid, Notification(State.FOLLOWING, Vote(5, 0, 4), 9))
@@ -211,14 +213,14 @@ def test_a_leader_is_not_joined_on_hearsay() -> None:
     assert (solo.role.state, solo.role.leader) == (State.FOLLOWING, 5)
 
 
-def test_the_former_leader_does_not_lead_on_the_word_of_an_earlier_round() -> None:
+def test_former_leader_ignores_votes_from_earlier_round() -> None:
     solo = Solo(3)
     solo.receive(1, Notification(State.FOLLOWING, Vote(3, 0, 4), 9))
     solo.receive(2, Notification(State.FOLLOWING, Vote(3, 0, 4), 9))
     assert solo.role.state == State.LOOKING
 
 
-def test_established_members_report_one_and_the_same_vote() -> None:
+def test_established_members_report_same_vote() -> None:
     ensemble = Ensemble()
     ensemble.start(1, 2, 3)
     ensemble.wait(SECOND)
@@ -238,7 +240,7 @@ def test_a_member_joins_an_established_ensemble_without_disturbing_it() -> None:
     assert ensemble.leader().role.epoch == 1
 
 
-def test_an_observer_votes_for_nobody_and_finds_the_leader() -> None:
+def test_observer_casts_no_vote_and_finds_leader() -> None:
     ensemble = Ensemble(observers=(4,))
     ensemble.start(4)
     ensemble.wait(SECOND)
@@ -249,7 +251,7 @@ def test_an_observer_votes_for_nobody_and_finds_the_leader() -> None:
     assert ensemble.established(1, 2, 3, 4)
 
 
-def test_an_observer_counts_for_no_quorum() -> None:
+def test_observer_does_not_count_toward_quorum() -> None:
     ensemble = Ensemble(observers=(4,))
     ensemble.start(1, 4)
     ensemble.wait(10 * SECOND)
@@ -257,11 +259,11 @@ def test_an_observer_counts_for_no_quorum() -> None:
     assert ensemble.members[4].role.state == State.LOOKING
 
 
-# ---- a member that lost a part of its history
+# ---- A member that lost part of its history
 
 
 def after_a_loss(*lengths: int, damaged: int) -> Ensemble:
-    """Members 1 to n have logs of these lengths in epoch 1. The log of ``damaged`` was longer once."""
+    """Return an ensemble whose members have logs of these lengths in epoch 1. Member ``damaged`` lost entries."""
     ensemble = Ensemble(range(1, len(lengths) + 1))
     for sid, length in enumerate(lengths, 1):
         ensemble.stores[sid].log = entries(1, 1, length)
@@ -284,7 +286,7 @@ def test_an_incomplete_member_forms_no_quorum_with_one_that_lags(left: int) -> N
     ensemble.wait(5 * SECOND)
     for member in ensemble.members.values():
         assert member.applied == [zxid(1, n) for n in range(1, 8)]
-    # it is repaired, and votes again
+    # The member is repaired and votes again.
     ensemble.crash(1)
     ensemble.wait(5 * SECOND)
     assert ensemble.leader().sid == 3

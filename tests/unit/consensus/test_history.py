@@ -26,13 +26,13 @@ def test_zxids_are_consecutive_and_an_epoch_starts_at_one(previous: int, followi
     assert follows(previous, following) is expected
 
 
-def test_recovered_entries_are_a_tail_of_unknown_fate() -> None:
+def test_recovered_entries_form_uncommitted_tail() -> None:
     history = History(zxid(1, 2), entries(1, 3, 5), 10)
     assert (history.base, history.committed, history.last) == (zxid(1, 2), zxid(1, 2), zxid(1, 5))
     assert history.tail() == entries(1, 3, 5)
 
 
-def test_append_refuses_a_hole() -> None:
+def test_append_rejects_gap() -> None:
     history = History(0, entries(1, 1, 2), 10)
     with pytest.raises(LocalProtocolError, match="does not follow"):
         history.append(entry(1, 4))
@@ -49,7 +49,7 @@ def test_commit_returns_each_entry_once_and_in_order() -> None:
     assert history.committed == history.last == zxid(1, 5)
 
 
-def test_commit_beyond_the_end_is_a_bug_of_ours() -> None:
+def test_commit_beyond_end_fails_assertion() -> None:
     with pytest.raises(AssertionError):
         History(0, entries(1, 1, 2), 10).commit(zxid(1, 3))
 
@@ -63,7 +63,7 @@ def test_the_window_keeps_the_newest_committed_entries_and_moves_the_base() -> N
     assert zxid(1, 2) not in history
 
 
-def test_truncate_drops_the_tail_alone() -> None:
+def test_truncate_drops_only_uncommitted_entries() -> None:
     history = History(0, entries(1, 1, 5), 10)
     history.commit(zxid(1, 2))
     assert history.truncate(zxid(1, 3)) == zxid(1, 3)
@@ -73,7 +73,7 @@ def test_truncate_drops_the_tail_alone() -> None:
         history.truncate(zxid(1, 1))
 
 
-def test_truncate_to_a_zxid_it_lacks_says_where_it_ends() -> None:
+def test_truncate_to_missing_zxid_returns_new_end() -> None:
     history = History(0, [*entries(1, 1, 2), *entries(5, 1, 2)], 10)
     assert history.truncate(zxid(4, 7)) == zxid(1, 2)
 
@@ -94,7 +94,7 @@ def test_a_replacement_starts_over_from_a_snapshot() -> None:
     history.append(entry(1, 5))
 
 
-def test_state_is_hashable_and_tells_histories_apart() -> None:
+def test_state_is_hashable_and_distinguishes_histories() -> None:
     one, other = History(0, entries(1, 1, 3), 10), History(0, entries(1, 1, 3), 10)
     assert one.state() == other.state()
     other.commit(zxid(1, 1))

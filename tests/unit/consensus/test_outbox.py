@@ -1,4 +1,4 @@
-"""The durability rule: what promises a write leaves when the write is durable, and not before."""
+"""The durability rule: a message that promises a write is sent only after that write is durable."""
 
 import pytest
 
@@ -9,7 +9,7 @@ PROMISE = Ping(1)
 OTHER = Ping(2)
 
 
-def test_a_message_without_a_promise_leaves_at_once() -> None:
+def test_message_without_promise_is_sent_immediately() -> None:
     outbox: Outbox[Ping] = Outbox()
     outbox.token()
     outbox.send(7, OTHER)
@@ -36,7 +36,7 @@ def test_one_sync_releases_all_that_it_covers_in_order() -> None:
     assert outbox.take() == {7: [Ping(0), Ping(1), Ping(2)]}
 
 
-def test_a_promise_on_a_durable_write_leaves_at_once() -> None:
+def test_promise_on_durable_write_is_sent_immediately() -> None:
     outbox: Outbox[Ping] = Outbox()
     token = outbox.token()
     outbox.persisted(token)
@@ -44,7 +44,7 @@ def test_a_promise_on_a_durable_write_leaves_at_once() -> None:
     assert outbox.take() == {7: [PROMISE]}
 
 
-def test_what_a_lost_channel_was_promised_is_never_sent() -> None:
+def test_messages_for_closed_channel_are_dropped() -> None:
     outbox: Outbox[Ping] = Outbox()
     token = outbox.token()
     outbox.send(7, OTHER)
@@ -64,7 +64,7 @@ def test_promises_are_made_in_the_order_of_their_writes() -> None:
 
 
 @pytest.mark.parametrize("token", [0, 3])
-def test_only_writes_under_way_can_become_durable(token: int) -> None:
+def test_only_pending_writes_can_become_durable(token: int) -> None:
     outbox: Outbox[Ping] = Outbox()
     outbox.persisted(outbox.token())
     outbox.token()
@@ -72,7 +72,7 @@ def test_only_writes_under_way_can_become_durable(token: int) -> None:
         outbox.persisted(token)
 
 
-def test_state_tells_held_from_ready() -> None:
+def test_state_distinguishes_held_from_ready_messages() -> None:
     ready: Outbox[UpToDate] = Outbox()
     held: Outbox[UpToDate] = Outbox()
     ready.send(1, UpToDate())
@@ -81,8 +81,8 @@ def test_state_tells_held_from_ready() -> None:
     assert hash(ready.state()) == hash(ready.state())
 
 
-def test_what_is_sent_after_an_empty_box_was_taken_is_not_in_what_was_taken() -> None:
-    """A driver that handles events after the drain, and sends what comes of them, must not send it again with the next."""
+def test_send_does_not_modify_previously_taken_result() -> None:
+    """A driver may send messages while it handles the events of a drain. They must be sent only once."""
     box: Outbox[str] = Outbox()
     taken = box.take()
     box.send(1, "later")

@@ -1,4 +1,4 @@
-"""Logins among members, and the bounds on what comes in at their ports."""
+"""SASL authentication between members, and the limits on input at their ports."""
 
 from random import Random
 
@@ -12,11 +12,11 @@ from quorate.errors import RemoteProtocolError
 ACCEPTING = QuorumSasl({"member": "secret"}, required=False, login=None)
 REQUIRED = ACCEPTING._replace(required=True)
 FIRST = bytes.fromhex("5f2435013501edcc 00000000 00000000")
-"""What Apache's learners begin with."""
+"""The first packet that Apache's learners send."""
 
 
-class Line:
-    """A connection that keeps what is written."""
+class FakeConnection:
+    """A fake connection that records writes."""
 
     peer = local = ("10.0.0.1", 1)
     certificate = b""
@@ -51,74 +51,74 @@ class Line:
 
 
 def exchange(sasl: QuorumSasl, password: str, step: int) -> tuple[bytes | None, bytes | None]:
-    """What each side hands on after a login of which ``step`` bytes arrive at a time."""
-    calling, called = Line(), Line()
+    """Run a login that delivers ``step`` bytes at a time. Return the data that each side passes on afterwards."""
+    calling, called = FakeConnection(), FakeConnection()
     outgoing = OutgoingLogin(("member", password), Random(1), calling)
     incoming = IncomingLogin(sasl, Random(2))
     caller = callee = None
     while calling.written or called.written:
-        said = calling.take()
+        data = calling.take()
         if caller is not None:
-            said += b"hello"
-        for at in range(0, len(said), step):
-            callee = incoming.feed(said[at : at + step], called)
-        said = called.take()
-        for at in range(0, len(said), step):
-            caller = outgoing.feed(said[at : at + step], calling)
+            data += b"hello"
+        for at in range(0, len(data), step):
+            callee = incoming.feed(data[at : at + step], called)
+        data = called.take()
+        for at in range(0, len(data), step):
+            caller = outgoing.feed(data[at : at + step], calling)
     return caller, callee
 
 
 @pytest.mark.parametrize("step", [1, 7, 1000])
-def test_a_login(step: int) -> None:
+def test_login_succeeds_under_fragmentation(step: int) -> None:
     assert exchange(REQUIRED, "secret", step) == (b"", b"")
 
 
-def test_another_password_is_refused() -> None:
+def test_wrong_password_is_rejected() -> None:
     with pytest.raises(RemoteProtocolError, match="refused our login"):
         exchange(ACCEPTING, "guess", 1000)
 
 
-def test_a_caller_without_a_login() -> None:
+def test_unauthenticated_peer_is_rejected_only_if_sasl_is_required() -> None:
     packet = b"\0\0\0\x0bFOLLOWERINFO"
-    assert IncomingLogin(ACCEPTING, Random(1)).feed(packet, Line()) == packet
+    assert IncomingLogin(ACCEPTING, Random(1)).feed(packet, FakeConnection()) == packet
     with pytest.raises(RemoteProtocolError, match="without a login"):
-        IncomingLogin(REQUIRED, Random(1)).feed(packet, Line())
+        IncomingLogin(REQUIRED, Random(1)).feed(packet, FakeConnection())
 
 
 @pytest.mark.parametrize(
-    ("said", "why"),
+    ("data", "why"),
     [
         (FIRST[:-4] + b"\x7f\xff\xff\xff", "token of 2147483647 bytes"),
         (FIRST[:-4] + b"\xff\xff\xff\xfe", "token of -2 bytes"),
         (FIRST + b"\0" * 16, "expected the next SASL message"),
     ],
 )
-def test_malformed_logins(said: bytes, why: str) -> None:
+def test_malformed_logins(data: bytes, why: str) -> None:
     with pytest.raises(RemoteProtocolError, match=why):
-        IncomingLogin(ACCEPTING, Random(1)).feed(said, Line())
+        IncomingLogin(ACCEPTING, Random(1)).feed(data, FakeConnection())
 
 
-def test_a_server_that_does_not_know_the_password_is_left() -> None:
-    line = Line()
+def test_server_with_wrong_rspauth_is_rejected() -> None:
+    connection = FakeConnection()
     incoming = IncomingLogin(ACCEPTING, Random(1))
-    incoming.feed(FIRST, line)
-    outgoing = OutgoingLogin(("member", "secret"), Random(2), Line())
-    outgoing.feed(line.take(), Line())
-    word = b"rspauth=" + b"0" * 32
+    incoming.feed(FIRST, connection)
+    outgoing = OutgoingLogin(("member", "secret"), Random(2), FakeConnection())
+    outgoing.feed(connection.take(), FakeConnection())
+    token = b"rspauth=" + b"0" * 32
     with pytest.raises(RemoteProtocolError, match="the server does not know the user's password"):
-        outgoing.feed(FIRST[:8] + b"\0\0\0\x01" + len(word).to_bytes(4, "big") + word, Line())
+        outgoing.feed(FIRST[:8] + b"\0\0\0\x01" + len(token).to_bytes(4, "big") + token, FakeConnection())
 
 
-def test_a_flood_from_one_address_drops_its_own_oldest() -> None:
-    lobby = ConnectionLimiter(3)
-    member = Line()
-    lobby.enter(member, "10.0.0.2")
-    flood = [Line() for _ in range(10)]
-    for line in flood:
-        lobby.enter(line, "10.0.0.1")
-    assert [line.closed for line in flood] == [True] * 7 + [False] * 3
+def test_connection_flood_evicts_oldest_from_same_address() -> None:
+    limiter = ConnectionLimiter(3)
+    member = FakeConnection()
+    limiter.enter(member, "10.0.0.2")
+    flood = [FakeConnection() for _ in range(10)]
+    for connection in flood:
+        limiter.enter(connection, "10.0.0.1")
+    assert [connection.closed for connection in flood] == [True] * 7 + [False] * 3
     assert not member.closed
-    for line in flood:
-        lobby.leave(line, "10.0.0.1")
-    lobby.leave(member, "10.0.0.2")
-    assert not lobby._connections
+    for connection in flood:
+        limiter.leave(connection, "10.0.0.1")
+    limiter.leave(member, "10.0.0.2")
+    assert not limiter._connections

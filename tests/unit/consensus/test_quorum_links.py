@@ -1,4 +1,4 @@
-"""What callers at the quorum port may make a member keep."""
+"""Limits on the memory that peers can make a member buffer at the quorum port."""
 
 from collections.abc import Iterator
 
@@ -23,7 +23,7 @@ class Member:
         self.links = QuorumLinks(self.clock, self, self._parser, PACKET)
 
     def _parser(self) -> SnapshotParser:
-        raise AssertionError("callers send no snapshot")
+        raise AssertionError("inbound peers send no snapshot")
 
     def call(self) -> tuple[Line, QuorumLink]:
         link = QuorumLink(self.links, 0)
@@ -35,10 +35,10 @@ class Member:
         self.received[link] = []
 
     def link_connected(self, link: int) -> None:
-        raise AssertionError("nobody is called")
+        raise AssertionError("this member does not dial")
 
     def dial_failed(self, reason: str) -> None:
-        raise AssertionError("nobody is called")
+        raise AssertionError("this member does not dial")
 
     def link_received(self, link: int, packets: list[Packet]) -> None:
         self.received[link] += packets
@@ -47,10 +47,10 @@ class Member:
         self.closed.append(link)
 
     def snapshot_stream(self) -> tuple[int, Iterator[bytes]]:
-        raise AssertionError("nobody asked for one")
+        raise AssertionError("no snapshot was requested")
 
 
-def test_callers_that_begin_large_packets_share_a_bounded_memory() -> None:
+def test_partial_packets_share_bounded_memory() -> None:
     member = Member()
     small = encode(Service(REQUEST, CHUNK))
     honest_line, honest = member.call()
@@ -73,7 +73,7 @@ def test_callers_that_begin_large_packets_share_a_bounded_memory() -> None:
     assert 0 < left.count(True) < len(left)
 
 
-def test_a_large_packet_of_one_caller_is_taken() -> None:
+def test_large_packet_from_one_peer_is_accepted() -> None:
     member = Member()
     _, link = member.call()
     packet = encode(Service(REQUEST, CHUNK * 60, (("digest", "a:b"),))) * 2

@@ -1,4 +1,4 @@
-"""The core of an ensemble of one, and the voter that is alone in its ensemble."""
+"""The standalone core, and an ensemble with a single voter."""
 
 import pytest
 from tests.unit.consensus.harness import Solo, entries, zxid
@@ -14,7 +14,7 @@ def zxids(events: list[object]) -> list[int]:
     return [event.zxid for event in events if isinstance(event, ZabEntry)]
 
 
-def test_what_it_logged_before_is_committed_at_the_start() -> None:
+def test_recovered_entries_are_committed_at_start() -> None:
     core = Standalone(zxid(1, 2), entries(1, 3, 4), 10)
     core.start(0)
     events = core.drain().events
@@ -25,7 +25,7 @@ def test_what_it_logged_before_is_committed_at_the_start() -> None:
     assert core.deadline() == NEVER
 
 
-def test_what_it_recovered_is_not_served_before_it_is_durable() -> None:
+def test_recovered_entries_are_not_served_until_durable() -> None:
     core = Standalone(0, entries(0, 1, 2), 10)
     recovered = core.recovering()
     core.start(0)
@@ -55,7 +55,7 @@ def test_nothing_is_committed_before_it_is_durable() -> None:
     assert zxids([*core.drain().events]) == [3]
 
 
-def test_sync_waits_for_what_was_proposed_before_it() -> None:
+def test_sync_waits_for_earlier_proposals() -> None:
     core = Standalone(0, [], 10)
     core.start(0)
     core.sync(0, "early")
@@ -67,7 +67,7 @@ def test_sync_waits_for_what_was_proposed_before_it() -> None:
     assert core.drain().events[-1] == Synced(0, "late")
 
 
-def test_sync_has_its_place_among_what_is_committed_at_once() -> None:
+def test_sync_keeps_its_order_within_commit_batch() -> None:
     core = Standalone(0, [], 10)
     core.start(0)
     core.drain()
@@ -78,11 +78,11 @@ def test_sync_has_its_place_among_what_is_committed_at_once() -> None:
     core.sync(0, "third")
     (write,) = core.drain().writes
     core.persisted(write.token)
-    told = [event.zxid if isinstance(event, ZabEntry) else event for event in core.drain().events]
-    assert told == [1, Synced(0, "first"), Synced(0, "second"), 2, Synced(0, "third")]
+    delivered = [event.zxid if isinstance(event, ZabEntry) else event for event in core.drain().events]
+    assert delivered == [1, Synced(0, "first"), Synced(0, "second"), 2, Synced(0, "third")]
 
 
-def test_there_is_nobody_to_talk_to() -> None:
+def test_peer_messages_raise_local_protocol_error() -> None:
     core = Standalone(0, [], 10)
     with pytest.raises(LocalProtocolError):
         core.send_to_leader(Service(REQUEST, b""))
@@ -92,7 +92,7 @@ def test_there_is_nobody_to_talk_to() -> None:
         core.receive(-1, Ping(0))
 
 
-def test_state_follows_what_happened() -> None:
+def test_state_is_hashable_and_changes_on_start() -> None:
     one, other = Standalone(0, [], 10), Standalone(0, [], 10)
     assert one.state() == other.state()
     other.start(0)

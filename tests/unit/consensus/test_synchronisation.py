@@ -1,4 +1,4 @@
-"""Synchronisation: what a leader sends a learner, and in which order a learner writes, acknowledges and delivers."""
+"""Zab's synchronization phase: what a leader sends, and the order of a learner's writes, acks and deliveries."""
 
 import pytest
 from tests.unit.consensus.harness import Solo, entries, zxid
@@ -33,7 +33,7 @@ NEWLEADER_ACK = Acks(first_zxid(7), first_zxid(7))
 
 
 def learner(**state: object) -> Solo:
-    """A follower of 3 that has acknowledged epoch 7."""
+    """Return a follower of member 3 that has acknowledged epoch 7."""
     solo = Solo(1, **state)  # type: ignore[arg-type]  # passed through to the constructor
     solo.follow(3)
     solo.receive(-1, LeaderInfo(7))
@@ -43,7 +43,7 @@ def learner(**state: object) -> Solo:
     return solo
 
 
-# ---- the learner: order of writes
+# ---- Learner: write order
 
 
 def test_history_is_durable_before_the_epoch_and_the_epoch_before_the_acknowledgement() -> None:
@@ -77,7 +77,7 @@ def test_proposals_of_the_epoch_that_came_before_newleader_are_acknowledged() ->
     assert solo.take(-1) == [NEWLEADER_ACK, Acks(zxid(7, 2), zxid(7, 3))]
 
 
-def test_a_snapshot_and_what_follows_it_replace_the_history_as_one() -> None:
+def test_snapshot_and_following_entries_replace_history_atomically() -> None:
     solo = learner(tail=entries(1, 1, 9), accepted_epoch=1, current_epoch=1)
     solo.receive(
         -1,
@@ -94,7 +94,7 @@ def test_a_snapshot_and_what_follows_it_replace_the_history_as_one() -> None:
     assert solo.take(-1) == [NEWLEADER_ACK, Acks(zxid(7, 1), zxid(7, 1))]
 
 
-def test_an_observer_acknowledges_newleader_alone() -> None:
+def test_observer_acknowledges_only_newleader() -> None:
     solo = Solo(4, observers=(4,))
     solo.follow(3)
     solo.receive(-1, LeaderInfo(7))
@@ -108,7 +108,7 @@ def test_an_observer_acknowledges_newleader_alone() -> None:
     assert solo.applied() == [zxid(7, 1), zxid(7, 2)]
 
 
-# ---- the learner: delivery
+# ---- Learner: delivery
 
 
 def test_nothing_is_delivered_before_uptodate() -> None:
@@ -125,7 +125,7 @@ def test_nothing_is_delivered_before_uptodate() -> None:
     assert solo.events[-1] == RoleChange(State.FOLLOWING, 3, 7, True)
 
 
-def test_a_tail_shared_with_the_leader_is_committed_as_far_as_the_leader_says() -> None:
+def test_shared_tail_is_committed_up_to_leaders_commit_point() -> None:
     solo = learner(tail=entries(1, 1, 5), accepted_epoch=1, current_epoch=1)
     solo.receive(-1, Diff(zxid(1, 3)), NewLeader(first_zxid(7)))
     solo.persist()
@@ -135,7 +135,7 @@ def test_a_tail_shared_with_the_leader_is_committed_as_far_as_the_leader_says() 
     assert solo.applied()[-2:] == [zxid(1, 4), zxid(1, 5)]
 
 
-def test_a_leader_may_commit_what_the_learner_shares_with_it() -> None:
+def test_diff_beyond_log_commits_shared_entries() -> None:
     solo = learner(tail=entries(1, 1, 2), accepted_epoch=1, current_epoch=1)
     solo.receive(-1, Diff(zxid(1, 9)), NewLeader(first_zxid(7)))
     solo.persist()
@@ -143,7 +143,7 @@ def test_a_leader_may_commit_what_the_learner_shares_with_it() -> None:
     assert solo.applied() == [zxid(1, 1), zxid(1, 2)]
 
 
-def test_trunc_forgets_what_the_leader_lacks() -> None:
+def test_trunc_drops_entries_that_leader_lacks() -> None:
     solo = learner(tail=entries(1, 1, 5), accepted_epoch=1, current_epoch=1)
     solo.receive(-1, Trunc(zxid(1, 3)), Proposals(entries(6, 1, 1)), NewLeader(first_zxid(7)))
     done = solo.persist()
@@ -154,7 +154,7 @@ def test_trunc_forgets_what_the_leader_lacks() -> None:
     assert solo.applied() == [zxid(1, n) for n in (1, 2, 3)]
 
 
-def test_trunc_to_a_point_that_it_lacks_starts_over_from_where_it_ends() -> None:
+def test_trunc_to_missing_zxid_truncates_and_restarts_election() -> None:
     solo = learner(tail=[*entries(1, 1, 2), *entries(5, 1, 1)], accepted_epoch=5, current_epoch=5)
     solo.receive(-1, Trunc(zxid(4, 6)))
     assert solo.role.state == State.LOOKING
@@ -164,7 +164,7 @@ def test_trunc_to_a_point_that_it_lacks_starts_over_from_where_it_ends() -> None
     assert write.zxid == zxid(1, 2)
 
 
-def test_trunc_below_what_is_committed_is_refused() -> None:
+def test_trunc_below_commit_point_is_rejected() -> None:
     solo = learner(base=zxid(1, 4), accepted_epoch=1, current_epoch=1)
     with pytest.raises(RemoteProtocolError, match="cannot truncate committed"):
         solo.peer.receive(-1, Trunc(zxid(1, 2)))
@@ -180,7 +180,7 @@ def test_a_snapshot_replaces_the_state() -> None:
     assert solo.applied() == []
 
 
-def test_proposals_that_a_snapshot_or_the_log_holds_already_are_skipped() -> None:
+def test_proposals_covered_by_snapshot_are_skipped() -> None:
     solo = learner()
     solo.receive(-1, Snap(zxid(6, 8), "state"), Proposals(entries(6, 7, 9)), NewLeader(first_zxid(7)))
     done = solo.persist()
@@ -188,14 +188,14 @@ def test_proposals_that_a_snapshot_or_the_log_holds_already_are_skipped() -> Non
     assert done[0].entries == entries(6, 9, 9)
 
 
-def test_a_hole_in_the_proposals_is_the_leaders_fault() -> None:
+def test_gap_in_proposals_is_protocol_error() -> None:
     solo = learner()
     solo.receive(-1, Diff(0))
     with pytest.raises(RemoteProtocolError, match="does not follow"):
         solo.peer.receive(-1, Proposals(entries(6, 2, 2)))
 
 
-def test_a_history_of_another_epoch_is_the_leaders_fault() -> None:
+def test_history_from_wrong_epoch_is_protocol_error() -> None:
     with pytest.raises(RemoteProtocolError, match="is of epoch 8"):
         learner().peer.receive(-1, Snap(zxid(8, 1), "state"))
     solo = learner()
@@ -207,24 +207,24 @@ def test_a_history_of_another_epoch_is_the_leaders_fault() -> None:
         solo.peer.receive(-1, Proposals(entries(6, 2, 2)))
 
 
-def test_a_commit_of_something_unknown_is_the_leaders_fault() -> None:
+def test_commit_of_unknown_zxid_is_protocol_error() -> None:
     solo = learner()
     solo.receive(-1, Diff(0), Proposals(entries(6, 1, 1)))
     with pytest.raises(RemoteProtocolError, match="COMMIT"):
         solo.peer.receive(-1, Commits(zxid(6, 2), zxid(6, 2)))
 
 
-def test_newleader_is_of_the_epoch_that_was_accepted() -> None:
+def test_newleader_must_match_accepted_epoch() -> None:
     solo = learner()
     solo.receive(-1, Diff(0))
     with pytest.raises(RemoteProtocolError, match="NEWLEADER of epoch 6"):
         solo.peer.receive(-1, NewLeader(first_zxid(6)))
 
 
-# ---- leaving in the middle of it
+# ---- Disconnecting during synchronization
 
 
-def test_what_was_received_gets_to_the_log_when_it_stops_following() -> None:
+def test_received_entries_are_logged_after_disconnect() -> None:
     solo = learner()
     solo.receive(-1, Diff(0), NewLeader(first_zxid(7)))
     solo.receive(-1, Proposals(entries(7, 1, 2)))
@@ -236,8 +236,8 @@ def test_what_was_received_gets_to_the_log_when_it_stops_following() -> None:
     assert solo.take(-1) == []
 
 
-def test_nothing_is_given_up_for_a_snapshot_before_newleader() -> None:
-    """What this member holds may be committed, and what the leader has sent so far need not hold it yet."""
+def test_history_is_kept_until_newleader_follows_snapshot() -> None:
+    """This member's entries may be committed, and the data received from the leader so far may not include them."""
     solo = learner(tail=entries(1, 1, 9), accepted_epoch=1, current_epoch=1)
     solo.receive(-1, Snap(zxid(1, 4), "state"), Proposals(entries(6, 1, 2)))
     assert solo.writes == []
@@ -248,7 +248,7 @@ def test_nothing_is_given_up_for_a_snapshot_before_newleader() -> None:
     assert solo.persist() == []
 
 
-def test_what_waits_for_a_snapshot_leaves_the_history_when_it_stops_following() -> None:
+def test_entries_waiting_for_snapshot_are_dropped_on_disconnect() -> None:
     solo = learner()
     solo.receive(-1, Snap(zxid(6, 8), "state"), Proposals(entries(6, 9, 10)), NewLeader(first_zxid(7)))
     solo.receive(-1, Proposals(entries(7, 1, 2)))
@@ -258,7 +258,7 @@ def test_what_waits_for_a_snapshot_leaves_the_history_when_it_stops_following() 
     assert [type(write) for write in solo.persist()] == [InstallSnapshot]
 
 
-def test_the_epoch_is_not_entered_without_its_leader() -> None:
+def test_current_epoch_is_not_stored_after_disconnect() -> None:
     solo = learner()
     solo.receive(-1, Diff(0), Proposals(entries(6, 1, 1)), NewLeader(first_zxid(7)))
     solo.peer.disconnected(0, -1)
@@ -267,17 +267,17 @@ def test_the_epoch_is_not_entered_without_its_leader() -> None:
     assert solo.peer.replica.current_epoch == 0
 
 
-# ---- the leader: DIFF, TRUNC or SNAP
+# ---- Leader: DIFF, TRUNC or SNAP
 
 
 def opening(last: int, **state: object) -> list[Message]:
-    """What a leader of these recovered entries sends a follower whose log ends at ``last``."""
+    """Return the messages that a leader with this state sends to a follower whose log ends at ``last``."""
     solo = Solo(3, **state)  # type: ignore[arg-type]  # passed through to the constructor
     solo.lead()
     solo.inform(-1, 1)
     solo.persist()
     solo.take(-1)
-    # counted as of epoch 0, so that its zxid does not make the leader give up
+    # The follower reports epoch 0, so that its zxid does not make the leader step down.
     solo.receive(-1, AckEpoch(last, 0))
     return solo.take(-1)
 
@@ -290,7 +290,7 @@ def test_diff_when_nothing_is_missing() -> None:
     assert sent == [Diff(zxid(3, 2)), NewLeader(first_zxid(4))]
 
 
-def test_diff_with_what_is_missing_and_its_commits_by_epoch() -> None:
+def test_diff_sends_missing_entries_and_commits_per_epoch() -> None:
     sent = opening(zxid(1, 2), tail=LOG, accepted_epoch=3, current_epoch=3)
     assert sent == [
         Diff(zxid(3, 2)),
@@ -312,7 +312,7 @@ def test_trunc_when_all_of_the_leaders_entries_are_older() -> None:
     assert sent == [Trunc(zxid(3, 2)), NewLeader(first_zxid(10))]
 
 
-def test_snap_when_the_common_entry_is_a_guess() -> None:
+def test_snap_when_common_entry_is_uncertain() -> None:
     sent = opening(zxid(2, 5), tail=LOG, accepted_epoch=3, current_epoch=3)
     assert sent == [
         Snap(0),
@@ -323,14 +323,14 @@ def test_snap_when_the_common_entry_is_a_guess() -> None:
     ]
 
 
-def test_snap_when_what_is_missing_is_in_the_state_alone() -> None:
+def test_snap_when_missing_entries_are_only_in_snapshot() -> None:
     sent = opening(zxid(1, 2), base=zxid(1, 4), tail=entries(3, 1, 2), accepted_epoch=3, current_epoch=3)
     assert sent[0] == Snap(zxid(1, 4))
     assert sent[1] == Proposals(entries(3, 1, 2))
 
 
-def test_an_epochs_zero_stands_for_the_initial_history_of_that_epoch() -> None:
-    """A learner (Apache's) that took the state of epoch 3 before its first proposal."""
+def test_counter_zero_means_initial_history_of_epoch() -> None:
+    """An Apache learner that received the state of epoch 3 before that epoch's first proposal."""
     sent = opening(zxid(3, 0), tail=LOG, accepted_epoch=3, current_epoch=3)
     assert sent[:2] == [Diff(zxid(3, 2)), Proposals(entries(3, 1, 2))]
     sent = opening(zxid(5, 0), tail=LOG, accepted_epoch=5, current_epoch=5)
@@ -339,7 +339,7 @@ def test_an_epochs_zero_stands_for_the_initial_history_of_that_epoch() -> None:
 
 
 @pytest.mark.parametrize("last", [zxid(2, 0), zxid(4, 0)])
-def test_snap_when_the_initial_history_of_that_epoch_may_not_be_ours(last: int) -> None:
+def test_snap_when_initial_history_of_epoch_may_differ(last: int) -> None:
     sent = opening(last, tail=LOG, accepted_epoch=5, current_epoch=3)
     assert sent[0] == Snap(0)
 
@@ -359,7 +359,7 @@ def test_the_leader_commits_its_history_with_the_quorum_that_acknowledged_newlea
 
 
 def test_the_leaders_own_recovered_log_is_durable_before_it_enters_the_epoch() -> None:
-    """What it received as a follower may still be under way when it is elected."""
+    """Entries that the member received as a follower may still be unsynced when it is elected."""
     solo = Solo(3)
     solo.serve(2, 1, Diff(0))
     solo.receive(-1, Proposals(entries(1, 1, 2)))

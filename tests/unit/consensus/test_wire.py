@@ -1,4 +1,4 @@
-"""Apache's bytes: every message survives the round trip, in any pieces, and nothing a stranger sends is believed."""
+"""Apache ZooKeeper's quorum wire format: messages round-trip in any fragments, and malformed input is rejected."""
 
 import struct
 
@@ -37,7 +37,7 @@ def entry(zxid: int, body: bytes = b"") -> ZabEntry:
 
 
 class Parser:
-    """A service whose stream is eight bytes long."""
+    """A snapshot parser for a stream of eight bytes."""
 
     def __init__(self) -> None:
         self.done = False
@@ -88,7 +88,7 @@ def decode(data: bytes, piece: int) -> list[Packet]:
 
 
 def joined(messages: list[Packet]) -> list[Packet]:
-    """Runs that arrived in pieces, joined as they are when they arrive at once."""
+    """Merge runs that arrived in fragments, as the decoder does when they arrive together."""
     out: list[Packet] = []
     for message in messages:
         last = out[-1] if out else None
@@ -107,7 +107,7 @@ def test_packets_survive_any_fragmentation(piece: int) -> None:
     assert joined(decode(data, piece)) == MESSAGES
 
 
-def test_packet_bytes_are_apaches() -> None:
+def test_packet_encoding_matches_apache() -> None:
     assert wire.encode(Acks(5, 6)) == bytes.fromhex(
         "00000003 0000000000000005 ffffffff ffffffff 00000003 0000000000000006 ffffffff ffffffff"
     )
@@ -135,7 +135,7 @@ def test_snapshot_stream_between_packets(piece: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "complaint"),
+    ("data", "message"),
     [
         (struct.pack(">iqi", 2, 1, 2 << 20) + bytes(20), "2097152 bytes of data"),
         (struct.pack(">iqi", 2, 1, -2) + bytes(20), "-2 bytes of data"),
@@ -149,8 +149,8 @@ def test_snapshot_stream_between_packets(piece: int) -> None:
         (wire.encode(Snap(1)) + b"12345678" + b"not the signature", "signature"),
     ],
 )
-def test_malformed_packets_are_refused(data: bytes, complaint: str) -> None:
-    with pytest.raises(RemoteProtocolError, match=complaint):
+def test_malformed_packets_are_refused(data: bytes, message: str) -> None:
+    with pytest.raises(RemoteProtocolError, match=message):
         decoder().feed(data)
 
 
@@ -179,7 +179,7 @@ def test_malformed_notifications_are_refused(body: bytes) -> None:
         wire.decode_notification(body)
 
 
-def test_greeting() -> None:
+def test_initial_message() -> None:
     data = wire.encode_initial_message(2, "127.0.0.1:3888")
     assert wire.decode_initial_message(data) == (2, len(data))
     assert all(wire.decode_initial_message(data[:size]) is None for size in range(len(data)))
@@ -191,7 +191,7 @@ def test_greeting() -> None:
 
 
 @pytest.mark.parametrize(("first", "count"), [(1, 2), (0xFF, 2), (0xFFF0, 700), (0xFFFFFF00, 256)])
-def test_a_run_is_its_single_packets(first: int, count: int) -> None:
+def test_run_encodes_as_individual_packets(first: int, count: int) -> None:
     first += 7 << 32
     last = first + count - 1
     packets = b"".join(wire.encode(Commits(zxid, zxid)) for zxid in range(first, last + 1))

@@ -1,4 +1,4 @@
-"""A data folder on the real disk for tests: stores over it, transactions to put in, and power cuts."""
+"""A data directory on the real disk for tests, with stores, sample transactions and simulated power loss."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -19,7 +19,7 @@ FOLDER = "version-2"
 
 
 def create(zxid: int, data: bytes = b"data") -> ZabEntry:
-    """Creates /n<zxid>."""
+    """Return a transaction that creates /n<zxid>."""
     record = Create(Op.CREATE2, f"/n{zxid:x}", data, OPEN_ACL, False, -1)
     return ZabEntry(zxid, Txn(0x77, zxid & 0xFFFF, zxid, 1_700_000_000_000, record).pack())
 
@@ -39,7 +39,7 @@ def apply(tree: DataTree, entries: Sequence[ZabEntry]) -> DataTree:
 
 
 class Power:
-    """How many operations are still carried out before the power goes; -1 = it stays."""
+    """The number of operations that complete before the power fails. -1 means that it never fails."""
 
     def __init__(self, operations: int = -1) -> None:
         self.left = operations
@@ -47,11 +47,11 @@ class Power:
 
 
 class ReplaceableDisk(FileDisk):
-    """Its calls can be replaced, also where the module of ``FileDisk`` is compiled."""
+    """A FileDisk whose methods can be patched even if its module is compiled."""
 
 
 class CutOffDisk:
-    """A FileDisk on whose power it depends whether anything happens. Without power nothing is ever reported."""
+    """A FileDisk that stops when its power fails. After that it reports no completions."""
 
     def __init__(self, disk: FileDisk, power: Power) -> None:
         self.disk = disk
@@ -79,7 +79,7 @@ class CutOffDisk:
 
 
 class Session:
-    """One process's life over the folder: a loop, two disks, a store."""
+    """One process's use of the data directory, with an event loop, two disks and a store."""
 
     def __init__(self, path: Path, settings: StoreSettings | None = None, power: Power | None = None) -> None:
         self.path = path
@@ -96,7 +96,7 @@ class Session:
         return self.store.recover()
 
     def wait(self, *calls: Callable[[Done], None]) -> list[StorageError | None]:
-        """Make the calls one right after the other; what each ended with."""
+        """Start the calls back to back and return the result of each."""
         ends: list[asyncio.Future[StorageError | None]] = []
         for call in calls:
             future = self.loop.create_future()
@@ -109,7 +109,7 @@ class Session:
         return self.loop.run_until_complete(gather())
 
     def do(self, *calls: Callable[[Done], None]) -> None:
-        """The same; all must succeed."""
+        """Like ``wait``, but assert that all calls succeed."""
         for error in self.wait(*calls):
             assert error is None, error
 
@@ -117,7 +117,7 @@ class Session:
         self.do(lambda done: self.store.append(list(entries), done))
 
     def settle(self) -> None:
-        """Let everything that still can happen happen: until the disks are idle and say nothing new."""
+        """Run the loop until the disks are idle and no new operations start."""
         quiet = 0
         for _ in range(200):
             used = self.power.used
@@ -156,12 +156,12 @@ def _setter(future: "asyncio.Future[StorageError | None]") -> Done:
 
 
 def small(**changes: int) -> StoreSettings:
-    """Settings for small files."""
+    """Return settings that produce small files."""
     return StoreSettings(preallocate=changes.pop("preallocate", 64 << 10), snap_count=changes.pop("snap_count", 1000))
 
 
 def write_log(path: Path, *entries: ZabEntry) -> Path:
-    """A folder with an empty snapshot and one log; the log's path."""
+    """Create a data directory with an empty snapshot and one log, and return the log's path."""
     with Session(path) as session:
         session.recover()
         session.append(*entries)
@@ -169,7 +169,7 @@ def write_log(path: Path, *entries: ZabEntry) -> Path:
 
 
 def recover(path: Path) -> Recovered:
-    """What a new process finds, repairs carried out."""
+    """Recover as a new process would, complete any repairs, and return the recovered state."""
     with Session(path) as session:
         found = session.recover()
         session.do(lambda done: session.store.append([], done))

@@ -1,4 +1,4 @@
-"""A member of three with two clients, whose every value is known: what the reports on it are tested against."""
+"""A fake member of a three-voter ensemble, with two clients and fixed values, for testing status reports."""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -38,7 +38,7 @@ def _second_connection() -> ConnectionStats:
 
 
 class Member(MemberView):
-    """Attributes may be changed by a test; methods give them back."""
+    """A MemberView whose methods return attributes that tests can change."""
 
     def __init__(self, role: Role = Role.LEADER, phase: Phase | None = Phase.BROADCAST) -> None:
         self._role = role

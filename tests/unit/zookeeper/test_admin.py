@@ -1,4 +1,4 @@
-"""The admin server's commands: field by field what Apache ZooKeeper 3.8.0 answers in the same situation."""
+"""The AdminServer commands, compared field by field with the responses of Apache ZooKeeper 3.8.0."""
 
 import json
 from typing import Any
@@ -19,8 +19,8 @@ def http(member: Member, path: str, method: str = "GET", **arguments: str) -> Re
     return AdminCommands(member)(Request(method, path, list(arguments.items()), {}, b"", ("127.0.0.1", 1)))
 
 
-def ask(name: str, member: Member | None = None, **arguments: str) -> dict[str, Any]:
-    """The command's answer over HTTP, without the two fields that every answer has."""
+def query(name: str, member: Member | None = None, **arguments: str) -> dict[str, Any]:
+    """Return the command's HTTP response without the two fields that every response has."""
     response = http(member or Member(), f"/commands/{name}", **arguments)
     assert (response.status, response.content_type) == (200, "application/json")
     fields: dict[str, Any] = json.loads(response.body)
@@ -34,7 +34,7 @@ def standalone() -> Member:
 
 
 def test_configuration() -> None:
-    assert ask("configuration") == {
+    assert query("configuration") == {
         "client_port": 2181,
         "data_dir": "/data/version-2",
         "data_log_dir": "/log/version-2",
@@ -45,12 +45,12 @@ def test_configuration() -> None:
         "server_id": 3,
         "client_port_listen_backlog": -1,
     }
-    assert ask("initial_configuration") == {"initial_configuration": "tickTime=2000\n"}
+    assert query("initial_configuration") == {"initial_configuration": "tickTime=2000\n"}
 
 
 def test_connections() -> None:
-    first, second = ask("connections")["connections"]
-    assert ask("connections")["secure_connections"] == []
+    first, second = query("connections")["connections"]
+    assert query("connections")["secure_connections"] == []
     assert first == {
         "remote_socket_address": "127.0.0.1:39114",
         "interest_ops": 1,
@@ -75,12 +75,12 @@ def test_connections() -> None:
 
 def test_connection_stat_reset() -> None:
     member = Member()
-    assert ask("connection_stat_reset", member) == {}
+    assert query("connection_stat_reset", member) == {}
     assert member.connection_resets == 1
 
 
 def test_hash() -> None:
-    assert ask("hash") == {
+    assert query("hash") == {
         "digests": [
             {"zxid": 0x100000080, "digest": 1234567890123, "digest_version": 2},
             {"zxid": 0x100000100, "digest": -5, "digest_version": 2},
@@ -89,32 +89,32 @@ def test_hash() -> None:
 
 
 def test_dirs() -> None:
-    assert ask("dirs") == {"datadir_size": 1024, "logdir_size": 67109337}
+    assert query("dirs") == {"datadir_size": 1024, "logdir_size": 67109337}
 
 
 def test_dump() -> None:
     ephemerals = {str(FIRST): ["/a/e", "/a/z"], str(SECOND): ["/b"]}
-    assert ask("dump") == {
+    assert query("dump") == {
         "expiry_time_to_session_ids": {"1828000": [], "1830000": [FIRST, SECOND]},
         "session_id_to_ephemeral_paths": ephemerals,
     }
-    assert ask("dump", Member(Role.FOLLOWER)) == {
+    assert query("dump", Member(Role.FOLLOWER)) == {
         "expiry_time_to_session_ids": {},
         "session_id_to_ephemeral_paths": ephemerals,
     }
 
 
 def test_environment_and_properties() -> None:
-    fields = ask("environment")
+    fields = query("environment")
     assert list(fields)[:3] == ["zookeeper.version", "host.name", "java.version"]
     assert fields["zookeeper.version"] == VERSION
-    assert ask("system_properties") == {"zookeeper.admin.serverPort": "8080", "zookeeper.tickTime": "2000"}
+    assert query("system_properties") == {"zookeeper.admin.serverPort": "8080", "zookeeper.tickTime": "2000"}
 
 
 def test_trace_mask() -> None:
     member = Member()
-    assert ask("get_trace_mask", member) == {"tracemask": 306}
-    assert ask("set_trace_mask", member, traceMask="-5") == {"tracemask": -5}
+    assert query("get_trace_mask", member) == {"tracemask": 306}
+    assert query("set_trace_mask", member, traceMask="-5") == {"tracemask": -5}
     assert member.trace_mask == -5
     required = "setTraceMask requires long traceMask argument"
     assert run(member, "set_trace_mask") == {"command": "set_trace_mask", "error": required}
@@ -125,34 +125,34 @@ def test_trace_mask() -> None:
 
 
 def test_read_only() -> None:
-    assert ask("is_read_only") == {"read_only": False}
-    assert ask("is_read_only", Member(Role.READ_ONLY)) == {"read_only": True}
+    assert query("is_read_only") == {"read_only": False}
+    assert query("is_read_only", Member(Role.READ_ONLY)) == {"read_only": True}
 
 
 def test_last_snapshot() -> None:
-    assert ask("last_snapshot") == {"zxid": "100000011", "timestamp": 1795430567}
+    assert query("last_snapshot") == {"zxid": "100000011", "timestamp": 1795430567}
 
     class WithoutSnapshot(Member):
         def last_snapshot(self) -> None:
             return None
 
-    assert ask("last_snapshot", WithoutSnapshot()) == {"zxid": "ffffffffffffffff", "timestamp": -1}
+    assert query("last_snapshot", WithoutSnapshot()) == {"zxid": "ffffffffffffffff", "timestamp": -1}
 
 
 def test_leader() -> None:
-    assert ask("leader") == {"is_leader": True, "leader_id": 3, "leader_ip": "three"}
-    assert ask("leader", Member(Role.FOLLOWER)) == {"is_leader": False, "leader_id": 3, "leader_ip": "three"}
+    assert query("leader") == {"is_leader": True, "leader_id": 3, "leader_ip": "three"}
+    assert query("leader", Member(Role.FOLLOWER)) == {"is_leader": False, "leader_id": 3, "leader_ip": "three"}
     assert run(standalone(), "leader") == {"command": "leader", "error": "server is not initialized"}
 
 
-def test_monitor_has_mntrs_values_with_their_types() -> None:
-    fields = ask("monitor")
+def test_monitor_has_typed_mntr_values() -> None:
+    fields = query("monitor")
     assert (fields["version"], fields["server_state"]) == (VERSION, "leader")
     assert (fields["znode_count"], fields["avg_latency"], fields["cnt_readlatency"]) == (8, 2.1111, 8)
 
 
 def test_observers() -> None:
-    fields = ask("observers")
+    fields = query("observers")
     assert fields == {
         "synced_observers": 1,
         "observers": [
@@ -169,13 +169,13 @@ def test_observers() -> None:
             }
         ],
     }
-    assert ask("observers", Member(Role.FOLLOWER)) == {"synced_observers": 0, "observers": []}
+    assert query("observers", Member(Role.FOLLOWER)) == {"synced_observers": 0, "observers": []}
 
 
-def test_observer_connection_stat_reset_is_the_leaders() -> None:
+def test_observer_connection_stat_reset_affects_only_leader() -> None:
     leader, follower = Member(), Member(Role.FOLLOWER)
-    assert ask("observer_connection_stat_reset", leader) == {}
-    assert ask("observer_connection_stat_reset", follower) == {}
+    assert query("observer_connection_stat_reset", leader) == {}
+    assert query("observer_connection_stat_reset", follower) == {}
     assert (leader.observer_resets, follower.observer_resets) == (1, 0)
 
 
@@ -207,8 +207,8 @@ def test_server_stats() -> None:
         "proposal_stats": {"last_buffer_size": 48, "min_buffer_size": 48, "max_buffer_size": 91},
         "node_count": 8,
     }
-    assert ask("server_stats") == expected
-    stats = ask("stats")
+    assert query("server_stats") == expected
+    stats = query("stats")
     brief = stats.pop("connections")
     assert stats.pop("secure_connections") == []
     assert stats == expected
@@ -219,17 +219,17 @@ def test_server_stats() -> None:
         "packets_received": 11,
         "packets_sent": 11,
     }
-    assert "proposal_stats" not in ask("server_stats", Member(Role.FOLLOWER))
+    assert "proposal_stats" not in query("server_stats", Member(Role.FOLLOWER))
 
 
 def test_stat_reset() -> None:
     member = Member()
-    assert ask("stat_reset", member) == {}
+    assert query("stat_reset", member) == {}
     assert member.stats.packets_received == 0
 
 
 def test_voting_view() -> None:
-    voters = ask("voting_view")["current_config"]
+    voters = query("voting_view")["current_config"]
     assert list(voters) == ["1", "2", "3"]
     assert voters["2"] == {
         "server_addresses": ["two:2888"],
@@ -237,17 +237,21 @@ def test_voting_view() -> None:
         "client_address": "two:2181",
         "learner_type": "participant",
     }
-    assert ask("voting_view", standalone()) == {"current_config": {}}
+    assert query("voting_view", standalone()) == {"current_config": {}}
 
 
 def test_watches() -> None:
-    assert ask("watches") == {"session_id_to_watched_paths": {str(FIRST): ["/a", "/a/b", "/zzz"], str(SECOND): ["/a"]}}
-    assert ask("watches_by_path") == {"path_to_session_ids": {"/a": [FIRST, SECOND], "/a/b": [FIRST], "/zzz": [FIRST]}}
-    assert ask("watch_summary") == {"num_connections": 2, "num_paths": 3, "num_total_watches": 4}
+    assert query("watches") == {
+        "session_id_to_watched_paths": {str(FIRST): ["/a", "/a/b", "/zzz"], str(SECOND): ["/a"]}
+    }
+    assert query("watches_by_path") == {
+        "path_to_session_ids": {"/a": [FIRST, SECOND], "/a/b": [FIRST], "/zzz": [FIRST]}
+    }
+    assert query("watch_summary") == {"num_connections": 2, "num_paths": 3, "num_total_watches": 4}
 
 
 def test_zabstate() -> None:
-    fields = ask("zabstate")
+    fields = query("zabstate")
     assert fields.pop("quorum_address") == {
         "empty": False,
         "all_addresses": ["three:2888"],
@@ -267,11 +271,11 @@ def test_zabstate() -> None:
         "zab_counter": 8,
         "zabstate": "broadcast",
     }
-    assert ask("zabstate", standalone()) == {"voting": False, "zabstate": ""}
+    assert query("zabstate", standalone()) == {"voting": False, "zabstate": ""}
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
-def test_a_member_that_looks_for_a_leader_answers_few_commands(name: str) -> None:
+def test_most_commands_fail_during_election(name: str) -> None:
     member = Member()
     member.become(Role.LOOKING, Phase.ELECTION, serving=False)
     error = run(member, name)["error"]
@@ -283,12 +287,12 @@ def test_a_member_that_looks_for_a_leader_answers_few_commands(name: str) -> Non
         assert error == "This ZooKeeper instance is not currently serving requests"
 
 
-def test_short_names_answer_under_the_long_one() -> None:
+def test_aliases_report_primary_command_name() -> None:
     for short, name in (("mntr", "monitor"), ("srvr", "server_stats"), ("envi", "environment"), ("wchc", "watches")):
         assert run(Member(), short)["command"] == name
 
 
-def test_unknown_commands_are_said_so_with_status_200() -> None:
+def test_unknown_command_returns_error_with_status_200() -> None:
     response = http(Member(), "/commands/nosuch")
     assert response.status == 200
     assert json.loads(response.body) == {"command": "nosuch", "error": "Unknown command: nosuch"}
@@ -311,7 +315,7 @@ def test_other_paths_and_methods() -> None:
     assert http(Member(), "/metrics", "PUT").status == 405
 
 
-def test_the_command_url_can_be_another() -> None:
+def test_command_url_is_configurable() -> None:
     router = AdminCommands(Member(), "/zk/")
     request = Request("GET", "/zk/ruok", [], {}, b"", ("127.0.0.1", 1))
     assert isinstance(router(request), Response)

@@ -1,4 +1,4 @@
-"""Access lists: what Apache 3.8.0 answered to the same lists, and who may do what."""
+"""ACL validation and permission checks, compared with the responses of Apache ZooKeeper 3.8.0."""
 
 import pytest
 
@@ -17,14 +17,14 @@ def acl(*entries: tuple[int, str, str]) -> Acl:
     return tuple(AclEntry(*entry) for entry in entries)
 
 
-def refused(given: Acl, identities: tuple[Id, ...] = (LOCAL,)) -> int:
+def error_code(given: Acl, identities: tuple[Id, ...] = (LOCAL,)) -> int:
     with pytest.raises(RequestError) as caught:
         fix_acl(given, identities)
     return caught.value.code
 
 
-def test_the_digest_is_apaches() -> None:
-    # seen in getACL of Apache 3.8.0 after addauth digest u:p
+def test_digest_matches_apache() -> None:
+    # Recorded from getACL on Apache ZooKeeper 3.8.0 after "addauth digest u:p".
     assert digest_id("u:p") == "u:Jq7wMyA/w2Vd5WIDAKdu4OIIFEQ="
 
 
@@ -38,7 +38,7 @@ def test_world_and_open() -> None:
     assert not permitted(acl((ALL, "world", "everyone")), READ, ())
 
 
-def test_digest_needs_the_very_identity() -> None:
+def test_digest_requires_exact_identity() -> None:
     mine = acl((READ | WRITE, "digest", ALICE.id))
     assert permitted(mine, WRITE, (LOCAL, ALICE))
     assert not permitted(mine, WRITE, (LOCAL,))
@@ -47,7 +47,7 @@ def test_digest_needs_the_very_identity() -> None:
     assert not permitted(mine, DELETE, (ALICE,))
 
 
-def test_super_may_everything() -> None:
+def test_super_user_has_all_permissions() -> None:
     assert permitted(acl((READ, "digest", ALICE.id)), ADMIN, (LOCAL, SUPER))
 
 
@@ -75,21 +75,21 @@ def test_address_ranges(expression: str, address: str, matches: bool) -> None:
     assert permitted(acl((CREATE, "ip", expression)), CREATE, (Id("ip", address),)) is matches
 
 
-def test_a_list_is_stored_without_repetition_in_order() -> None:
+def test_acl_is_deduplicated_in_order() -> None:
     given = acl((31, "world", "anyone"), (31, "world", "anyone"), (1, "world", "anyone"))
     assert fix_acl(given, ()) == acl((31, "world", "anyone"), (1, "world", "anyone"))
     assert fix_acl(acl((31, "world", "anyone"), (31, "world", "anyone")), ()) is OPEN_ACL
     assert fix_acl(OPEN_ACL, ()) is OPEN_ACL
 
 
-def test_auth_becomes_the_callers_identities() -> None:
+def test_auth_scheme_expands_to_callers_identities() -> None:
     given = acl((31, "auth", ""), (1, "auth", "whatever"), (2, "world", "anyone"))
     bob = Id("digest", digest_id("bob:b"))
     assert fix_acl(given, (LOCAL, ALICE, bob, SUPER)) == acl(
         (31, *ALICE), (31, *bob), (1, *ALICE), (1, *bob), (2, "world", "anyone")
     )
-    assert refused(given) == Code.INVALID_ACL, "an address is no authentication"
-    assert refused(given, (SUPER,)) == Code.INVALID_ACL
+    assert error_code(given) == Code.INVALID_ACL, "an IP address is not an authenticated identity"
+    assert error_code(given, (SUPER,)) == Code.INVALID_ACL
 
 
 @pytest.mark.parametrize(
@@ -137,11 +137,11 @@ def test_schemes_and_ids(scheme: str, id_: str, valid: bool) -> None:
     if valid:
         assert fix_acl(given, ()) == given
     else:
-        assert refused(given) == Code.INVALID_ACL
+        assert error_code(given) == Code.INVALID_ACL
 
 
-def test_an_empty_list_is_refused() -> None:
-    assert refused(()) == Code.INVALID_ACL
+def test_empty_acl_is_rejected() -> None:
+    assert error_code(()) == Code.INVALID_ACL
 
 
 def test_masking() -> None:
@@ -165,7 +165,7 @@ def test_authenticate() -> None:
         assert authenticate(scheme, b"x:y", settings) is None
 
 
-def test_addresses_are_written_as_java_does() -> None:
+def test_addresses_are_formatted_like_java() -> None:
     assert ip_identity("127.0.0.1") == Id("ip", "127.0.0.1")
     assert ip_identity("::1") == Id("ip", "0:0:0:0:0:0:0:1")
     assert ip_identity("fe80::a0:1%eth0") == Id("ip", "fe80:0:0:0:0:0:a0:1%eth0")

@@ -1,4 +1,4 @@
-"""The client's core: what it refuses, from its user and from a server, and what it keeps. The simulation tests how it behaves over time."""
+"""The client core's input validation and limits. The simulation tests its behavior over time."""
 
 import struct
 from random import Random
@@ -20,7 +20,7 @@ from quorate.zookeeper.protocol.handshake import (
 
 
 class Core(ClientSession):
-    """A session that keeps what it tells."""
+    """A session that records its events and replies."""
 
     def __init__(self) -> None:
         self.events: list[WatchedEvent] = []
@@ -39,7 +39,7 @@ def reply(xid: int) -> bytes:
     return struct.pack(">iiqi", 16, xid, 1, 0)
 
 
-def test_what_is_not_sent_is_told_from_what_was_lost() -> None:
+def test_unsent_request_is_distinguished_from_lost_request() -> None:
     core = Core()
     with pytest.raises(UnsentError, match="not connected"):
         core.put(requests.sync("/"))
@@ -52,7 +52,7 @@ def test_what_is_not_sent_is_told_from_what_was_lost() -> None:
     assert [reply.unknown for reply in core.replies] == [True]
 
 
-def test_requests_that_wait_are_bounded() -> None:
+def test_pending_requests_are_bounded() -> None:
     core = Core()
     core.connect()
 
@@ -62,12 +62,12 @@ def test_requests_that_wait_are_bounded() -> None:
 
     with pytest.raises(UnsentError, match="wait for their replies"):
         fill()
-    # the session can still be closed
+    # The session can still be closed.
     core.put(requests.CLOSE)
 
 
 @pytest.mark.parametrize("size", [-1, 4001])
-def test_a_length_is_checked_before_its_bytes_come(size: int) -> None:
+def test_frame_length_is_checked_before_body_arrives(size: int) -> None:
     core = Core()
     core.connect()
     with pytest.raises(RemoteProtocolError, match="expected at most 4000"):
@@ -75,7 +75,7 @@ def test_a_length_is_checked_before_its_bytes_come(size: int) -> None:
 
 
 @pytest.mark.parametrize("frame", [reply(2), reply(1)[:-1], struct.pack(">ii", 4, 1), reply(-8)])
-def test_a_server_that_answers_something_else_is_refused(frame: bytes) -> None:
+def test_unexpected_response_is_protocol_error(frame: bytes) -> None:
     core = Core()
     core.connect()
     core.put(requests.get_data("/"))
@@ -84,7 +84,7 @@ def test_a_server_that_answers_something_else_is_refused(frame: bytes) -> None:
     assert core.replies == []
 
 
-def test_after_an_expired_session_comes_another() -> None:
+def test_new_session_starts_after_expiry() -> None:
     core = Core()
     core.connect()
     core.put(requests.get_data("/", watch=True))
@@ -99,7 +99,7 @@ def test_after_an_expired_session_comes_another() -> None:
     assert decode_connect_request(core.out[0][4:]).session == 0
 
 
-def test_many_watches_are_set_again_in_several_requests() -> None:
+def test_many_watches_are_restored_in_several_requests() -> None:
     watches = ClientWatchManager()
     paths = [f"/{number:05}" + "x" * 1000 for number in range(500)]
     for number, path in enumerate(paths):
@@ -109,7 +109,7 @@ def test_many_watches_are_set_again_in_several_requests() -> None:
     assert [sum(path.encode() in body for body in bodies) for path in paths] == [1] * len(paths)
 
 
-def test_watches_that_stay_are_set_again_by_a_request_of_their_own_type() -> None:
+def test_persistent_watches_are_restored_with_set_watches2() -> None:
     watches = ClientWatchManager()
     watches.add(requests.get_data("/data", watch=True), True)
     assert [op for op, _ in watches.pack(1)] == [Op.SET_WATCHES]
@@ -132,8 +132,8 @@ def test_watches_that_stay_are_set_again_by_a_request_of_their_own_type() -> Non
     )
 
 
-def test_a_process_that_stood_still_reads_before_it_gives_a_server_up() -> None:
-    """Its server was not silent: what it sent is in the network's buffers."""
+def test_paused_process_reads_input_before_timing_out() -> None:
+    """The server was not silent: its data is waiting in the socket buffer."""
     core = Core()
     core.connect()
     timeout = core.timeout_ms * MILLISECOND
@@ -145,4 +145,4 @@ def test_a_process_that_stood_still_reads_before_it_gives_a_server_up() -> None:
     while not core.must_close:
         ticks.append(core.tick(ticks[-1]))
     assert still_open
-    assert ticks[-1] == 2 * timeout + timeout * 2 // 3, "a silent server is given up in time"
+    assert ticks[-1] == 2 * timeout + timeout * 2 // 3, "a silent server times out on schedule"

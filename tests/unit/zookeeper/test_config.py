@@ -1,4 +1,4 @@
-"""zoo.cfg as Apache ZooKeeper 3.8 reads it (QuorumPeerConfig.java, java.util.Properties)."""
+"""Parsing of zoo.cfg, which follows Apache ZooKeeper 3.8 (QuorumPeerConfig.java, java.util.Properties)."""
 
 import os
 import re
@@ -35,7 +35,7 @@ syncLimit=5
 
 
 def read(text: str, myid: str | None = None, **files: str) -> MemberConfig:
-    """Parse ``text`` after a dataDir and a clientPort; ``files`` maps file names (``_`` for ``.``) to their content."""
+    """Parse ``text`` after a dataDir and a clientPort. ``files`` maps file names (``_`` for ``.``) to contents."""
     contents = {name.replace("_", "."): content.encode() for name, content in files.items()}
     if myid is not None:
         contents["/data/myid"] = myid.encode()
@@ -44,13 +44,13 @@ def read(text: str, myid: str | None = None, **files: str) -> MemberConfig:
     )
 
 
-def refusal(text: str, myid: str | None = None, **files: str) -> str:
+def config_error(text: str, myid: str | None = None, **files: str) -> str:
     with pytest.raises(ConfigError) as caught:
         read(text, myid, **files)
     return str(caught.value)
 
 
-def warned(text: str, myid: str | None = None) -> list[str]:
+def warnings_of(text: str, myid: str | None = None) -> list[str]:
     return [str(warning) for warning in read(text, myid).warnings]
 
 
@@ -58,7 +58,7 @@ def pairs(text: str) -> list[tuple[str, str]]:
     return [(key, value) for key, value, _ in properties.parse(text, "f")]
 
 
-# The syntax
+# Syntax
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def outcome(data: bytes) -> str:
 
 @given(st.binary(max_size=300))
 @example(b"dataDir=/d\nserver.1=[")
-def test_any_bytes_are_read_or_refused_with_a_reason(data: bytes) -> None:
+def test_arbitrary_bytes_parse_or_raise_config_error(data: bytes) -> None:
     assert outcome(data).startswith("zoo.cfg")
 
 
@@ -127,7 +127,7 @@ def test_utf8_and_latin1_files() -> None:
     assert properties.decode("é".encode("latin-1"), "f") == "é"
 
 
-def test_what_is_no_configuration() -> None:
+def test_binary_and_oversized_files_are_rejected() -> None:
     with pytest.raises(ConfigError, match="binary data"):
         properties.decode(b"\x7fELF\0", "f")
     with pytest.raises(ConfigError, match="larger than"):
@@ -137,7 +137,7 @@ def test_what_is_no_configuration() -> None:
 # Defaults and values
 
 
-def test_defaults_of_apache() -> None:
+def test_defaults_match_apache() -> None:
     config = read("")
     assert config.standalone
     assert config.tick_time == 3000
@@ -236,12 +236,12 @@ def test_purge_interval(text: str, milliseconds: int) -> None:
     assert read(f"autopurge.purgeInterval={text}").purge_interval == milliseconds
 
 
-def test_either_spelling_of_a_key() -> None:
+def test_zookeeper_prefix_is_optional() -> None:
     assert read("zookeeper.snapCount=7").snap_count == 7
     assert read("zookeeper.jute.maxbuffer=2000").max_buffer == 2000
 
 
-def test_an_empty_address_is_javas() -> None:
+def test_empty_address_means_loopback_as_in_java() -> None:
     config = read("admin.serverAddress=\nclientPortAddress=")
     assert (config.admin_address.host, config.client_address) == ("127.0.0.1", Address("127.0.0.1", 2181))
     assert "which Java takes as 127.0.0.1" in str(config.warnings[0])
@@ -250,7 +250,7 @@ def test_an_empty_address_is_javas() -> None:
 def test_four_letter_words() -> None:
     assert read("4lw.commands.whitelist=*").four_letter_words == {word.decode() for word in FOUR_LETTER_WORDS}
     assert read("4lw.commands.whitelist=stat, ruok").four_letter_words == {"stat", "ruok", "srvr"}
-    assert warned("4lw.commands.whitelist=stat, nope") == [
+    assert warnings_of("4lw.commands.whitelist=stat, nope") == [
         "zoo.cfg:3: 4lw.commands.whitelist: 'nope' is not a four-letter command and is left out"
     ]
 
@@ -299,10 +299,10 @@ def test_client_address_of_the_server_line() -> None:
     text = THREE.replace("server.1=a:2888:3888", "server.1=a:2888:3888;127.0.0.1:2181")
     assert read(text, "1").client_address == Address("127.0.0.1", 2181)
     assert read(text, "2").client_address == Address("0.0.0.0", 2181)
-    assert "names the client address 127.0.0.1:2181, but clientPort names 10.0.0.1:2181" in refusal(
+    assert "names the client address 127.0.0.1:2181, but clientPort names 10.0.0.1:2181" in config_error(
         text + "clientPortAddress=10.0.0.1", "1"
     )
-    assert refusal(text + "clientPort=2182", "1").startswith("zoo.cfg:4: server.1 names the client address")
+    assert config_error(text + "clientPort=2182", "1").startswith("zoo.cfg:4: server.1 names the client address")
 
 
 def test_one_server_or_none_is_standalone() -> None:
@@ -318,17 +318,17 @@ def test_one_server_or_none_is_standalone() -> None:
     assert not alone.standalone
 
 
-def test_role_of_the_server_line_counts() -> None:
+def test_server_line_role_overrides_peer_type() -> None:
     config = read(THREE + "server.4=d:1:2:observer\npeerType=participant", "4")
     assert config.peer_type is PeerType.OBSERVER
     assert "peerType is participant, but server.4 says observer" in str(config.warnings[-1])
     assert read(THREE + "server.4=d:1:2:observer\npeerType=observer", "4").warnings == []
 
 
-def test_even_ensembles_are_warned_of() -> None:
+def test_even_ensemble_size_warns() -> None:
     two = "server.1=a:1:2\nserver.2=a:1:2\ninitLimit=1\nsyncLimit=1"
-    assert "two voting servers tolerate no failure" in warned(two, "1")[0]
-    assert "4 voting servers tolerate no more failures than 3" in warned(THREE + "server.4=d:1:2", "1")[0]
+    assert "two voting servers tolerate no failure" in warnings_of(two, "1")[0]
+    assert "4 voting servers tolerate no more failures than 3" in warnings_of(THREE + "server.4=d:1:2", "1")[0]
 
 
 def test_dynamic_file() -> None:
@@ -338,19 +338,19 @@ def test_dynamic_file() -> None:
     assert config.config_version == 0x1F
     assert len(config.servers) == 3
     assert config.ensemble_text().endswith("server.3=c:1:2:participant;0.0.0.0:2181\nversion=1f")
-    assert refusal(text, "3", zoo_cfg_dynamic_1f=dynamic + "tickTime=1").startswith(
+    assert config_error(text, "3", zoo_cfg_dynamic_1f=dynamic + "tickTime=1").startswith(
         "zoo.cfg.dynamic.1f:4: tickTime does not belong in a dynamic file"
     )
-    assert "version does not belong" in refusal(text, "3", zoo_cfg_dynamic_1f=dynamic + "version=1")
-    assert "a reconfiguration is not finished" in refusal(
+    assert "version does not belong" in config_error(text, "3", zoo_cfg_dynamic_1f=dynamic + "version=1")
+    assert "a reconfiguration is not finished" in config_error(
         text, "3", zoo_cfg_dynamic_1f=dynamic, zoo_cfg_dynamic_next=dynamic
     )
-    assert refusal(text + "\nserver.4=d:1:2", "3", zoo_cfg_dynamic_1f=dynamic).startswith(
+    assert config_error(text + "\nserver.4=d:1:2", "3", zoo_cfg_dynamic_1f=dynamic).startswith(
         "zoo.cfg:6: server.4 must be in the file that dynamicConfigFile names"
     )
 
 
-# Mistakes
+# Invalid configurations
 
 
 @pytest.mark.parametrize(
@@ -394,14 +394,14 @@ def test_dynamic_file() -> None:
         ("server.1=a:1:2|b:1:2", "several addresses for one server are refused"),
     ],
 )
-def test_mistakes_name_file_and_line(line: str, message: str) -> None:
-    text = refusal(line)
+def test_errors_name_file_and_line(line: str, message: str) -> None:
+    text = config_error(line)
     assert text.startswith("zoo.cfg:3: ")
     assert message in text
 
 
-def test_a_key_that_apache_does_not_know_is_warned_of_with_a_suggestion() -> None:
-    assert warned("ticktime=5\nautopurge.purgeIntervall=5\nxyzzy=5\n=5") == [
+def test_unknown_key_warns_with_suggestion() -> None:
+    assert warnings_of("ticktime=5\nautopurge.purgeIntervall=5\nxyzzy=5\n=5") == [
         "zoo.cfg:6: the line has no effect: it has no key",
         "zoo.cfg:3: ticktime has no effect: it is not a setting of ZooKeeper; did you mean tickTime?",
         "zoo.cfg:4: autopurge.purgeIntervall has no effect: it is not a setting of ZooKeeper; did you mean"
@@ -410,23 +410,25 @@ def test_a_key_that_apache_does_not_know_is_warned_of_with_a_suggestion() -> Non
     ]
 
 
-def test_members_whose_session_ids_may_clash_are_warned_of() -> None:
-    assert warned(THREE + "server.257=d:1:2\nserver.258=e:1:2", "257")[0].startswith(
+def test_possible_session_id_collision_warns() -> None:
+    assert warnings_of(THREE + "server.257=d:1:2\nserver.258=e:1:2", "257")[0].startswith(
         "zoo.cfg: server.1 and server.257 generate the same session ids when they start in the same millisecond"
     )
 
 
-def test_what_an_ensemble_needs() -> None:
-    assert refusal(THREE).startswith("/data/myid: the file is missing")
-    assert refusal(THREE, "x").startswith("/data/myid:1: 'x' is not a server's number")
-    assert refusal(THREE, "").startswith("/data/myid:1: '' is not a server's number")
-    assert refusal(THREE, "9") == "/data/myid:1: server.9 is not in zoo.cfg, which lists 1, 2, 3"
-    assert refusal(THREE.replace("initLimit=10", ""), "1") == "zoo.cfg: initLimit is not set, which an ensemble needs"
-    assert "syncLimit is not set" in refusal(THREE.replace("syncLimit=5", ""), "1")
-    assert "observers, which need a participant" in refusal("server.1=a:1:2:observer")
-    assert "need more than one participant" in refusal("server.1=a:1:2\nserver.2=a:1:2:observer")
-    assert "must be a server.N that votes" in refusal("standaloneEnabled=false")
-    assert "must be below 255" in refusal(THREE + "server.255=a:1:2\nextendedTypesEnabled=true", "255")
+def test_required_ensemble_settings() -> None:
+    assert config_error(THREE).startswith("/data/myid: the file is missing")
+    assert config_error(THREE, "x").startswith("/data/myid:1: 'x' is not a server's number")
+    assert config_error(THREE, "").startswith("/data/myid:1: '' is not a server's number")
+    assert config_error(THREE, "9") == "/data/myid:1: server.9 is not in zoo.cfg, which lists 1, 2, 3"
+    assert (
+        config_error(THREE.replace("initLimit=10", ""), "1") == "zoo.cfg: initLimit is not set, which an ensemble needs"
+    )
+    assert "syncLimit is not set" in config_error(THREE.replace("syncLimit=5", ""), "1")
+    assert "observers, which need a participant" in config_error("server.1=a:1:2:observer")
+    assert "need more than one participant" in config_error("server.1=a:1:2\nserver.2=a:1:2:observer")
+    assert "must be a server.N that votes" in config_error("standaloneEnabled=false")
+    assert "must be below 255" in config_error(THREE + "server.255=a:1:2\nextendedTypesEnabled=true", "255")
 
 
 def test_data_dir_and_client_port() -> None:
@@ -442,39 +444,39 @@ def test_data_dir_and_client_port() -> None:
     ]
 
 
-# What Apache does and we do not
+# Unsupported Apache settings
 
 
-def test_harmless_things_that_we_do_not_do_are_warned_of_by_name() -> None:
-    assert warned("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
+def test_harmless_unsupported_keys_warn() -> None:
+    assert warnings_of("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
         "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused, and a reconfig by an Apache leader stops this member",
         "zoo.cfg:4: nio.numWorkerThreads has no effect: one event loop serves all connections",
     ]
-    assert warned("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []
-    assert warned("metricsProvider.exportJvmInfo=true") == [
+    assert warnings_of("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []
+    assert warnings_of("metricsProvider.exportJvmInfo=true") == [
         "zoo.cfg:3: metricsProvider.exportJvmInfo has no effect: metrics are served over HTTP, at httpHost and httpPort"
     ]
 
 
-def test_a_repeated_key_is_warned_of_and_the_last_counts() -> None:
+def test_duplicate_key_warns_and_last_value_wins() -> None:
     config = read("tickTime=1\ntickTime=2")
     assert config.tick_time == 2
     assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line wins"
 
 
-def test_values_that_apache_takes_for_something_else() -> None:
+def test_values_that_apache_reinterprets_warn() -> None:
     assert read("forceSync=false").force_sync
-    assert "which Apache takes as yes" in warned("forceSync=false")[0]
+    assert "which Apache takes as yes" in warnings_of("forceSync=false")[0]
     assert not read("enforceQuota=yes").enforce_quota
-    assert "which Apache takes as false" in warned("enforceQuota=yes")[0]
+    assert "which Apache takes as false" in warnings_of("enforceQuota=yes")[0]
     assert read("autopurge.snapRetainCount=1").purge_snapshots_kept == 3
     assert read("commitLogCount=10").commit_log_count == 500
-    assert warned("commitLogCount=10\nautopurge.snapRetainCount=1\nsnapCount=1") == [
+    assert warnings_of("commitLogCount=10\nautopurge.snapRetainCount=1\nsnapCount=1") == [
         "zoo.cfg:3: commitLogCount is raised from 10 to 500",
         "zoo.cfg:4: autopurge.snapRetainCount is raised from 1 to 3",
         "zoo.cfg:5: snapCount is raised from 1 to 2",
     ]
-    assert warned("snapCount=5000 # often") == [
+    assert warnings_of("snapCount=5000 # often") == [
         "zoo.cfg:3: snapCount is '5000 # often', expected a whole number up to 2147483647; the default is used"
     ]
     assert read("admin.enableServer=no").admin_enabled
@@ -495,24 +497,24 @@ def test_values_that_apache_takes_for_something_else() -> None:
         "db.autocreate=false",
     ],
 )
-def test_what_would_be_unsafe_to_leave_out_is_refused(line: str) -> None:
-    assert refusal(line).startswith(f"zoo.cfg:3: {line.partition('=')[0].removeprefix('zookeeper.')} is refused: ")
+def test_unsafe_unsupported_keys_are_rejected(line: str) -> None:
+    assert config_error(line).startswith(f"zoo.cfg:3: {line.partition('=')[0].removeprefix('zookeeper.')} is refused: ")
 
 
-def test_every_undone_key_is_warned_of_or_refused_unless_it_asks_for_nothing() -> None:
+def test_unsupported_keys_warn_or_fail_unless_value_is_harmless() -> None:
     for key, instead in [
         *UNSUPPORTED.items(),
         *((prefix + "x", family) for prefix, family in UNSUPPORTED_PREFIXES.items()),
     ]:
         if instead.action == REFUSE:
-            assert refusal(f"{key}=on").startswith(f"zoo.cfg:3: {key} is refused: ")
+            assert config_error(f"{key}=on").startswith(f"zoo.cfg:3: {key} is refused: ")
         else:
-            assert warned(f"{key}=on")[0].startswith(f"zoo.cfg:3: {key} has no effect: ")
+            assert warnings_of(f"{key}=on")[0].startswith(f"zoo.cfg:3: {key} has no effect: ")
         for value in instead.harmless:
             assert read(f"{key}={value}").warnings == []
 
 
-def test_done_and_undone_do_not_overlap() -> None:
+def test_supported_and_unsupported_keys_are_disjoint() -> None:
     assert set(parser._SUPPORTED).isdisjoint(UNSUPPORTED)
     assert tls.CLIENT_KEYS.isdisjoint(CLIENT_TLS_UNSUPPORTED)
     assert tls.MEMBER_KEYS.isdisjoint(MEMBER_TLS_UNSUPPORTED)
@@ -542,7 +544,7 @@ def test_the_secure_port_and_its_stores() -> None:
     assert config.warnings == []
 
 
-def test_without_more_words_clients_need_a_certificate() -> None:
+def test_client_certificate_is_required_by_default() -> None:
     config = read(SECURE)
     assert config.secure == TlsSettings(StoreFile("/k.jks", "JKS"), StoreFile("/t.p12", "PKCS12"))
     assert config.secure.client_certificates == "required"
@@ -550,7 +552,7 @@ def test_without_more_words_clients_need_a_certificate() -> None:
     assert config.secure == TlsSettings(StoreFile("/k.pem", "PEM"), None, "none")
 
 
-def test_tls_at_the_plain_port() -> None:
+def test_port_unification_enables_tls_on_client_port() -> None:
     config = read(SECURE.replace("secureClientPort=2281", "client.portUnification=true"))
     assert (config.secure_address, config.port_unification) == (None, True)
     assert config.secure is not None
@@ -583,21 +585,21 @@ def test_the_secure_port_in_a_server_line() -> None:
         (f"{SECURE}\nssl.keyStore.locatoin=/k", ""),
     ],
 )
-def test_mistakes_about_tls(lines: str, message: str) -> None:
+def test_invalid_tls_settings(lines: str, message: str) -> None:
     if message:
-        assert refusal(lines).startswith(f"zoo.cfg:{message}")
+        assert config_error(lines).startswith(f"zoo.cfg:{message}")
     else:
-        assert "did you mean ssl.keyStore.location?" in warned(lines)[0]
+        assert "did you mean ssl.keyStore.location?" in warnings_of(lines)[0]
 
 
 MEMBERS = f"{THREE}sslQuorum=true\nssl.quorum.keyStore.location=/k.jks\nssl.quorum.trustStore.location=/t.pem"
 
 
-@pytest.mark.parametrize("asked", ["need", "want", "none"])
-def test_a_port_with_tls_is_open_unless_it_needs_a_certificate(asked: str) -> None:
-    config = read(f"{MEMBERS}\n{SECURE}\nssl.quorum.clientAuth={asked}\nssl.clientAuth={asked}", "1")
+@pytest.mark.parametrize("client_auth", ["need", "want", "none"])
+def test_tls_port_is_reported_open_unless_certificate_is_required(client_auth: str) -> None:
+    config = read(f"{MEMBERS}\n{SECURE}\nssl.quorum.clientAuth={client_auth}\nssl.clientAuth={client_auth}", "1")
     found = {each.port for each in open_ports(config)} - {2181, 8080}
-    assert found == (set() if asked == "need" else {2281, 2888, 3888})
+    assert found == (set() if client_auth == "need" else {2281, 2888, 3888})
 
 
 def test_tls_between_members() -> None:
@@ -617,25 +619,29 @@ def test_tls_between_members() -> None:
         True,
         TlsSettings(*stores, server_names=True, client_names=True),
     )
-    assert refusal(f"{THREE}sslQuorum=true", "1").startswith("zoo.cfg:9: a port with TLS needs ssl.quorum.keyStore")
+    assert config_error(f"{THREE}sslQuorum=true", "1").startswith(
+        "zoo.cfg:9: a port with TLS needs ssl.quorum.keyStore"
+    )
 
 
 @pytest.mark.parametrize(
-    ("undone", "needed", "port", "line"),
+    ("unsupported", "needed", "port", "line"),
     [
         (CLIENT_TLS_UNSUPPORTED, "secureClientPort", SECURE, 6),
         (MEMBER_TLS_UNSUPPORTED, "sslQuorum or admin.forceHttps", MEMBERS, 12),
     ],
 )
-def test_keys_of_tls_matter_with_tls_only(undone: dict[str, Unsupported], needed: str, port: str, line: int) -> None:
-    for key, instead in undone.items():
-        assert warned(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it applies only with {needed}"]
+def test_tls_keys_apply_only_when_tls_is_enabled(
+    unsupported: dict[str, Unsupported], needed: str, port: str, line: int
+) -> None:
+    for key, instead in unsupported.items():
+        assert warnings_of(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it applies only with {needed}"]
         for value in instead.harmless:
             assert read(f"{port}\n{key}={value}", "1").warnings == []
         if instead.action == REFUSE:
-            assert refusal(f"{port}\n{key}=on", "1") == f"zoo.cfg:{line}: {key} is refused: {instead.instead}"
+            assert config_error(f"{port}\n{key}=on", "1") == f"zoo.cfg:{line}: {key} is refused: {instead.instead}"
         else:
-            assert warned(f"{port}\n{key}=on", "1") == [f"zoo.cfg:{line}: {key} has no effect: {instead.instead}"]
+            assert warnings_of(f"{port}\n{key}=on", "1") == [f"zoo.cfg:{line}: {key} has no effect: {instead.instead}"]
 
 
 # Real files
@@ -656,34 +662,34 @@ def test_load_reads_the_files(tmp_path: Path) -> None:
         parser.load(os.fspath(tmp_path))
 
 
-def test_the_sample_of_apache(tmp_path: Path) -> None:
-    """The settings of Apache's and Debian's own sample files."""
+def test_apache_sample_config(tmp_path: Path) -> None:
+    """The settings in the sample files of Apache and Debian."""
     config = read("tickTime=2000\ninitLimit=10\nsyncLimit=5\nautopurge.snapRetainCount=3\nautopurge.purgeInterval=1\n")
     assert config.standalone
     assert config.warnings == []
 
 
-# What users are told
+# Documentation
 
 
 def test_every_field_is_used_by_the_server() -> None:
-    """A key that is called done and that nobody reads would be ignored without a word."""
+    """A supported key whose field is never read would be silently ignored."""
     root = Path(parser.__file__).parents[2]
     own = {root / "zookeeper" / name for name in ("config/member_config.py", "config/parser.py", "server/status.py")}
     text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path not in own)
-    # the first is read by MemberConfig.standalone
+    # standalone_enabled is read by MemberConfig.standalone.
     unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled"}
     assert sorted(name for name in unread if not re.search(rf"(config|_file)\.{name}\b", text)) == []
 
 
-def test_the_page_names_every_key() -> None:
+def test_documentation_lists_every_key() -> None:
     text = (Path(__file__).parents[3] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
-    done = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
-    undone = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
-    named = [*done, *undone, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]
+    supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
+    unsupported = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
+    named = [*supported, *unsupported, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]
     assert [key for key in named if f"`{key}`" not in text] == []
     assert [
         instead.instead
-        for instead in (*undone.values(), *MEMBER_TLS_UNSUPPORTED.values())
+        for instead in (*unsupported.values(), *MEMBER_TLS_UNSUPPORTED.values())
         if instead.instead not in text
     ] == []

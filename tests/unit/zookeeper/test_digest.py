@@ -1,4 +1,4 @@
-"""Digests: known values from Apache ZooKeeper 3.8.0, and what counts."""
+"""Tree digests: which fields they cover, and values recorded from Apache ZooKeeper 3.8.0."""
 
 from zlib import crc32
 
@@ -42,17 +42,17 @@ def test_digest_is_the_crc_of_path_data_and_stat(
     assert node_digest(path, node_of(data, numbers, versions)) == crc32(raw)
 
 
-def test_nodes_below_zookeeper_count_nothing() -> None:
+def test_nodes_below_zookeeper_are_excluded() -> None:
     assert node_digest("/zookeeper/quota", DataNode(b"", OPEN_ACL, 0, 1, 1)) == 0
     assert node_digest("/zookeeper", DataNode(b"", OPEN_ACL, 0, 1, 1)) != 0
 
 
-def test_access_list_does_not_count() -> None:
+def test_acl_is_excluded() -> None:
     assert node_digest("/a", DataNode(b"", OPEN_ACL, 0, 1, 1)) == node_digest("/a", DataNode(b"", READ_ACL, 0, 1, 1))
 
 
 def test_digests_that_apache_logged() -> None:
-    """Written by Apache 3.8.0 with the first transactions of a new server."""
+    """Apache ZooKeeper 3.8.0 logged these digests with the first transactions of a new server."""
     tree = DataTree()
     session, time = 72057884198764544, 1795433122564
     tree.apply(Txn(session, 0, 1, time, CreateSession(10000)))

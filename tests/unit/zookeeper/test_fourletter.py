@@ -1,4 +1,4 @@
-"""The four-letter words' texts, as Apache ZooKeeper 3.8.0 lays them out, and as existing clients parse them."""
+"""The output of the four-letter words, as Apache ZooKeeper 3.8.0 formats it and as existing clients parse it."""
 
 import re
 from pathlib import Path
@@ -20,7 +20,7 @@ VERSION = f"3.8.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
-def ask(word: str, member: Member | None = None, allowed: frozenset[str] = EVERY) -> str:
+def run_word(word: str, member: Member | None = None, allowed: frozenset[str] = EVERY) -> str:
     text = execute(word.encode(), member or Member(), allowed)
     assert text is not None, f"{word} waits for an argument"
     return text.decode()
@@ -31,7 +31,7 @@ def standalone() -> Member:
 
 
 def test_srvr_of_a_standalone_server() -> None:
-    assert ask("srvr", standalone()) == (
+    assert run_word("srvr", standalone()) == (
         f"Zookeeper version: {VERSION}\n"
         "Latency min/avg/max: 1/2.1111/11\n"
         "Received: 22\n"
@@ -45,19 +45,19 @@ def test_srvr_of_a_standalone_server() -> None:
 
 
 def test_srvr_of_a_leader_ends_with_the_proposal_sizes() -> None:
-    assert ask("srvr").endswith("Mode: leader\nNode count: 8\nProposal sizes last/min/max: 48/48/91\n")
+    assert run_word("srvr").endswith("Mode: leader\nNode count: 8\nProposal sizes last/min/max: 48/48/91\n")
 
 
-def test_a_read_only_server_says_so() -> None:
+def test_srvr_and_isro_report_read_only_mode() -> None:
     member = Member(Role.READ_ONLY)
-    text = ask("srvr", member)
+    text = run_word("srvr", member)
     assert text.startswith(f"Zookeeper version: {VERSION}\nREAD-ONLY mode; serving only read-only clients\nLatency")
     assert "\nMode: read-only\n" in text
-    assert ask("isro", member) == "ro"
+    assert run_word("isro", member) == "ro"
 
 
 def test_stat_lists_the_connections_in_brief() -> None:
-    lines = ask("stat", standalone()).split("\n")
+    lines = run_word("stat", standalone()).split("\n")
     assert lines[:6] == [
         f"Zookeeper version: {VERSION}",
         "Clients:",
@@ -68,8 +68,8 @@ def test_stat_lists_the_connections_in_brief() -> None:
     ]
 
 
-def test_cons_tells_all_of_a_connection_that_has_a_session() -> None:
-    assert ask("cons") == (
+def test_cons_shows_details_for_connection_with_session() -> None:
+    assert run_word("cons") == (
         " /127.0.0.1:39114[1](queued=0,recved=11,sent=11,sid=0x100001b3aba0000,lop=GETD,est=1795430512829,to=10000"
         ",lcxid=0xa,lzxid=0x4,lresp=1818227,llat=1,minlat=1,avglat=1,maxlat=11)\n"
         " /[::1]:39130[0](queued=2,recved=1,sent=0)\n"
@@ -80,7 +80,7 @@ def test_cons_tells_all_of_a_connection_that_has_a_session() -> None:
 def test_a_session_without_requests_has_no_cxid_and_no_operation() -> None:
     member = Member()
     member.shown_connections[0].stats.reset()
-    assert ask("cons", member).startswith(
+    assert run_word("cons", member).startswith(
         " /127.0.0.1:39114[1](queued=0,recved=0,sent=0,sid=0x100001b3aba0000,lop=NA,est=1795430512829,to=10000"
         ",lzxid=0xffffffffffffffff,lresp=0,llat=0,minlat=0,avglat=0,maxlat=0)\n"
     )
@@ -102,11 +102,11 @@ STANDALONE_CONF = (
 
 
 def test_conf_of_a_standalone_server() -> None:
-    assert ask("conf", standalone()) == STANDALONE_CONF + "serverId=0\n"
+    assert run_word("conf", standalone()) == STANDALONE_CONF + "serverId=0\n"
 
 
 def test_conf_of_a_member_ends_with_the_ensemble() -> None:
-    assert ask("conf") == STANDALONE_CONF + (
+    assert run_word("conf") == STANDALONE_CONF + (
         "serverId=3\n"
         "initLimit=10\n"
         "syncLimit=5\n"
@@ -121,11 +121,11 @@ def test_conf_of_a_member_ends_with_the_ensemble() -> None:
 
 
 def test_dirs() -> None:
-    assert ask("dirs") == "datadir_size: 1024\nlogdir_size: 67109337\n"
+    assert run_word("dirs") == "datadir_size: 1024\nlogdir_size: 67109337\n"
 
 
-def test_dump_of_whoever_expires_the_sessions() -> None:
-    assert ask("dump") == (
+def test_dump_of_leader_lists_session_expiries() -> None:
+    assert run_word("dump") == (
         "SessionTracker dump:\n"
         "Session Sets (2)/(2):\n"
         "0 expire at Mon Nov 23 10:42:02 UTC 2026:\n"
@@ -149,7 +149,7 @@ def test_dump_of_whoever_expires_the_sessions() -> None:
 
 
 def test_dump_of_a_follower_has_timeouts_instead() -> None:
-    assert ask("dump", Member(Role.FOLLOWER)).startswith(
+    assert run_word("dump", Member(Role.FOLLOWER)).startswith(
         "SessionTracker dump:\n"
         "Global Sessions(2):\n"
         "0x100001b3aba0000\t4000ms\n"
@@ -159,7 +159,7 @@ def test_dump_of_a_follower_has_timeouts_instead() -> None:
 
 
 def test_envi_starts_with_the_version_and_has_apaches_names() -> None:
-    assert ask("envi") == (
+    assert run_word("envi") == (
         "Environment:\n"
         f"zookeeper.version={VERSION}\n"
         "host.name=one.example.org\n"
@@ -175,43 +175,43 @@ def test_envi_starts_with_the_version_and_has_apaches_names() -> None:
 
 
 def test_watches() -> None:
-    assert ask("wchs") == "2 connections watching 3 paths\nTotal watches:4\n"
-    assert ask("wchc") == "0x100001b3aba0000\n\t/a\n\t/a/b\n\t/zzz\n0x100001b3aba0001\n\t/a\n\n"
-    assert ask("wchp") == (
+    assert run_word("wchs") == "2 connections watching 3 paths\nTotal watches:4\n"
+    assert run_word("wchc") == "0x100001b3aba0000\n\t/a\n\t/a/b\n\t/zzz\n0x100001b3aba0001\n\t/a\n\n"
+    assert run_word("wchp") == (
         "/a\n\t0x100001b3aba0000\n\t0x100001b3aba0001\n/a/b\n\t0x100001b3aba0000\n/zzz\n\t0x100001b3aba0000\n\n"
     )
 
 
 def test_hash_shows_signed_digests() -> None:
-    assert ask("hash") == "100000080: 1234567890123\n100000100: -5\n"
+    assert run_word("hash") == "100000080: 1234567890123\n100000100: -5\n"
     member = Member()
     member.shown_digests = []
-    assert ask("hash", member) == ""
+    assert run_word("hash", member) == ""
 
 
-def test_the_short_answers_have_no_newline() -> None:
-    assert (ask("ruok"), ask("isro"), ask("gtmk")) == ("imok", "rw", "306")
+def test_short_responses_have_no_newline() -> None:
+    assert (run_word("ruok"), run_word("isro"), run_word("gtmk")) == ("imok", "rw", "306")
 
 
 def test_stmk_takes_a_long() -> None:
     member = Member()
     assert execute(b"stmk", member, EVERY, (127).to_bytes(8, "big") + b"\n") == b"127"
-    assert ask("gtmk", member) == "127"
+    assert run_word("gtmk", member) == "127"
     assert execute(b"stmk", member, EVERY, b"\xff" * 8) == b"-1"
-    assert execute(b"stmk", member, EVERY, b"\0" * 7) is None  # more may come
+    assert execute(b"stmk", member, EVERY, b"\0" * 7) is None  # the argument is incomplete
     assert member.trace_mask == -1
 
 
 def test_resets() -> None:
     member = Member()
-    assert ask("srst", member) == "Server stats reset.\n"
+    assert run_word("srst", member) == "Server stats reset.\n"
     assert (member.stats.packets_received, str(member.stats.proposal_size)) == (0, "-1/-1/-1")
-    assert ask("crst", member) == "Connection stats reset.\n"
+    assert run_word("crst", member) == "Connection stats reset.\n"
     assert member.connection_resets == 1
 
 
 def test_mntr_of_a_leader() -> None:
-    lines = ask("mntr").splitlines()
+    lines = run_word("mntr").splitlines()
     assert lines[:8] == [
         f"zk_version\t{VERSION}",
         "zk_server_state\tleader",
@@ -223,7 +223,7 @@ def test_mntr_of_a_leader() -> None:
         "zk_znode_count\t8",
     ]
     values = dict(line.split("\t") for line in lines)
-    assert len(values) == len(lines), "no key comes twice"
+    assert len(values) == len(lines), "keys must be unique"
     expected = {
         "zk_global_sessions": "2",
         "zk_packets_received": "22",
@@ -264,34 +264,34 @@ def test_mntr_of_a_leader() -> None:
     assert {key: values.get(key) for key in expected} == expected
 
 
-def test_mntr_of_others_has_no_leaders_values() -> None:
-    alone = {line.split("\t")[0] for line in ask("mntr", standalone()).splitlines()}
+def test_mntr_of_non_leader_omits_leader_metrics() -> None:
+    alone = {line.split("\t")[0] for line in run_word("mntr", standalone()).splitlines()}
     assert alone.isdisjoint({"zk_peer_state", "zk_quorum_size", "zk_learners", "zk_synced_followers"})
-    follower = dict(line.split("\t") for line in ask("mntr", Member(Role.FOLLOWER)).splitlines())
+    follower = dict(line.split("\t") for line in run_word("mntr", Member(Role.FOLLOWER)).splitlines())
     assert (follower["zk_peer_state"], follower["zk_quorum_size"]) == ("following - broadcast", "3")
     assert "zk_synced_followers" not in follower
 
 
-def test_mntr_has_every_name_of_a_real_leader_but_those_that_are_listed() -> None:
+def test_mntr_has_all_apache_names_except_listed_omissions() -> None:
     real = set((TESTDATA / "mntr-leader-3.8.0.txt").read_text().split())
     listed = [line for line in (TESTDATA / "mntr-omitted.txt").read_text().splitlines() if line and line[0] != "#"]
-    names = {line.split("\t")[0] for line in ask("mntr").splitlines()}
+    names = {line.split("\t")[0] for line in run_word("mntr").splitlines()}
     missing = {re.sub(r"^zk_((avg|min|max|cnt|sum|p\d+)_)?", "", name) for name in real - names}
     assert missing == set(listed)
 
 
 @pytest.mark.parametrize("word", sorted(set(FOUR_LETTER_WORDS) - {b"stmk"}))
-def test_a_member_that_looks_for_a_leader_answers_few_words(word: bytes) -> None:
+def test_most_words_report_not_serving_during_election(word: bytes) -> None:
     member = Member()
     member.become(Role.LOOKING, Phase.ELECTION, serving=False)
-    text = ask(word.decode(), member)
-    others = {b"ruok": "imok", b"isro": "null", b"gtmk": "306", b"envi": ask("envi")}
+    text = run_word(word.decode(), member)
+    others = {b"ruok": "imok", b"isro": "null", b"gtmk": "306", b"envi": run_word("envi")}
     assert text == others.get(word, NOT_SERVING)
 
 
 @pytest.mark.parametrize("word", sorted(FOUR_LETTER_WORDS))
-def test_only_srvr_is_allowed_unless_told(word: bytes) -> None:
-    text = ask(word.decode(), None, MemberConfig("").four_letter_words)
+def test_only_srvr_is_allowed_by_default(word: bytes) -> None:
+    text = run_word(word.decode(), None, MemberConfig("").four_letter_words)
     if word == b"srvr":
         assert text.startswith("Zookeeper version: ")
     else:
@@ -299,13 +299,13 @@ def test_only_srvr_is_allowed_unless_told(word: bytes) -> None:
 
 
 def test_kazoo_reads_the_version_from_envi() -> None:
-    # what KazooClient.server_version does
-    lines = dict(line.split("=", 1) for line in ask("envi").splitlines() if "=" in line)
+    # This is the logic of KazooClient.server_version.
+    lines = dict(line.split("=", 1) for line in run_word("envi").splitlines() if "=" in line)
     assert ENVI_VERSION.match(lines[ENVI_VERSION_KEY]).group(1) == "3.8.0"
 
 
 def test_go_zookeeper_reads_srvr() -> None:
-    # the shape that go-zookeeper's FLWSrvr asks for; its date has no other order
+    # The pattern of go-zookeeper's FLWSrvr, which accepts only this date format.
     shape = re.compile(
         r"\AZookeeper version: ([A-Za-z0-9.\-]+), built on (\d\d/\d\d/\d{4} \d\d:\d\d [A-Za-z0-9:+\-]+).*\n"
         r"Latency min/avg/max: (\d+)/([0-9.]+)/(\d+).*\n"
@@ -313,13 +313,13 @@ def test_go_zookeeper_reads_srvr() -> None:
         r"Zxid: (0x[A-Za-z0-9]+).*\nMode: (\w+).*\nNode count: (\d+)"
     )
     for member in (Member(), standalone(), Member(Role.FOLLOWER)):
-        assert shape.match(ask("srvr", member))
+        assert shape.match(run_word("srvr", member))
 
 
 def test_telegraf_reads_every_line_of_mntr() -> None:
     line_shape = re.compile(r"^zk_(\w[\w.\-]*)\s+([\w.\-]+)")
     for member in (Member(), standalone(), Member(Role.OBSERVER)):
-        for line in ask("mntr", member).splitlines():
+        for line in run_word("mntr", member).splitlines():
             assert line_shape.match(line), line
 
 
@@ -331,5 +331,5 @@ def test_telegraf_reads_every_line_of_mntr() -> None:
         (951827696789, "Tue Feb 29 12:34:56 UTC 2000"),
     ],
 )
-def test_dates_are_written_as_java_does(wall_ms: int, text: str) -> None:
+def test_dates_are_formatted_like_java(wall_ms: int, text: str) -> None:
     assert java_date(wall_ms) == text

@@ -1,4 +1,4 @@
-"""Handshake records and session passwords, against bytes that Apache ZooKeeper 3.8.0 sent."""
+"""Handshake records and session passwords, compared with bytes recorded from Apache ZooKeeper 3.8.0."""
 
 from struct import pack
 
@@ -24,22 +24,22 @@ FROM_APACHE = [
 
 
 @pytest.mark.parametrize(("session", "password"), FROM_APACHE)
-def test_passwords_are_apaches(session: int, password: str) -> None:
+def test_passwords_match_apache(session: int, password: str) -> None:
     assert session_password(session) == bytes.fromhex(password)
     assert password_matches(session, bytes.fromhex(password))
 
 
-def test_a_password_opens_its_own_session_only() -> None:
+def test_password_matches_only_its_own_session() -> None:
     password = session_password(0x100001C91150002)
     assert not password_matches(0x100001C91150003, password)
     assert not password_matches(0x100001C91150002, password[:15])
     assert not password_matches(0, session_password(0))
 
 
-def test_ids_of_high_servers_are_negative_and_have_passwords_too() -> None:
+def test_negative_session_ids_have_passwords() -> None:
     session = -0x100001C91150002
     assert len(session_password(session)) == 16
-    # java.util.Random looks at the low 48 bits only
+    # java.util.Random uses only the low 48 bits.
     assert session_password(session) == session_password(session & ((1 << 64) - 1))
 
 
@@ -70,13 +70,13 @@ def test_a_null_password_reads_as_empty() -> None:
         (request(b"", bytes(MAX_REQUEST_BYTES)), "connect request of 1052 bytes, expected at most 1024"),
     ],
 )
-def test_a_malformed_request_is_refused_and_said_why(frame: bytes, message: str) -> None:
+def test_malformed_request_is_rejected_with_reason(frame: bytes, message: str) -> None:
     with pytest.raises(RemoteProtocolError, match=message):
         decode_connect_request(frame)
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_a_request_or_a_protocol_error(frame: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_protocol_error(frame: bytes) -> None:
     try:
         found = decode_connect_request(frame)
     except RemoteProtocolError:
@@ -84,7 +84,7 @@ def test_any_bytes_are_a_request_or_a_protocol_error(frame: bytes) -> None:
     assert len(found.password) <= len(frame)
 
 
-def test_the_response_is_byte_for_byte_apaches() -> None:
+def test_connect_response_matches_apache() -> None:
     session, password = FROM_APACHE[0]
     frame = encode_connect_response(4000, session, bytes.fromhex(password), False)
     assert frame.hex() == "000000250000000000000fa00100001c9115000200000010" + password + "00"
@@ -93,14 +93,14 @@ def test_the_response_is_byte_for_byte_apaches() -> None:
     assert encode_connect_response(4000, session, bytes.fromhex(password), True)[-1:] == b"\1"
 
 
-def test_the_refusal_is_byte_for_byte_apaches() -> None:
-    # what 3.8.0 answers to a wrong password
+def test_expired_response_matches_apache() -> None:
+    # The response of Apache ZooKeeper 3.8.0 to a wrong password.
     assert encode_expired_response(False).hex() == "00000025" + "00" * 16 + "00000010" + "00" * 17
     assert encode_expired_response(None).hex() == "00000024" + "00" * 16 + "00000010" + "00" * 16
 
 
 @pytest.mark.parametrize(
-    ("asked", "granted"), [(-5, 4000), (0, 4000), (4000, 4000), (10000, 10000), (40001, 40000), (1 << 30, 40000)]
+    ("requested", "granted"), [(-5, 4000), (0, 4000), (4000, 4000), (10000, 10000), (40001, 40000), (1 << 30, 40000)]
 )
-def test_the_timeout_is_kept_within_the_servers_bounds(asked: int, granted: int) -> None:
-    assert negotiate_timeout(asked, 4000, 40000) == granted
+def test_timeout_is_clamped_to_server_bounds(requested: int, granted: int) -> None:
+    assert negotiate_timeout(requested, 4000, 40000) == granted

@@ -1,4 +1,4 @@
-"""Logins in zoo.cfg and in JAAS files. What Java 17 made of the same JAAS files is noted where it is not the same."""
+"""SASL settings in zoo.cfg and JAAS files. Comments note where Java 17 parses a JAAS file differently."""
 
 from collections.abc import Mapping
 
@@ -27,7 +27,7 @@ def users(text: str) -> Mapping[str, str]:
         ('"user_a@b"="x\\\\y\\"z\\101\\q"', {"a@b": 'x\\y"zAq'}),
         ('user_bob="a" user_bob="b"\nuser_eve = ""', {"bob": "b", "eve": ""}),
         ('user_böb="ö" user_b="a${b"', {"böb": "ö", "b": "a${b"}),
-        ("user_bob=123", {"bob": "123"}),  # Java wants quotes for a number
+        ("user_bob=123", {"bob": "123"}),  # Java requires quotes around a number
     ],
 )
 def test_users_of_a_jaas_file(options: str, expected: dict[str, str]) -> None:
@@ -75,7 +75,7 @@ def read(text: str) -> MemberConfig:
     return parser.parse(text.encode(), "zoo.cfg", lambda path: FILES[path].encode(), FILES.__contains__)
 
 
-def test_clients() -> None:
+def test_client_sasl_settings() -> None:
     config = read(PLAIN + JAAS + PROVIDER)
     assert config.logins == Logins(BUILT_IN | {"sasl"}, clients=ClientSasl({"bob": "b", "super": "s"}), file="/jaas")
     assert config.warnings == []
@@ -84,12 +84,12 @@ def test_clients() -> None:
     assert read(PLAIN + JAAS + PROVIDER + more).logins.clients == expected
 
 
-def test_without_the_provider_access_lists_name_no_users() -> None:
+def test_sasl_acl_scheme_requires_provider() -> None:
     config = read(PLAIN + JAAS)
     assert config.logins.clients is not None
     assert "sasl" not in config.logins.schemes
     assert [str(warning)[:35] for warning in config.warnings] == ["zoo.cfg:3: clients can log in, but "]
-    # the file may be there for the members
+    # The JAAS file may be intended only for quorum authentication.
     assert read(PLAIN + JAAS + "sasl.serverconfig=Other").logins.clients is None
 
 
@@ -101,11 +101,11 @@ def test_without_the_provider_access_lists_name_no_users() -> None:
         ("enforce.auth.schemes=sasl\n", set()),
     ],
 )
-def test_what_is_asked_of_every_client(lines: str, required: set[str]) -> None:
+def test_required_auth_schemes(lines: str, required: set[str]) -> None:
     assert read(PLAIN + JAAS + PROVIDER + lines).logins.required == required
 
 
-def test_members() -> None:
+def test_quorum_sasl_settings() -> None:
     switched_on = MEMBERS + JAAS + "quorum.auth.enableSasl=true\n"
     assert read(switched_on).logins.members == ({"member": "m"}, False, None)
     switched_on += "quorum.auth.learnerRequireSasl=true\n"
@@ -141,7 +141,7 @@ def test_members() -> None:
         ),
     ],
 )  # fmt: skip
-def test_what_is_refused(text: str, why: str) -> None:
+def test_invalid_settings_are_rejected(text: str, why: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read(text)
     assert str(caught.value).startswith(why)

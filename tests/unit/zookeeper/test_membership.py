@@ -1,4 +1,4 @@
-"""The rules by which a member stops when the ensemble has another member list."""
+"""The rules that stop a member when the ensemble's membership differs from its own."""
 
 from itertools import combinations
 
@@ -24,7 +24,7 @@ def text(voters: tuple[int, ...], version: int = 0, more: str = "") -> bytes:
 
 
 def guard(version: int = 0) -> MembershipGuard:
-    """Of server 1 of three."""
+    """Return the guard of server 1 in an ensemble of three."""
     return MembershipGuard(read("dataDir=/data\ninitLimit=5\nsyncLimit=2\n" + text(THREE, version).decode(), "1"))
 
 
@@ -38,7 +38,7 @@ def test_only_ids_roles_and_the_version_count() -> None:
     assert [parse(other) for other in (b"", b"\xff", b"server.x=a:1:2")] == [None] * 3
 
 
-def test_the_overlap_of_quorums_is_that_of_all_pairs_of_majorities() -> None:
+def test_quorums_overlap_matches_brute_force() -> None:
     lists = [ids for size in range(1, 7) for ids in combinations(range(6), size)]
     majorities = {ids: [set(quorum) for quorum in combinations(ids, len(ids) // 2 + 1)] for ids in lists}
     for one in lists:
@@ -50,19 +50,19 @@ def test_the_overlap_of_quorums_is_that_of_all_pairs_of_majorities() -> None:
 @pytest.mark.parametrize(
     "leader", [b"", text(THREE, RECONFIG), text(FOUR), text(FOUR, INITIAL), text(THREE, 0, "server.4=a:1:2:observer\n")]
 )
-def test_a_leader_is_followed(leader: bytes) -> None:
+def test_leader_with_compatible_membership_is_followed(leader: bytes) -> None:
     guard().check_leader(3, leader)
 
 
 @pytest.mark.parametrize(
     "leader", [text(FIVE), text((1, 2, 4)), text(FOUR, RECONFIG), text(THREE, 0, "group.1=1:2:3\n")]
 )
-def test_a_leader_stops_the_member(leader: bytes) -> None:
+def test_leader_with_incompatible_membership_stops_member(leader: bytes) -> None:
     with pytest.raises(MembershipError, match="leader 3 has voters"):
         guard().check_leader(3, leader)
 
 
-def test_a_leader_that_lacks_our_reconfig_is_refused() -> None:
+def test_leader_that_missed_reconfig_is_rejected() -> None:
     with pytest.raises(RemoteProtocolError, match="knows this reconfig"):
         guard(RECONFIG).check_leader(3, text(FIVE, INITIAL))
 
@@ -79,7 +79,7 @@ def test_a_vote_stops_the_member_only_for_a_later_reconfig_of_a_listed_server() 
         member.check_vote(2, text(FOUR, LATER))
 
 
-def test_a_learner_with_a_later_reconfig_is_admitted_once_a_vote_has_shown_our_voters() -> None:
+def test_learner_with_later_reconfig_is_admitted_after_vote_with_same_voters() -> None:
     member = guard()
     member.admit_learner(2, INITIAL)
     with pytest.raises(RemoteProtocolError, match="learner 2"):
@@ -88,7 +88,7 @@ def test_a_learner_with_a_later_reconfig_is_admitted_once_a_vote_has_shown_our_v
     member.admit_learner(2, RECONFIG)
 
 
-def test_a_data_folder_needs_the_version_of_its_last_reconfig() -> None:
+def test_data_directory_requires_version_of_its_last_reconfig() -> None:
     tail = [reconfig(RECONFIG, FIVE), reconfig(LATER, THREE)]
     guard(LATER).check_data_folder("/d", text(FOUR, RECONFIG - 1), tail)
     guard().check_data_folder("/d", text(FIVE, INITIAL), [])
@@ -105,7 +105,7 @@ def test_a_restored_backup_has_no_member_list() -> None:
     assert tree.nodes[CONFIG_NODE].data == b""
 
 
-def test_the_packets_that_activate_a_reconfig_are_a_commit_and_an_inform() -> None:
+def test_activation_packets_decode_as_commit_and_inform() -> None:
     entry, suggested = reconfig(RECONFIG, FIVE), LONG.pack(3)
     packets = [(COMMITANDACTIVATE, suggested), (INFORMANDACTIVATE, suggested + entry.payload)]
     data = b"".join(INT.pack(kind) + LONG.pack(RECONFIG) + pack_buffer(body) + INT.pack(-1) for kind, body in packets)

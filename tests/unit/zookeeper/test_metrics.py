@@ -1,4 +1,4 @@
-"""The Prometheus exposition, read back by Prometheus' own parser."""
+"""The Prometheus exposition, checked with the Prometheus client's parser."""
 
 import math
 import subprocess
@@ -21,7 +21,7 @@ def scrape(member: Member) -> Samples:
     for family in text_string_to_metric_families(exposition(member).decode()):
         for sample in family.samples:
             key = (sample.name, tuple(sorted(sample.labels.items())))
-            assert key not in found, f"{key} comes twice"
+            assert key not in found, f"{key} is duplicated"
             found[key] = sample.value
     return found
 
@@ -30,7 +30,7 @@ def plain(samples: Samples) -> dict[str, float]:
     return {name: value for (name, labels), value in samples.items() if not labels}
 
 
-def test_apaches_names_and_values() -> None:
+def test_names_and_values_match_apache() -> None:
     samples = scrape(Member())
     values = plain(samples)
     expected = {
@@ -60,7 +60,7 @@ def test_apaches_names_and_values() -> None:
     assert samples["updatelatency", (("quantile", "0.99"),)] == 11
 
 
-def test_quantiles_of_nothing_are_nan_and_nothing_else_is() -> None:
+def test_only_empty_quantiles_are_nan() -> None:
     samples = scrape(Member())
     for (name, labels), value in samples.items():
         if labels and labels[0][0] == "quantile" and plain(samples)[f"{name}_count"] == 0:
@@ -87,14 +87,14 @@ def test_process_metrics_have_the_usual_names() -> None:
     assert values["process_start_time_seconds"] == 1795430478.5
 
 
-def test_the_role_is_one_of_all_roles() -> None:
+def test_role_gauge_has_one_sample_per_role() -> None:
     samples = scrape(Member(Role.FOLLOWER))
     roles = {labels[0][1]: value for (name, labels), value in samples.items() if name == "quorate_role"}
     assert roles == {role.value: float(role == Role.FOLLOWER) for role in Role}
     assert "synced_followers" not in plain(samples)
 
 
-def test_a_member_that_is_not_serving_shows_what_it_counts() -> None:
+def test_non_serving_member_exports_counters() -> None:
     member = Member()
     member.become(Role.LOOKING, Phase.ELECTION, serving=False)
     values = plain(scrape(member))

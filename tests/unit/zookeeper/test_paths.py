@@ -1,4 +1,4 @@
-"""Which paths are valid, against Java's rule written out character by character."""
+"""Path validation, compared with a character-by-character port of Java's rule."""
 
 import pytest
 from hypothesis import given
@@ -8,7 +8,7 @@ from quorate.zookeeper.protocol.paths import parent_path, split_path, valid_name
 
 
 def java_rule(path: str) -> bool:
-    """PathUtils.validatePath as a walk over UTF-16 units."""
+    """A port of PathUtils.validatePath that iterates over UTF-16 code units."""
     raw = path.encode("utf-16-be", "surrogatepass")
     units = [int.from_bytes(raw[i : i + 2], "big") for i in range(0, len(raw), 2)]
     if not units or units[0] != ord("/"):
@@ -71,11 +71,11 @@ def test_paths_agree_with_javas_rule(text: str) -> None:
 
 
 @given(_TEXT)
-def test_a_name_is_valid_if_the_path_with_it_is(name: str) -> None:
+def test_valid_name_agrees_with_path_rule(name: str) -> None:
     assert valid_name(name) is ("/" not in name and java_rule("/parent/" + name))
 
 
-def test_parts() -> None:
+def test_split_path_and_parent_path() -> None:
     assert split_path("/a/b") == ("/a", "b")
     assert split_path("/a") == ("/", "a")
     assert split_path("/") == ("/", "")

@@ -1,4 +1,4 @@
-"""The leader's decisions: Apache 3.8.0's answers to odd requests, many requests at once, and the digest in each transaction."""
+"""PrepRequestProcessor: Apache ZooKeeper 3.8.0's results for edge cases, pipelining, and transaction digests."""
 
 import struct
 from collections.abc import Callable
@@ -48,7 +48,7 @@ ALICE = Id("digest", digest_id("alice:secret"))
 ANY = -1
 SESSION = 0x100
 
-# ---- request bodies
+# ---- Request bodies
 
 
 def create(path: str | None, data: bytes | None = b"", acl: Acl = OPEN_ACL, flags: int = 0) -> bytes:
@@ -80,7 +80,7 @@ def multi(*parts: tuple[int, bytes]) -> bytes:
 
 
 class Leader:
-    """A tree and its preparer; time and zxid grow by one with each request."""
+    """A tree and its PrepRequestProcessor. Time and zxid increase by one with each request."""
 
     def __init__(self, **options: bool | int) -> None:
         self.tree = DataTree()
@@ -101,7 +101,7 @@ class Leader:
         return txn
 
     def apply(self, count: int | None = None) -> list[TxnResult]:
-        """Apply the oldest proposals; what is applied is what was predicted."""
+        """Apply the oldest proposals and assert that each result matches the prediction."""
         count = len(self.proposed) if count is None else count
         results: list[TxnResult] = []
         for txn in self.proposed[:count]:
@@ -112,7 +112,7 @@ class Leader:
                 assert txn.digest is None
                 assert result.code == txn.record.code
             elif self.settings.digest_enabled:
-                assert result.code == 0, "what the leader accepts applies"
+                assert result.code == 0, "an accepted request must apply"
                 assert txn.digest == self.tree.digest
         del self.proposed[:count]
         return results
@@ -140,7 +140,7 @@ def path_of(record: Record) -> str:
     return record.path
 
 
-# ---- codes, as Apache 3.8.0 gave them
+# ---- Error codes recorded from Apache ZooKeeper 3.8.0
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_flags(op: int, flags: int, code: int) -> None:
     [
         (5, 1000, -6, False),
         (0, 1000, -8, False),
-        (0, -1, -8, False),  # Apache accepts it and ends when it applies it
+        (0, -1, -8, False),  # Apache accepts this request and exits when it applies it
         (5, 1000, 0, True),
         (6, MAX_TTL, 0, True),
         (5, 0, -8, True),
@@ -283,14 +283,16 @@ def test_bytes_after_a_record_are_ignored() -> None:
     assert leader.code(Op.DELETE, delete("/a") + b"more") == 0
 
 
-def test_requests_that_are_none() -> None:
+def test_unsupported_and_internal_requests_are_rejected() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a"))
     leader.do(Op.CREATE_CONTAINER, create("/c", flags=4))
     assert leader.code(Op.CHECK, check("/a")) == Code.UNIMPLEMENTED
     assert leader.code(99, b"") == Code.UNIMPLEMENTED
     assert leader.code(Op.RECONFIG, b"\xff" * 12 + LONG.pack(-1)) == Code.RECONFIG_DISABLED
-    assert leader.code(Op.DELETE_CONTAINER, pack_string("/c")) == Code.BAD_ARGUMENTS, "only the server itself may"
+    assert leader.code(Op.DELETE_CONTAINER, pack_string("/c")) == Code.BAD_ARGUMENTS, (
+        "only the server may delete containers"
+    )
     assert leader.code(Op.CLOSE_SESSION, b"", session=0) == Code.BAD_ARGUMENTS
     assert set(leader.tree.nodes) > {"/a", "/c"}
 
@@ -323,7 +325,7 @@ def test_versions_wrap_as_javas_do_and_are_never_minus_one(current: int, followi
     assert record.version == following
 
 
-def test_the_suffix_counts_the_creates_of_the_parent() -> None:
+def test_sequence_suffix_counts_creates_under_parent() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a"))
     assert [path_of(leader.do(Op.CREATE, create("/a/s-", flags=2))) for _ in range(2)] == [
@@ -338,7 +340,7 @@ def test_the_suffix_counts_the_creates_of_the_parent() -> None:
     assert path_of(leader.do(Op.CREATE, create("/a/s-", flags=2))) == "/a/s--000000005"
 
 
-def test_the_last_suffix() -> None:
+def test_maximum_sequence_suffix() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a"))
     leader.tree.nodes["/a"].cversion = 2**31 - 1
@@ -349,7 +351,7 @@ def test_the_last_suffix() -> None:
     assert leader.code(Op.CREATE, create("/a/s-", flags=2)) == Code.NODE_EXISTS
 
 
-def test_ephemerals_have_no_children_and_others_must_be_empty_to_go() -> None:
+def test_ephemerals_have_no_children_and_delete_requires_empty_node() -> None:
     leader = Leader(extended_types_enabled=True)
     leader.do(Op.CREATE, create("/e", flags=1))
     assert leader.code(Op.CREATE, create("/e/x")) == Code.NO_CHILDREN_FOR_EPHEMERALS
@@ -367,7 +369,7 @@ def test_ephemerals_have_no_children_and_others_must_be_empty_to_go() -> None:
         assert leader.code(Op.DELETE, delete(path)) == 0
 
 
-def test_ttl_owners_are_sessions_where_the_types_are_off() -> None:
+def test_ttl_owner_is_session_without_extended_types() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/t"))
     leader.tree.nodes["/t"].owner = TTL_OWNER_MASK | 5
@@ -381,7 +383,10 @@ def test_the_server_deletes_containers() -> None:
     leader.do(Op.CREATE, create("/c/x"))
     leader.do(Op.CREATE, create("/p"))
     leader.do(Op.CREATE, create("/e", flags=1))
-    reap: Callable[[str], int] = lambda path: leader.code(Op.DELETE_CONTAINER, pack_string(path), session=0)  # noqa: E731
+
+    def reap(path: str) -> int:
+        return leader.code(Op.DELETE_CONTAINER, pack_string(path), session=0)
+
     assert reap("/c") == Code.NOT_EMPTY
     assert reap("/p") == Code.BAD_VERSION
     assert reap("/e") == Code.BAD_VERSION
@@ -394,7 +399,7 @@ def test_the_server_deletes_containers() -> None:
     assert not leader.tree.ttl_nodes
 
 
-# ---- access
+# ---- ACLs
 
 
 def test_access() -> None:
@@ -408,7 +413,7 @@ def test_access() -> None:
         assert leader.code(Op.SET_ACL, set_acl("/m", mine), identities=identities) == code
         assert leader.code(Op.CREATE, create("/m/y"), identities=identities) == code
         assert leader.code(Op.DELETE, delete("/m/y"), identities=identities) == (code if code == 0 else Code.NO_AUTH), (
-            "deleting asks the parent's list"
+            "delete checks the parent's ACL"
         )
         assert codes_of(leader.do(Op.MULTI, multi((Op.CHECK, check("/m"))), identities=identities)) == [0]
 
@@ -419,7 +424,7 @@ def test_skip_acl() -> None:
     assert leader.code(Op.SET_DATA, set_data("/m")) == 0
 
 
-def test_bad_lists_come_before_missing_nodes_and_after_bad_paths() -> None:
+def test_acl_is_validated_after_path_and_before_node_lookup() -> None:
     leader = Leader()
     assert leader.code(Op.CREATE, create("/none/x", acl=())) == Code.INVALID_ACL
     assert leader.code(Op.SET_ACL, set_acl("/none", ())) == Code.INVALID_ACL
@@ -431,13 +436,13 @@ def test_bad_lists_come_before_missing_nodes_and_after_bad_paths() -> None:
     assert leader.code(Op.CREATE, null_list) == Code.INVALID_ACL
 
 
-def test_a_repeated_open_list_is_the_open_list() -> None:
+def test_duplicated_open_acl_is_interned() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a", acl=(OPEN_ACL[0], OPEN_ACL[0])))
     assert leader.tree.nodes["/a"].acl is OPEN_ACL
 
 
-# ---- quotas and sizes
+# ---- Quotas and sizes
 
 
 def quota(leader: Leader, limits: str) -> None:
@@ -465,15 +470,15 @@ def test_quota_is_only_counted_if_not_enforced() -> None:
     assert leader.code(Op.CREATE, create("/q/a")) == 0
 
 
-def test_a_request_as_large_as_a_frame_may_be_is_taken() -> None:
+def test_request_of_maximum_frame_size_is_accepted() -> None:
     leader = Leader(max_buffer=5000)
     empty = len(create("/a")) + 8
     assert leader.code(Op.CREATE, create("/a", b"x" * (5000 - empty))) == 0
     assert leader.code(Op.SET_DATA, set_data("/a", b"y" * (5000 - 8 - len(set_data("/a"))))) == 0
 
 
-def test_an_access_list_is_measured_before_it_is_made() -> None:
-    """So it is refused for its size before anything else is looked at."""
+def test_acl_size_is_checked_before_expansion() -> None:
+    """An oversized ACL is therefore rejected before any other check."""
     leader = Leader(max_buffer=5000)
     many = tuple(Id("digest", digest_id(f"user{i}:x")) for i in range(4))
     wide: Acl = tuple(AclEntry(perms, "auth", "") for perms in range(1, 32))
@@ -485,7 +490,7 @@ def test_an_access_list_is_measured_before_it_is_made() -> None:
         assert leader.code(op, body, identities=many) == Code.MARSHALLING_ERROR
 
 
-def test_access_lists_of_refused_requests_are_forgotten() -> None:
+def test_acls_of_rejected_requests_are_evicted() -> None:
     leader = Leader()
     first = intern_acl((AclEntry(1, "digest", "first:x"),))
     for number in range(INTERNED_MAX // 500_000 + 2):
@@ -496,7 +501,7 @@ def test_access_lists_of_refused_requests_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(2**31 - 1, VERSIONS_SKIPPED - 1 - 2**31), (-1 - VERSIONS_SKIPPED, 0)])
-def test_versions_go_round_when_a_tree_is_restored(before: int, after: int) -> None:
+def test_versions_wrap_when_tree_is_restored(before: int, after: int) -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a"))
     node = leader.tree.nodes["/a"]
@@ -543,10 +548,10 @@ def test_transactions_above_the_limit_are_refused_before_they_are_logged() -> No
     assert leader.code(Op.CREATE, create("/b", acl=wide), identities=many[:1]) == 0
 
 
-# ---- sessions
+# ---- Sessions
 
 
-def test_closing_a_session_names_its_ephemerals_sorted() -> None:
+def test_close_session_lists_ephemerals_sorted() -> None:
     leader = Leader()
     for path in ("/z", "/b", "/a", "/gone"):
         leader.do(Op.CREATE, create(path, flags=1))
@@ -564,7 +569,7 @@ def test_closing_a_session_names_its_ephemerals_sorted() -> None:
     assert not leader.tree.ephemerals
 
 
-def test_a_node_that_changes_hands_stays_with_its_new_session() -> None:
+def test_recreated_ephemeral_belongs_to_new_session() -> None:
     leader = Leader()
     leader.propose(Op.CREATE_SESSION, INT.pack(1000), session=7)
     leader.propose(Op.CREATE, create("/lock", flags=1))
@@ -578,11 +583,11 @@ def test_a_node_that_changes_hands_stays_with_its_new_session() -> None:
     assert leader.tree.ephemerals == {7: {"/lock"}}
 
 
-def test_a_closing_session_changes_nothing_more() -> None:
+def test_closing_session_cannot_write() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/a"))
     leader.propose(Op.CLOSE_SESSION, b"")
-    for _ in range(2):  # while it closes, and when it is closed
+    for _ in range(2):  # while the session is closing, and after it has closed
         assert code_of(leader.propose(Op.CREATE, create("/e", flags=1)).record) == Code.SESSION_EXPIRED
         expired = leader.propose(Op.MULTI, multi((Op.CREATE, create("/e", flags=1)), (Op.CHECK, check("/a")))).record
         assert codes_of(expired) == [Code.SESSION_EXPIRED, Code.RUNTIME_INCONSISTENCY]
@@ -607,7 +612,7 @@ def test_an_unknown_session_has_no_ephemerals() -> None:
     leader.apply()
 
 
-def test_a_parent_is_free_once_the_session_is_closing() -> None:
+def test_parent_can_be_deleted_while_session_of_child_is_closing() -> None:
     leader = Leader()
     leader.do(Op.CREATE, create("/p"))
     leader.do(Op.CREATE, create("/p/e", flags=1))
@@ -619,7 +624,7 @@ def test_a_parent_is_free_once_the_session_is_closing() -> None:
     assert "/p" not in leader.tree.nodes
 
 
-# ---- multi
+# ---- Multi
 
 
 def test_a_multi_sees_its_own_changes() -> None:
@@ -639,7 +644,7 @@ def test_a_multi_sees_its_own_changes() -> None:
         ),
     )
     assert isinstance(record, Multi)
-    # the kind of create follows from the flags, as in 3.8
+    # The flags determine the create type, as in ZooKeeper 3.8.
     assert [part.op for part in record.parts] == [1, 1, 1, 19, 19, 1, 5, 13, 2]
     assert [path_of(part) for part in record.parts[1:3]] == ["/m/s-0000000000", "/m/s-0000000001"]
     checked = record.parts[7]
@@ -674,7 +679,7 @@ def test_a_failed_multi_leaves_nothing_behind() -> None:
     assert leader.tree.nodes["/m"].data == b"after"
 
 
-def test_flags_that_are_none_fail_their_part_only() -> None:
+def test_invalid_flags_fail_only_their_operation() -> None:
     leader = Leader()
     record = leader.do(Op.MULTI, multi((Op.CREATE, create("/x")), (Op.CREATE, create("/y", flags=9))))
     assert codes_of(record) == [0, Code.BAD_ARGUMENTS]
@@ -685,7 +690,7 @@ def test_flags_that_are_none_fail_their_part_only() -> None:
     assert codes_of(leader.do(Op.MULTI, multi())) == []
 
 
-# ---- many at once
+# ---- Pipelined requests
 
 
 def test_outstanding_changes_are_forgotten_as_they_are_applied() -> None:
@@ -699,7 +704,7 @@ def test_outstanding_changes_are_forgotten_as_they_are_applied() -> None:
     assert leader.preparer.outstanding == 0
 
 
-def test_reset_forgets_what_will_never_be_applied() -> None:
+def test_reset_discards_outstanding_changes() -> None:
     leader = Leader()
     leader.propose(Op.CREATE, create("/a"))
     leader.propose(Op.CLOSE_SESSION, b"")
@@ -745,12 +750,12 @@ _STEPS = st.tuples(
     st.sampled_from([(LOCAL,), (LOCAL, ALICE)]),
     st.integers(0, 3),
 )
-"""A request, its session and identities, and how many of the outstanding transactions are applied after it."""
+"""A request, its session, its identities, and the number of outstanding transactions to apply after it."""
 
 
 @settings(max_examples=150)
 @given(st.lists(_STEPS, max_size=25))
-def test_what_is_decided_does_not_depend_on_how_much_is_applied(
+def test_transactions_do_not_depend_on_apply_progress(
     steps: list[tuple[tuple[int, bytes], int, tuple[Id, ...], int]],
 ) -> None:
     ahead = Leader(extended_types_enabled=True)
@@ -760,7 +765,7 @@ def test_what_is_decided_does_not_depend_on_how_much_is_applied(
         if op == Op.CREATE_SESSION:
             sessions.add(session)
         elif session not in sessions:
-            continue  # the session tracker refuses it before it comes here
+            continue  # the session tracker rejects the request earlier
         elif op == Op.CLOSE_SESSION:
             sessions.discard(session)
         first = ahead.propose(op, body, session, identities)
@@ -783,7 +788,7 @@ def test_no_request_raises(op: int, body: bytes) -> None:
     leader.apply()
 
 
-def test_a_delete_in_a_multi_is_a_delete() -> None:
+def test_multi_deletes_node_that_it_created() -> None:
     leader = Leader()
     record = leader.do(Op.MULTI, multi((Op.CREATE, create("/m")), (Op.DELETE, delete("/m"))))
     assert isinstance(record, Multi)

@@ -1,4 +1,4 @@
-"""Purging: what goes, what stays, and that recovery never needs what went."""
+"""Purging of old snapshots and logs, which must keep every file that recovery needs."""
 
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,7 @@ from quorate.zookeeper.persistence.purge import Purger, is_valid_snapshot
 
 
 def fill(path: Path) -> None:
-    """Snapshots at 0, 10, 20, 30, 40, 50, with a log from behind each, and five transactions more."""
+    """Write snapshots at zxids 0, 10, ..., 50, each followed by a new log, and five more transactions."""
     with Session(path) as session:
         tree = session.recover().tree
         for zxid in range(1, 56):
@@ -27,9 +27,9 @@ def purge(path: Path, keep: int) -> list[str]:
         return [name for name in session.files() if "Epoch" not in name]
 
 
-def test_what_the_kept_snapshots_need_stays(tmp_path: Path) -> None:
+def test_logs_needed_by_retained_snapshots_are_kept(tmp_path: Path) -> None:
     fill(tmp_path)
-    # snapshot.1e goes on from log.15, which ends with it, or from log.1f; like Apache we keep both
+    # snapshot.1e continues from log.15, which ends at its zxid, or from log.1f. Like Apache, Quorate keeps both.
     assert purge(tmp_path, 3) == ["log.15", "log.1f", "log.29", "log.33", "snapshot.1e", "snapshot.28", "snapshot.32"]
     found = recover(tmp_path)
     assert (found.snapshot_zxid, zxids(found.tail)) == (50, [51, 52, 53, 54, 55])
@@ -39,19 +39,19 @@ def test_what_the_kept_snapshots_need_stays(tmp_path: Path) -> None:
     assert (found.snapshot_zxid, zxids(found.tail)) == (30, list(range(31, 56)))
 
 
-def test_never_fewer_than_three(tmp_path: Path) -> None:
+def test_at_least_three_snapshots_are_kept(tmp_path: Path) -> None:
     fill(tmp_path)
     assert len([name for name in purge(tmp_path, 1) if name.startswith("snapshot")]) == 3
 
 
-def test_few_snapshots(tmp_path: Path) -> None:
+def test_nothing_is_purged_below_retain_count(tmp_path: Path) -> None:
     fill(tmp_path)
     before = purge(tmp_path, 6)
     assert len([name for name in before if name.startswith("snapshot")]) == 6
     assert purge(tmp_path, 100) == before
 
 
-def test_one_that_is_not_whole_does_not_count(tmp_path: Path) -> None:
+def test_truncated_snapshot_does_not_count(tmp_path: Path) -> None:
     fill(tmp_path)
     broken = tmp_path / FOLDER / "snapshot.28"
     broken.write_bytes(broken.read_bytes()[:-1])
@@ -65,7 +65,7 @@ def test_one_that_is_not_whole_does_not_count(tmp_path: Path) -> None:
     assert "log.b" in kept
 
 
-def test_nothing_whole_means_nothing_goes(tmp_path: Path) -> None:
+def test_nothing_is_purged_without_valid_snapshot(tmp_path: Path) -> None:
     fill(tmp_path)
     for file in (tmp_path / FOLDER).glob("snapshot.*"):
         file.write_bytes(b"12345")
@@ -79,7 +79,7 @@ def test_foreign_files_stay(tmp_path: Path) -> None:
     assert {"notes.txt", "snapshot.old"} < set(purge(tmp_path, 3))
 
 
-def test_by_the_clock(tmp_path: Path) -> None:
+def test_periodic_purge(tmp_path: Path) -> None:
     fill(tmp_path)
     with Session(tmp_path) as session:
         purger = Purger(session.log_disk, session.data_disk, session.env, 3, 1)
@@ -98,7 +98,7 @@ def test_by_the_clock(tmp_path: Path) -> None:
         assert session.power.used == 0
 
 
-def test_a_folder_that_is_gone(tmp_path: Path) -> None:
+def test_unreadable_snapshot_is_storage_error(tmp_path: Path) -> None:
     fill(tmp_path)
     with Session(tmp_path) as session:
         session.data_disk.make_folder(f"{FOLDER}/snapshot.99")
@@ -106,7 +106,7 @@ def test_a_folder_that_is_gone(tmp_path: Path) -> None:
         assert isinstance(error, StorageError)
 
 
-def test_compressed_snapshots_are_told_by_their_beginning(tmp_path: Path) -> None:
+def test_compressed_snapshots_are_validated_by_magic_bytes(tmp_path: Path) -> None:
     with Session(tmp_path) as session:
         session.recover()
         session.settle()

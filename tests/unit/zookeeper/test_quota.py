@@ -1,4 +1,4 @@
-"""Quotas: the text of their nodes, which node they cover, what applying transactions makes of them."""
+"""Quotas: the format of their nodes, the nodes that they cover, and how transactions update their statistics."""
 
 import pytest
 from hypothesis import given
@@ -20,8 +20,8 @@ from quorate.zookeeper.tree.quota import (
 )
 
 
-class Story:
-    """A tree and the transactions applied to it, one after the other."""
+class QuotaTree:
+    """A tree with helpers that apply transactions in sequence."""
 
     def __init__(self) -> None:
         self.tree = DataTree()
@@ -40,7 +40,7 @@ class Story:
         self.apply(SetData(path, data, 1))
 
     def limit(self, path: str, limits: bytes) -> None:
-        """As zkCli's setquota does it."""
+        """Set a quota as zkCli's setquota does."""
         parent = "/zookeeper/quota"
         for name in path[1:].split("/"):
             parent += "/" + name
@@ -75,7 +75,7 @@ def test_parse(text: bytes | None, stats: dict[str, int]) -> None:
     assert parse_stats(text) == stats
 
 
-def test_format_is_javas() -> None:
+def test_format_matches_java() -> None:
     assert format_stats({}) == b"count=-1,bytes=-1"
     assert format_stats({"bytes": 5, "count": 4}) == b"count=4,bytes=5"
     limits = {"countHardLimit": 10, "count": 4, "byteHardLimit": 20, "bytes": 5}
@@ -92,7 +92,7 @@ def test_format_and_parse(stats: dict[str, int]) -> None:
 
 
 @given(st.binary(max_size=60))
-def test_parse_takes_anything(text: bytes) -> None:
+def test_parse_accepts_arbitrary_bytes(text: bytes) -> None:
     assert all(isinstance(value, int) for value in parse_stats(text).values())
 
 
@@ -117,66 +117,68 @@ def test_deepest_limit_counts() -> None:
 
 
 def test_statistics_follow_the_tree() -> None:
-    story = Story()
-    story.create("/a", b"12")
-    story.create("/a/b", b"345")
-    story.create("/a/null", None)
-    story.create("/other", b"1234567")
-    story.limit("/a", b"count=10,bytes=-1")
-    assert story.stats("/a") == b"count=3,bytes=5"
-    story.create("/a/b/c", b"6789")
-    assert story.stats("/a") == b"count=4,bytes=9"
-    story.set("/a/b/c", b"6")
-    assert story.stats("/a") == b"count=4,bytes=6"
-    story.set("/a/b/c", None)
-    assert story.stats("/a") == b"count=4,bytes=5"
-    story.delete("/a/b/c")
-    story.set("/other", b"")
-    assert story.stats("/a") == b"count=3,bytes=5"
-    story.set("/a", b"")
-    assert story.stats("/a") == b"count=3,bytes=3"
+    subject = QuotaTree()
+    subject.create("/a", b"12")
+    subject.create("/a/b", b"345")
+    subject.create("/a/null", None)
+    subject.create("/other", b"1234567")
+    subject.limit("/a", b"count=10,bytes=-1")
+    assert subject.stats("/a") == b"count=3,bytes=5"
+    subject.create("/a/b/c", b"6789")
+    assert subject.stats("/a") == b"count=4,bytes=9"
+    subject.set("/a/b/c", b"6")
+    assert subject.stats("/a") == b"count=4,bytes=6"
+    subject.set("/a/b/c", None)
+    assert subject.stats("/a") == b"count=4,bytes=5"
+    subject.delete("/a/b/c")
+    subject.set("/other", b"")
+    assert subject.stats("/a") == b"count=3,bytes=5"
+    subject.set("/a", b"")
+    assert subject.stats("/a") == b"count=3,bytes=3"
 
 
 def test_inner_quota_takes_over() -> None:
-    story = Story()
-    story.create("/a")
-    story.create("/a/b")
-    story.limit("/a", b"count=10,bytes=-1")
-    story.limit("/a/b", b"count=10,bytes=-1")
-    story.create("/a/b/c", b"xx")
-    assert story.stats("/a/b") == b"count=2,bytes=2"
-    assert story.stats("/a") == b"count=2,bytes=0"
+    subject = QuotaTree()
+    subject.create("/a")
+    subject.create("/a/b")
+    subject.limit("/a", b"count=10,bytes=-1")
+    subject.limit("/a/b", b"count=10,bytes=-1")
+    subject.create("/a/b/c", b"xx")
+    assert subject.stats("/a/b") == b"count=2,bytes=2"
+    assert subject.stats("/a") == b"count=2,bytes=0"
 
 
 def test_no_statistics_without_the_limit() -> None:
-    story = Story()
-    story.create("/a")
-    story.limit("/a", b"count=10,bytes=-1")
-    story.delete(limits_path("/a"))
-    assert story.tree.limited == set()
-    story.create("/a/b", b"x")
-    assert story.stats("/a") == b"count=1,bytes=0"
+    subject = QuotaTree()
+    subject.create("/a")
+    subject.limit("/a", b"count=10,bytes=-1")
+    subject.delete(limits_path("/a"))
+    assert subject.tree.limited == set()
+    subject.create("/a/b", b"x")
+    assert subject.stats("/a") == b"count=1,bytes=0"
 
 
 def test_limit_without_statistics_is_harmless() -> None:
-    story = Story()
-    story.create("/zookeeper/quota/a")
-    story.create(limits_path("/a"), b"count=-1,bytes=-1=;countHardLimit=1")
-    story.create("/a")
-    story.create("/a/b")
-    assert not exceeds(story.tree.nodes, story.tree.limited, "/a/c", 1, 1)
+    subject = QuotaTree()
+    subject.create("/zookeeper/quota/a")
+    subject.create(limits_path("/a"), b"count=-1,bytes=-1=;countHardLimit=1")
+    subject.create("/a")
+    subject.create("/a/b")
+    assert not exceeds(subject.tree.nodes, subject.tree.limited, "/a/c", 1, 1)
 
 
-def test_statistics_are_no_change_of_their_node() -> None:
-    """Members count for themselves: neither Stat (but for the length) nor digest may depend on it."""
-    story = Story()
-    story.create("/a")
-    story.limit("/a", b"count=10,bytes=-1")
-    node = story.tree.nodes[stats_path("/a")]
+def test_statistics_update_keeps_node_version() -> None:
+    """Each member updates the statistics locally, so they must not affect the Stat (except the length) or the
+    digest.
+    """
+    subject = QuotaTree()
+    subject.create("/a")
+    subject.limit("/a", b"count=10,bytes=-1")
+    node = subject.tree.nodes[stats_path("/a")]
     before = (node.mzxid, node.version, node.mtime)
     length_before = len(node.data or b"")
     stat_before = node.stat()
-    story.create("/a/b", b"x" * 1000)
+    subject.create("/a/b", b"x" * 1000)
     assert (node.mzxid, node.version, node.mtime) == before
     assert len(node.data or b"") == length_before + 3
     assert node.stat() != stat_before
@@ -198,20 +200,20 @@ def test_statistics_are_no_change_of_their_node() -> None:
     ],
 )
 def test_hard_limits(limits: bytes, bytes_diff: int, count_diff: int, broken: bool) -> None:
-    """Two nodes with ten bytes so far."""
-    story = Story()
-    story.create("/a", b"12345")
-    story.create("/a/b", b"12345")
-    story.limit("/a", limits)
-    assert story.stats("/a") == b"count=2,bytes=10"
-    assert exceeds(story.tree.nodes, story.tree.limited, "/a/c", bytes_diff, count_diff) is broken
-    assert not exceeds(story.tree.nodes, story.tree.limited, "/b", bytes_diff, count_diff)
+    """The quota starts with two nodes and ten bytes."""
+    subject = QuotaTree()
+    subject.create("/a", b"12345")
+    subject.create("/a/b", b"12345")
+    subject.limit("/a", limits)
+    assert subject.stats("/a") == b"count=2,bytes=10"
+    assert exceeds(subject.tree.nodes, subject.tree.limited, "/a/c", bytes_diff, count_diff) is broken
+    assert not exceeds(subject.tree.nodes, subject.tree.limited, "/b", bytes_diff, count_diff)
 
 
-def test_garbage_in_the_statistics_is_survived() -> None:
-    story = Story()
-    story.create("/a")
-    story.limit("/a", b"count=10,bytes=-1")
-    story.set(stats_path("/a"), b"\xff garbage")
-    story.create("/a/b", b"xy")
-    assert story.stats("/a") == b"count=0,bytes=1"
+def test_invalid_statistics_are_tolerated() -> None:
+    subject = QuotaTree()
+    subject.create("/a")
+    subject.limit("/a", b"count=10,bytes=-1")
+    subject.set(stats_path("/a"), b"\xff garbage")
+    subject.create("/a/b", b"xy")
+    assert subject.stats("/a") == b"count=0,bytes=1"

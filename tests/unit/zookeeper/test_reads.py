@@ -1,4 +1,4 @@
-"""Reads: bodies, codes and watches, as Apache 3.8.0 answered the same frames."""
+"""Read requests: bodies, error codes and watches, compared with the responses of Apache ZooKeeper 3.8.0."""
 
 import struct
 from collections.abc import Callable
@@ -22,7 +22,7 @@ ALICE = Id("digest", digest_id("alice:secret"))
 
 
 class Client:
-    """A connection as the reads see it, which keeps what it is told."""
+    """A fake connection that records its notifications."""
 
     def __init__(self, identities: tuple[Id, ...] = (LOCAL,), session: int = 5, skip_acl: bool = False) -> None:
         self.session = session
@@ -34,7 +34,7 @@ class Client:
         self.frames.append(frame)
 
     def events(self) -> list[tuple[int, str, int]]:
-        """(event, path, zxid of the header) of each frame so far, which are forgotten."""
+        """Return (event, path, header zxid) for each recorded frame, and clear the frames."""
         events: list[tuple[int, str, int]] = []
         for frame in self.frames:
             size, xid, zxid, error, event, state = struct.unpack_from(">iiqiii", frame)
@@ -70,16 +70,16 @@ def world() -> World:
     return world
 
 
-def ask(world: World, op: int, body: bytes, client: Client | None = None) -> bytes:
+def read(world: World, op: int, body: bytes, client: Client | None = None) -> bytes:
     reply = READS[op](world.tree, body, client or Client())
     if reply is None:
         raise RequestError(Code.NO_NODE)
     return reply
 
 
-def refusal(world: World, op: int, body: bytes, client: Client | None = None) -> int:
+def error_code(world: World, op: int, body: bytes, client: Client | None = None) -> int:
     with pytest.raises(RequestError) as caught:
-        ask(world, op, body, client)
+        read(world, op, body, client)
     return caught.value.code
 
 
@@ -96,25 +96,25 @@ def strings(body: bytes) -> list[str]:
     return [reader.text() for _ in range(reader.count(4))]
 
 
-# ---- one node
+# ---- Single nodes
 
 
 def test_get_data(world: World) -> None:
-    assert ask(world, Op.GET_DATA, watched("/a")) == pack_buffer(b"data") + world.stat("/a")
-    assert ask(world, Op.GET_DATA, watched("/a/z")) == INT.pack(-1) + world.stat("/a/z")
-    assert ask(world, Op.GET_DATA, watched("")) == pack_buffer(b"") + world.stat("/")
-    assert ask(world, Op.GET_DATA, watched("/a") + b"more") == ask(world, Op.GET_DATA, watched("/a"))
-    # the stat after a change, not one packed before it
+    assert read(world, Op.GET_DATA, watched("/a")) == pack_buffer(b"data") + world.stat("/a")
+    assert read(world, Op.GET_DATA, watched("/a/z")) == INT.pack(-1) + world.stat("/a/z")
+    assert read(world, Op.GET_DATA, watched("")) == pack_buffer(b"") + world.stat("/")
+    assert read(world, Op.GET_DATA, watched("/a") + b"more") == read(world, Op.GET_DATA, watched("/a"))
+    # The response has the stat after the change, not a cached one.
     world.apply(SetData("/a", b"new", 1))
-    assert ask(world, Op.GET_DATA, watched("/a")) == pack_buffer(b"new") + world.stat("/a")
+    assert read(world, Op.GET_DATA, watched("/a")) == pack_buffer(b"new") + world.stat("/a")
 
 
 def test_exists(world: World) -> None:
-    assert ask(world, Op.EXISTS, watched("/a")) == world.stat("/a")
-    assert ask(world, Op.EXISTS, watched("")) == world.stat("/")
-    assert ask(world, Op.EXISTS, watched("/a") + b"more") == world.stat("/a")
-    assert refusal(world, Op.EXISTS, watched("/none")) == Code.NO_NODE
-    assert refusal(world, Op.EXISTS, watched("/a\0")) == Code.BAD_ARGUMENTS
+    assert read(world, Op.EXISTS, watched("/a")) == world.stat("/a")
+    assert read(world, Op.EXISTS, watched("")) == world.stat("/")
+    assert read(world, Op.EXISTS, watched("/a") + b"more") == world.stat("/a")
+    assert error_code(world, Op.EXISTS, watched("/none")) == Code.NO_NODE
+    assert error_code(world, Op.EXISTS, watched("/a\0")) == Code.BAD_ARGUMENTS
 
 
 _BY_PATH = (
@@ -129,8 +129,8 @@ _BY_PATH = (
 
 @pytest.mark.parametrize(("op", "body"), _BY_PATH)
 @pytest.mark.parametrize("path", ["/none", "x", "//", "/a/", "/a//m", "/a/.", "/a/\x01", "/\ue000"])
-def test_nodes_that_are_not_there(world: World, op: int, body: Callable[[str | None], bytes], path: str) -> None:
-    assert refusal(world, op, body(path)) == Code.NO_NODE
+def test_missing_nodes(world: World, op: int, body: Callable[[str | None], bytes], path: str) -> None:
+    assert error_code(world, op, body(path)) == Code.NO_NODE
 
 
 @pytest.mark.parametrize(("op", "body"), _BY_PATH)
@@ -145,13 +145,13 @@ def test_malformed_paths(world: World, op: int, body: Callable[[str | None], byt
         INT.pack(1 << 30) + good[4:],
         b"\xff" * 4,
     ):
-        assert refusal(world, op, bad) == Code.MARSHALLING_ERROR
-    assert refusal(world, op, INT.pack(2) + b"/\xff\0") == Code.NO_NODE
+        assert error_code(world, op, bad) == Code.MARSHALLING_ERROR
+    assert error_code(world, op, INT.pack(2) + b"/\xff\0") == Code.NO_NODE
 
 
 @pytest.mark.parametrize("op", [Op.EXISTS, Op.GET_DATA, Op.GET_CHILDREN, Op.GET_CHILDREN2])
-def test_the_watch_flag_must_be_there(world: World, op: int) -> None:
-    assert refusal(world, op, pack_string("/a")) == Code.MARSHALLING_ERROR
+def test_watch_flag_is_required(world: World, op: int) -> None:
+    assert error_code(world, op, pack_string("/a")) == Code.MARSHALLING_ERROR
 
 
 def test_access(world: World) -> None:
@@ -159,19 +159,19 @@ def test_access(world: World) -> None:
     world.apply(SetAcl("/a", mine, 1))
     admin = Client((Id("ip", "10.0.0.1"),))
     for op, body in _BY_PATH:
-        stranger = Client()
-        assert refusal(world, op, body("/a"), stranger) == Code.NO_AUTH
-        assert ask(world, op, body("/a"), Client((LOCAL, ALICE)))
-        assert ask(world, op, body("/a"), Client((SUPER,)))
-        assert ask(world, op, body("/a"), Client(skip_acl=True))
+        unauthorized = Client()
+        assert error_code(world, op, body("/a"), unauthorized) == Code.NO_AUTH
+        assert read(world, op, body("/a"), Client((LOCAL, ALICE)))
+        assert read(world, op, body("/a"), Client((SUPER,)))
+        assert read(world, op, body("/a"), Client(skip_acl=True))
         if op == Op.GET_ACL:
-            assert ask(world, op, body("/a"), admin), "READ or ADMIN"
+            assert read(world, op, body("/a"), admin), "READ or ADMIN"
         else:
-            assert refusal(world, op, body("/a"), admin) == Code.NO_AUTH
-    # who is refused watches nothing
+            assert error_code(world, op, body("/a"), admin) == Code.NO_AUTH
+    # A rejected request sets no watch.
     client = Client()
     for op in (Op.EXISTS, Op.GET_DATA, Op.GET_CHILDREN):
-        assert refusal(world, op, watched("/a", True), client) == Code.NO_AUTH
+        assert error_code(world, op, watched("/a", True), client) == Code.NO_AUTH
     assert world.tree.watches.count() == 0
 
 
@@ -180,7 +180,7 @@ def test_get_acl_hides_hashes_from_all_but_admins(world: World) -> None:
     world.apply(SetAcl("/a", mine, 1))
 
     def seen(client: Client) -> Acl:
-        body = ask(world, Op.GET_ACL, pack_string("/a"), client)
+        body = read(world, Op.GET_ACL, pack_string("/a"), client)
         assert body.endswith(world.stat("/a"))
         return read_acl(Reader(body))
 
@@ -188,24 +188,24 @@ def test_get_acl_hides_hashes_from_all_but_admins(world: World) -> None:
     assert seen(Client((SUPER,))) == mine
     assert seen(Client(skip_acl=True)) == mine
     assert seen(Client()) == (AclEntry(17, "digest", "alice:x"), mine[1])
-    assert ask(world, Op.GET_ACL, pack_string("/a/m")) == pack_acl(OPEN_ACL) + world.stat("/a/m")
+    assert read(world, Op.GET_ACL, pack_string("/a/m")) == pack_acl(OPEN_ACL) + world.stat("/a/m")
 
 
-# ---- children
+# ---- Children
 
 
 def test_children(world: World) -> None:
     world.create("/a/\u00e9")
-    body = ask(world, Op.GET_CHILDREN, watched("/a"))
+    body = read(world, Op.GET_CHILDREN, watched("/a"))
     assert strings(body) == ["m", "z", "\u00e9"]
-    assert ask(world, Op.GET_CHILDREN2, watched("/a")) == body + world.stat("/a")
-    assert ask(world, Op.GET_CHILDREN, watched("/a/z")) == INT.pack(0)
-    assert strings(ask(world, Op.GET_CHILDREN, watched(""))) == ["a", "zookeeper"]
+    assert read(world, Op.GET_CHILDREN2, watched("/a")) == body + world.stat("/a")
+    assert read(world, Op.GET_CHILDREN, watched("/a/z")) == INT.pack(0)
+    assert strings(read(world, Op.GET_CHILDREN, watched(""))) == ["a", "zookeeper"]
 
 
 def test_all_children_number(world: World) -> None:
     def number(path: str) -> int:
-        body = ask(world, Op.GET_ALL_CHILDREN_NUMBER, pack_string(path))
+        body = read(world, Op.GET_ALL_CHILDREN_NUMBER, pack_string(path))
         assert len(body) == 4
         return Reader(body).int32()
 
@@ -222,27 +222,27 @@ def test_ephemerals(world: World) -> None:
     world.create("/other", session=6)
 
     def mine(prefix: str | None) -> list[str]:
-        return strings(ask(world, Op.GET_EPHEMERALS, pack_string(prefix)))
+        return strings(read(world, Op.GET_EPHEMERALS, pack_string(prefix)))
 
     everything = ["/a/e1", "/a/e2", "/e0"]
     assert [mine(prefix) for prefix in (None, "", "/", " / ", "\t")] == [everything] * 5
     assert mine("/a") == ["/a/e1", "/a/e2"]
     assert mine("/a/e2") == ["/a/e2"]
     assert mine("a") == []
-    assert strings(ask(world, Op.GET_EPHEMERALS, pack_string(""), Client(session=9))) == []
-    assert refusal(world, Op.GET_EPHEMERALS, b"\0") == Code.MARSHALLING_ERROR
+    assert strings(read(world, Op.GET_EPHEMERALS, pack_string(""), Client(session=9))) == []
+    assert error_code(world, Op.GET_EPHEMERALS, b"\0") == Code.MARSHALLING_ERROR
 
 
-# ---- watches
+# ---- Watches
 
 
 def test_data_and_child_watches_fire_once(world: World) -> None:
     client = Client()
-    ask(world, Op.GET_DATA, watched("/a", True), client)
-    ask(world, Op.GET_CHILDREN, watched("/a", True), client)
-    assert refusal(world, Op.EXISTS, watched("/new", True), client) == Code.NO_NODE
-    assert refusal(world, Op.GET_DATA, watched("/none", True), client) == Code.NO_NODE
-    assert refusal(world, Op.GET_CHILDREN, watched("/none", True), client) == Code.NO_NODE
+    read(world, Op.GET_DATA, watched("/a", True), client)
+    read(world, Op.GET_CHILDREN, watched("/a", True), client)
+    assert error_code(world, Op.EXISTS, watched("/new", True), client) == Code.NO_NODE
+    assert error_code(world, Op.GET_DATA, watched("/none", True), client) == Code.NO_NODE
+    assert error_code(world, Op.GET_CHILDREN, watched("/none", True), client) == Code.NO_NODE
     for expected in ([(Event.DATA_CHANGED, "/a"), (Event.CREATED, "/new"), (Event.CHILDREN_CHANGED, "/a")], []):
         before = world.zxid
         world.apply(SetData("/a", b"", 1))
@@ -256,8 +256,8 @@ def test_data_and_child_watches_fire_once(world: World) -> None:
 
 def test_exists_and_children2_watch_too(world: World) -> None:
     client = Client()
-    ask(world, Op.EXISTS, watched("/a/m/deep", True), client)
-    ask(world, Op.GET_CHILDREN2, watched("/a/m", True), client)
+    read(world, Op.EXISTS, watched("/a/m/deep", True), client)
+    read(world, Op.GET_CHILDREN2, watched("/a/m", True), client)
     world.apply(Delete(Op.DELETE, "/a/m/deep"))
     assert client.events() == [
         (Event.DELETED, "/a/m/deep", world.zxid),
@@ -267,8 +267,8 @@ def test_exists_and_children2_watch_too(world: World) -> None:
 
 def test_persistent_and_recursive_watches(world: World) -> None:
     persistent, recursive = Client(), Client()
-    assert ask(world, Op.ADD_WATCH, typed("/a", 0), persistent) == INT.pack(0)
-    assert ask(world, Op.ADD_WATCH, typed("/a", 1), recursive) == INT.pack(0)
+    assert read(world, Op.ADD_WATCH, typed("/a", 0), persistent) == INT.pack(0)
+    assert read(world, Op.ADD_WATCH, typed("/a", 1), recursive) == INT.pack(0)
     for version in (1, 2):
         world.apply(SetData("/a", b"", version))
     world.create("/a/n")
@@ -283,25 +283,25 @@ def test_persistent_and_recursive_watches(world: World) -> None:
         (Event.CREATED, "/a/n"),
     ]
     for mode in (-1, 2):
-        assert refusal(world, Op.ADD_WATCH, typed("/a", mode)) == Code.MARSHALLING_ERROR
-    assert refusal(world, Op.ADD_WATCH, pack_string("/a")) == Code.MARSHALLING_ERROR
+        assert error_code(world, Op.ADD_WATCH, typed("/a", mode)) == Code.MARSHALLING_ERROR
+    assert error_code(world, Op.ADD_WATCH, pack_string("/a")) == Code.MARSHALLING_ERROR
 
 
 def test_check_and_remove_watches(world: World) -> None:
     client = Client()
-    ask(world, Op.GET_DATA, watched("/a", True), client)
+    read(world, Op.GET_DATA, watched("/a", True), client)
     for op in (Op.CHECK_WATCHES, Op.REMOVE_WATCHES):
-        assert refusal(world, op, typed("/a", WatcherType.CHILDREN), client) == Code.NO_WATCHER
-        assert refusal(world, op, typed("/a/m", WatcherType.ANY), client) == Code.NO_WATCHER
-        assert refusal(world, op, typed("/a", WatcherType.DATA), Client()) == Code.NO_WATCHER
+        assert error_code(world, op, typed("/a", WatcherType.CHILDREN), client) == Code.NO_WATCHER
+        assert error_code(world, op, typed("/a/m", WatcherType.ANY), client) == Code.NO_WATCHER
+        assert error_code(world, op, typed("/a", WatcherType.DATA), Client()) == Code.NO_WATCHER
         for kind in (-1, 0, 6):
-            assert refusal(world, op, typed("/a", kind), client) == Code.MARSHALLING_ERROR
-        assert refusal(world, op, typed(None, 1), client) == Code.MARSHALLING_ERROR
-        assert refusal(world, op, pack_string("/a"), client) == Code.MARSHALLING_ERROR
-    assert ask(world, Op.CHECK_WATCHES, typed("/a", WatcherType.DATA), client) == b""
-    assert ask(world, Op.CHECK_WATCHES, typed("/a", WatcherType.ANY), client) == b""
-    assert ask(world, Op.REMOVE_WATCHES, typed("/a", WatcherType.DATA), client) == b""
-    assert refusal(world, Op.CHECK_WATCHES, typed("/a", WatcherType.ANY), client) == Code.NO_WATCHER
+            assert error_code(world, op, typed("/a", kind), client) == Code.MARSHALLING_ERROR
+        assert error_code(world, op, typed(None, 1), client) == Code.MARSHALLING_ERROR
+        assert error_code(world, op, pack_string("/a"), client) == Code.MARSHALLING_ERROR
+    assert read(world, Op.CHECK_WATCHES, typed("/a", WatcherType.DATA), client) == b""
+    assert read(world, Op.CHECK_WATCHES, typed("/a", WatcherType.ANY), client) == b""
+    assert read(world, Op.REMOVE_WATCHES, typed("/a", WatcherType.DATA), client) == b""
+    assert error_code(world, Op.CHECK_WATCHES, typed("/a", WatcherType.ANY), client) == Code.NO_WATCHER
     world.apply(SetData("/a", b"", 1))
     assert client.events() == []
 
@@ -312,10 +312,10 @@ def set_watches(seen: int, *lists: list[str]) -> bytes:
     )
 
 
-def test_set_watches_tells_what_was_missed(world: World) -> None:
+def test_set_watches_sends_missed_events(world: World) -> None:
     client = Client()
     body = set_watches(1, ["/a/m", "/none"], ["/a", "/none"], ["/a", "/none"])
-    assert ask(world, Op.SET_WATCHES, body, client) == b""
+    assert read(world, Op.SET_WATCHES, body, client) == b""
     assert client.events() == [
         (Event.DATA_CHANGED, "/a/m", -1),
         (Event.DELETED, "/none", -1),
@@ -323,15 +323,15 @@ def test_set_watches_tells_what_was_missed(world: World) -> None:
         (Event.CHILDREN_CHANGED, "/a", -1),
         (Event.DELETED, "/none", -1),
     ]
-    # only the node that is not there is watched again
+    # Only the watch on the missing node is set again.
     assert world.tree.watches.count() == 1
     world.create("/none")
     assert client.events() == [(Event.CREATED, "/none", world.zxid)]
 
 
-def test_set_watches_arms_what_was_not_missed(world: World) -> None:
+def test_set_watches_restores_untriggered_watches(world: World) -> None:
     client = Client()
-    ask(world, Op.SET_WATCHES, set_watches(world.zxid, ["/a"], ["/none"], ["/a"]), client)
+    read(world, Op.SET_WATCHES, set_watches(world.zxid, ["/a"], ["/none"], ["/a"]), client)
     assert client.events() == []
     world.apply(SetData("/a", b"", 1))
     world.create("/a/n")
@@ -345,7 +345,7 @@ def test_set_watches_arms_what_was_not_missed(world: World) -> None:
 
 def test_set_watches2(world: World) -> None:
     client = Client()
-    assert ask(world, Op.SET_WATCHES2, set_watches(0, [], [], [], ["/a"], ["/a/m"]), client) == b""
+    assert read(world, Op.SET_WATCHES2, set_watches(0, [], [], [], ["/a"], ["/a/m"]), client) == b""
     assert client.events() == [], "persistent watches replay nothing"
     world.create("/a/n")
     world.apply(SetData("/a/m/deep", b"", 1))
@@ -370,23 +370,23 @@ def test_set_watches2(world: World) -> None:
 def test_malformed_set_watches_change_nothing(world: World, body: bytes) -> None:
     client = Client()
     for op in (Op.SET_WATCHES, Op.SET_WATCHES2):
-        assert refusal(world, op, body, client) == Code.MARSHALLING_ERROR
+        assert error_code(world, op, body, client) == Code.MARSHALLING_ERROR
     assert client.frames == []
     assert world.tree.watches.count() == 0
 
 
-def test_the_frame_of_an_event_is_apaches() -> None:
-    # as Apache 3.8.0 sent it after setWatches, behind the frame's length
+def test_event_frame_matches_apache() -> None:
+    # Recorded from Apache ZooKeeper 3.8.0 after setWatches, without the length prefix.
     assert event_frame("/none", Event.DELETED, -1)[4:] == (
         b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x05/none"
     )
 
 
-# ---- the rest
+# ---- Other requests
 
 
 def test_who_am_i(world: World) -> None:
-    body = ask(world, Op.WHO_AM_I, b"ignored", Client((LOCAL, ALICE, SUPER)))
+    body = read(world, Op.WHO_AM_I, b"ignored", Client((LOCAL, ALICE, SUPER)))
     reader = Reader(body)
     assert [(reader.text(), reader.text()) for _ in range(reader.count(8))] == [
         ("ip", "127.0.0.1"),
@@ -404,7 +404,7 @@ def multi_read(*parts: tuple[int, str | None]) -> bytes:
 
 def test_multi_read(world: World) -> None:
     end = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff"
-    body = ask(world, Op.MULTI_READ, multi_read((4, "/a"), (8, "/a"), (4, "/none"), (4, "/a/z")))
+    body = read(world, Op.MULTI_READ, multi_read((4, "/a"), (8, "/a"), (4, "/none"), (4, "/a/z")))
     assert body == b"".join(
         (
             b"\0\0\0\x04\0\0\0\0\0" + pack_buffer(b"data") + world.stat("/a"),
@@ -415,13 +415,13 @@ def test_multi_read(world: World) -> None:
         )
     )
     assert world.tree.watches.count() == 0
-    assert ask(world, Op.MULTI_READ, multi_read()) == end
+    assert read(world, Op.MULTI_READ, multi_read()) == end
     for bad in (b"", multi_read((4, "/a"))[:-1], multi_read((3, "/a")), multi_read((1, "/a")), multi_read((4, None))):
-        assert refusal(world, Op.MULTI_READ, bad) == Code.MARSHALLING_ERROR
+        assert error_code(world, Op.MULTI_READ, bad) == Code.MARSHALLING_ERROR
 
 
 @given(st.sampled_from(sorted(READS)), st.binary(max_size=40))
-def test_hostile_bodies_are_answered_or_refused(op: int, body: bytes) -> None:
+def test_arbitrary_bodies_succeed_or_raise_request_error(op: int, body: bytes) -> None:
     tree = World().tree
     client = Client()
     try:

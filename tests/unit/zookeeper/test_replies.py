@@ -1,4 +1,4 @@
-"""The bodies of replies to writes, against frames that Apache 3.8.0 sent."""
+"""The response bodies of writes, compared with frames recorded from Apache ZooKeeper 3.8.0."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def test_creates_with_a_stat(op: int) -> None:
     assert len(body) == 6 + 68
 
 
-def test_changes_answer_the_stat_after_them() -> None:
+def test_updates_return_new_stat() -> None:
     world = World()
     world.reply(Op.CREATE, create(Op.CREATE, "/a"))
     before = world.stat("/a")
@@ -104,7 +104,7 @@ def test_multi() -> None:
 
 
 def test_a_failed_multi_is_a_success_with_errors() -> None:
-    # Apache 3.8.0: create, a delete of nothing, create, check
+    # Recorded from Apache ZooKeeper 3.8.0 for: create, delete of a missing node, create, check.
     codes = (Code.OK, Code.NO_NODE, Code.RUNTIME_INCONSISTENCY, Code.RUNTIME_INCONSISTENCY)
     assert World().reply(Op.MULTI, Multi([Error(code) for code in codes])) == (
         b"\xff\xff\xff\xff\x00\x00\x00\x00\x00\x00\x00\x00\x00"
@@ -115,7 +115,7 @@ def test_a_failed_multi_is_a_success_with_errors() -> None:
 
 
 def test_a_failed_multi_as_a_java_leader_logs_it() -> None:
-    # the parts before the culprit are there in full
+    # The operations before the failed one are logged in full.
     world = World()
     body = world.reply(Op.MULTI, Multi([create(Op.CREATE, "/a"), Error(Code.NO_NODE)]))
     assert body == INT.pack(-1) + b"\0" + INT.pack(0) * 2 + INT.pack(-1) + b"\0" + INT.pack(-101) * 2 + END
@@ -126,13 +126,13 @@ def test_an_empty_multi() -> None:
     assert World().reply(Op.MULTI, Multi([])) == END
 
 
-def test_a_multi_that_could_not_be_read_has_an_error_in_the_header() -> None:
+def test_malformed_multi_has_error_in_header() -> None:
     result = DataTree().apply(Txn(0, 0, 1, 1, Error(Code.MARSHALLING_ERROR)))
     assert result.code == Code.MARSHALLING_ERROR
     assert result.parts is None
 
 
-def test_the_stat_is_asked_for() -> None:
+def test_missing_stat_fails_assertion() -> None:
     with pytest.raises(AssertionError, match="Stat"):
         reply_body(Op.SET_DATA, TxnResult(0, "/a"), SetData("/a", b"", 1), b"")
 

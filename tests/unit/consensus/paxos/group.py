@@ -1,8 +1,8 @@
-"""A Paxos group on virtual disks and links, in virtual time, from a seed: members crash and pause, links break, clocks
-drift, and a judge watches.
+"""A seeded Paxos group on virtual disks and links, in virtual time, with invariant checks.
 
-Links are first in, first out while they last, and keep some beginning of what was on its way when they break. A disk carries
-out writes in order and later; a crash keeps some beginning of them, an append in part, an adoption whole or not at all.
+Members crash and pause, links break and clocks drift. Links are FIFO, and a link that breaks delivers only a prefix of
+the messages in flight. A disk completes writes asynchronously and in order. A crash keeps a prefix of the pending
+writes: an append may be partial, but a log adoption is atomic.
 """
 
 from collections import deque
@@ -27,7 +27,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream
 
 
 class Store:
-    """What a member has on disk."""
+    """A member's durable state."""
 
     def __init__(self) -> None:
         self.promised = 0
@@ -72,7 +72,7 @@ class Member:
     def now(self) -> int:
         return self.clock.local(self.group.scheduler.now)
 
-    # ---- events
+    # ---- Events
 
     def enter(self) -> None:
         self.peer.tick(self.now())
@@ -82,8 +82,8 @@ class Member:
             self.draining = True
             self.group.scheduler.after(1000, self.drain)
 
-    def late(self, call: Callable[..., None], *args: object) -> bool:
-        """Whether the process is paused; then the call comes when it wakes up, in its turn."""
+    def defer_if_paused(self, call: Callable[..., None], *args: object) -> bool:
+        """Return whether the process is paused. If it is, queue the call until the process resumes."""
         if not self.waking and (self.backlog or self.group.scheduler.now < self.paused_until):
             if not self.backlog:
                 self.group.scheduler.at(self.paused_until, self.wake)
@@ -102,7 +102,7 @@ class Member:
         self.waking = False
 
     def drain(self) -> None:
-        if self.late(self.drain):
+        if self.defer_if_paused(self.drain):
             return
         self.draining = False
         if not self.alive:
@@ -133,7 +133,7 @@ class Member:
             self.group.scheduler.at(self.clock.when(deadline), self.tick, deadline)
 
     def tick(self, deadline: int) -> None:
-        if self.late(self.tick, deadline):
+        if self.defer_if_paused(self.tick, deadline):
             return
         if self.alive and deadline == self.timer:
             self.timer = -1
@@ -141,7 +141,7 @@ class Member:
             self.leave()
 
     def write(self) -> None:
-        if self.late(self.write):
+        if self.defer_if_paused(self.write):
             return
         self.writing = False
         if not self.alive or not self.waiting:
@@ -170,7 +170,7 @@ class Member:
 
 
 class Group:
-    """``chosen_log`` is what anyone has applied; a contradiction raises AssertionError."""
+    """A group of members. ``chosen_log`` has every entry that any member applied. A conflict raises AssertionError."""
 
     def __init__(self, seed: int, size: int, *, accept_quorum: int = 0, lease: int = 0, drift_ppm: int = 0) -> None:
         self.seed = seed
@@ -185,7 +185,7 @@ class Group:
         self.stores = {sid: Store() for sid in self.sids}
         self.members: dict[int, Member] = {}
         self.links: dict[tuple[int, int], int] = {}
-        """The number of the connection from one to the other; both directions have the same."""
+        """The connection number of each pair of members. It is the same in both directions."""
         self._arrived: dict[tuple[int, int], int] = {}
         self._connections = 0
         self.cut: set[tuple[int, int]] = set()
@@ -209,7 +209,7 @@ class Group:
             clock_error=20_000,
         )
 
-    # ---- lives and links
+    # ---- Process and link faults
 
     def start(self, sid: int) -> None:
         if sid in self.members:
@@ -259,13 +259,13 @@ class Group:
     def deliver(self, source: int, target: int, link: int, message: Message) -> None:
         if self.links.get((min(source, target), max(source, target))) == link:
             member = self.members[target]
-            if member.late(self.deliver, source, target, link, message):
+            if member.defer_if_paused(self.deliver, source, target, link, message):
                 return
             member.enter()
             member.peer.receive(source, message)
             member.leave()
 
-    # ---- the judge
+    # ---- Invariants
 
     def chosen(self, member: Member, first: int, entries: Sequence[PaxosEntry]) -> None:
         log = self.chosen_log
@@ -285,7 +285,7 @@ class Group:
             assert member.applied >= 1
 
     def read(self, member: Member, key: object) -> None:
-        """The state must be at least what anyone has applied by now."""
+        """Start a read, which must see every entry that any member has applied so far."""
         self.reads[key] = len(self.chosen_log)
         member.enter()
         if member.peer.leader is None:
@@ -295,19 +295,19 @@ class Group:
         member.leave()
 
     def read_ended(self, member: Member, event: ReadReady | ReadFailed) -> None:
-        asked = self.reads.pop(event.key)
+        applied_before = self.reads.pop(event.key)
         if isinstance(event, ReadReady):
             self.answered += 1
-            assert event.index >= asked, (
-                f"a read of {event.index} by member {member.sid}, but {asked} was applied before"
+            assert event.index >= applied_before, (
+                f"a read of {event.index} by member {member.sid}, but {applied_before} was applied before"
             )
         else:
             self.failed += 1
 
-    # ---- driving
+    # ---- Driving
 
     def leader(self) -> Member | None:
-        """The one of the greatest ballot."""
+        """Return the leader with the highest ballot."""
         leaders = [member for member in self.members.values() if member.peer.leading]
         return max(leaders, key=lambda member: member.peer.acceptor.promised, default=None)
 

@@ -1,4 +1,4 @@
-"""What it takes to be believed: the cluster's key, and a proof that was made for this connection."""
+"""The member handshake, which requires the cluster key and a proof that is bound to the connection."""
 
 from collections.abc import Sequence
 from itertools import count
@@ -14,16 +14,16 @@ PROOF = 32
 _nonces = count(1)
 
 
-def dialling(sid: int = 2, to: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
+def initiator(sid: int = 2, to: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
     return Handshake(cluster, sid, to, next(_nonces).to_bytes(NONCE_SIZE), keys)
 
 
-def dialled(sid: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
+def responder(sid: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
     return Handshake(cluster, sid, 0, next(_nonces).to_bytes(NONCE_SIZE), keys)
 
 
-def greet(one: Handshake, two: Handshake) -> None:
-    """Carry everything both ways until nothing is left to say. Raises Refused."""
+def run_handshake(one: Handshake, two: Handshake) -> None:
+    """Exchange data in both directions until the handshake ends. Raises HandshakeError if it fails."""
     data = one.begin()
     while data:
         data = two.feed(data)
@@ -31,16 +31,16 @@ def greet(one: Handshake, two: Handshake) -> None:
 
 
 @pytest.mark.parametrize("keys", [(KEY,), (b"",)])
-def test_members_with_one_key_know_each_other(keys: Sequence[bytes]) -> None:
-    one, two = dialling(keys=keys), dialled(keys=keys)
-    greet(one, two)
+def test_members_with_same_key_authenticate(keys: Sequence[bytes]) -> None:
+    one, two = initiator(keys=keys), responder(keys=keys)
+    run_handshake(one, two)
     assert one.done
     assert two.done
     assert (one.sid, two.sid) == (1, 2)
 
 
-def test_bytes_may_come_one_by_one_and_frames_right_behind() -> None:
-    one, two = dialling(), dialled()
+def test_fragmented_handshake_keeps_trailing_frames() -> None:
+    one, two = initiator(), responder()
     response = b"".join(two.feed(bytes((byte,))) for byte in one.begin())
     response = b"".join(one.feed(bytes((byte,))) for byte in response)
     response = two.feed(response + b"a frame")
@@ -53,35 +53,35 @@ def test_bytes_may_come_one_by_one_and_frames_right_behind() -> None:
     ("mine", "theirs"),
     [((KEY,), (KEY, OTHER)), ((KEY, OTHER), (OTHER, KEY)), ((OTHER, KEY), (OTHER,)), ((b"", KEY), (KEY, b""))],
 )
-def test_while_the_key_is_changed_members_take_both(mine: Sequence[bytes], theirs: Sequence[bytes]) -> None:
-    for one, two in ((dialling(keys=mine), dialled(keys=theirs)), (dialling(keys=theirs), dialled(keys=mine))):
-        greet(one, two)
+def test_both_keys_are_accepted_during_rotation(mine: Sequence[bytes], theirs: Sequence[bytes]) -> None:
+    for one, two in ((initiator(keys=mine), responder(keys=theirs)), (initiator(keys=theirs), responder(keys=mine))):
+        run_handshake(one, two)
         assert one.done
         assert two.done
 
 
 @pytest.mark.parametrize(
-    ("mine", "theirs", "says", "hears"),
+    ("mine", "theirs", "initiator_error", "responder_error"),
     [
         (KEY, OTHER, "member 1 does not have this member's cluster key", "a different cluster key"),
         (KEY, b"", "member 1 does not have this member's cluster key", "a cluster key, and this member has none"),
         (b"", KEY, "member 1 has a cluster key, and this one has none", "a different cluster key"),
     ],
 )
-def test_with_different_keys_both_are_told_and_neither_is_satisfied(
-    mine: bytes, theirs: bytes, says: str, hears: str
+def test_key_mismatch_fails_on_both_sides(
+    mine: bytes, theirs: bytes, initiator_error: str, responder_error: str
 ) -> None:
-    one, two = dialling(keys=(mine,)), dialled(keys=(theirs,))
-    with pytest.raises(HandshakeError, match=says) as refused:
+    one, two = initiator(keys=(mine,)), responder(keys=(theirs,))
+    with pytest.raises(HandshakeError, match=initiator_error) as refused:
         one.feed(two.feed(one.begin()))
-    with pytest.raises(HandshakeError, match=hears):
+    with pytest.raises(HandshakeError, match=responder_error):
         two.feed(refused.value.response)
     assert not one.done
     assert not two.done
 
 
-def test_the_one_that_is_dialled_takes_no_wrong_proof() -> None:
-    one, two = dialling(keys=(OTHER, KEY)), dialled()
+def test_listener_rejects_wrong_proof() -> None:
+    one, two = initiator(keys=(OTHER, KEY)), responder()
     with pytest.raises(HandshakeError, match="member 2 does not have") as refused:
         two.feed(one.feed(two.feed(one.begin())))
     with pytest.raises(HandshakeError, match="member 1 rejects this member"):
@@ -89,42 +89,42 @@ def test_the_one_that_is_dialled_takes_no_wrong_proof() -> None:
     assert not one.done
 
 
-def test_a_proof_is_worth_nothing_from_the_other_end_or_on_another_connection() -> None:
-    asked = dialled()
-    hello = dialling().begin()
-    response = asked.feed(hello)
+def test_reflected_or_replayed_proof_is_rejected() -> None:
+    listener = responder()
+    hello = initiator().begin()
+    response = listener.feed(hello)
     reflected = response[-PROOF:]
     with pytest.raises(HandshakeError):
-        asked.feed(b"\1" + reflected)
+        listener.feed(b"\1" + reflected)
 
-    # what a member said before, said again by somebody without the key
-    one, two = dialling(), dialled()
-    spoken = one.begin()
-    proof = one.feed(two.feed(spoken))
+    # An attacker without the key replays a member's messages.
+    one, two = initiator(), responder()
+    recorded = one.begin()
+    proof = one.feed(two.feed(recorded))
     two.feed(proof)
-    again = dialled()
-    again.feed(spoken)
+    again = responder()
+    again.feed(recorded)
     with pytest.raises(HandshakeError):
         again.feed(proof)
 
 
-def test_a_proof_is_worth_nothing_to_another_member() -> None:
-    """Somebody between member 2, which dials member 1, and member 3."""
-    one, three = dialling(sid=2, to=1), dialled(sid=3)
+def test_handshake_for_another_member_is_rejected() -> None:
+    """A man in the middle forwards the connection from member 2 to member 3 instead of member 1."""
+    one, three = initiator(sid=2, to=1), responder(sid=3)
     with pytest.raises(HandshakeError, match="wants to reach member 1, but this is member 3"):
         three.feed(one.begin())
 
 
 @pytest.mark.parametrize(
-    ("greeting", "why"),
+    ("hello", "why"),
     [
-        (dialling(cluster=8).begin(), "member 2 belongs to cluster 0x8, this one to 0x7"),
-        (dialling(to=4).begin(), "wants to reach member 4"),
-        (dialling(sid=1).begin(), "member 1 wants to reach member 1, but this is member 1"),
+        (initiator(cluster=8).begin(), "member 2 belongs to cluster 0x8, this one to 0x7"),
+        (initiator(to=4).begin(), "wants to reach member 4"),
+        (initiator(sid=1).begin(), "member 1 wants to reach member 1, but this is member 1"),
         (b"GET / HTTP/1.1\r\n", "its handshake starts with b'GET '"),
         (b"QPAX\0\1" + bytes(12), "uses version 1 of the member protocol, expected 2"),
     ],
 )
-def test_strangers_are_told_apart(greeting: bytes, why: str) -> None:
+def test_invalid_handshake_reports_reason(hello: bytes, why: str) -> None:
     with pytest.raises(HandshakeError, match=why):
-        dialled().feed(greeting)
+        responder().feed(hello)

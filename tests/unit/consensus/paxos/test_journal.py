@@ -1,4 +1,7 @@
-"""The journal on virtual disks that tear: what was reported is there after any crash, and nothing but a beginning of what was written."""
+"""The journal on virtual disks with torn writes.
+
+After any crash, recovery yields a prefix of the writes that includes every acknowledged write.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -17,14 +20,14 @@ State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
 
 
 class Model:
-    """What the groups' logs should be."""
+    """The expected logs of the groups."""
 
     def __init__(self, groups: int) -> None:
         self.promised = [0] * groups
         self.accepted = [0] * groups
         self.base = [0] * groups
         self.entries: list[list[PaxosEntry]] = [[] for _ in range(groups)]
-        """From index 1 on."""
+        """The entries of each group, starting at index 1."""
 
     def carry_out(self, group: int, write: Write) -> None:
         entries = self.entries[group]
@@ -79,7 +82,7 @@ class Run:
         self.steps_left = -1
         self.disk.crash(power_lost=self.stream.chance(0.6))
 
-    def live(self) -> None:
+    def run_until_crash(self) -> None:
         stream = self.stream
         self.disk.open(lambda call: call())
         self.alive = True
@@ -103,10 +106,10 @@ class Run:
             self.scheduler.step()
 
     def recovered(self, state: State) -> None:
-        assert state in self.states[self.reported :], "a state that was never there, or one before what was reported"
+        assert state in self.states[self.reported :], "the state never existed or lacks an acknowledged write"
         at = self.reported + self.states[self.reported :].index(state)
         self.lost += len(self.states) - 1 - at
-        # until it is settled a loss of power may take some of it back
+        # Until the journal is synced, a power loss may still undo part of the recovered state.
         self.states = self.states[self.reported : at + 1]
         self.reported = 0
         self.journal.settle(partial(self.done, len(self.states) - 1, self.journal))
@@ -117,7 +120,7 @@ class Run:
             assert len(model.entries[group]) == last
 
     def write(self) -> None:
-        """A batch; each write of it leads to a state that a crash may leave."""
+        """Write a batch. Each of its writes produces a state that a crash may leave behind."""
         writes: list[tuple[int, Write]] = []
         for _ in range(self.stream.between(1, 4)):
             group = self.stream.between(0, self.groups - 1)
@@ -155,23 +158,23 @@ class Run:
 
 
 @pytest.mark.parametrize("block", range(4))
-def test_a_crash_leaves_a_beginning_of_what_was_written_with_all_that_was_reported(block: int) -> None:
+def test_crash_leaves_prefix_with_all_acknowledged_writes(block: int) -> None:
     lost = removed = 0
     for seed in range(block * 100, block * 100 + 60):
         run = Run(seed)
         try:
             for _ in range(6):
-                run.live()
+                run.run_until_crash()
         except Exception as error:
             raise AssertionError(f"seed {seed}") from error
         lost += run.lost
         removed += run.removed
-    assert lost > 100, "crashes must take something back"
+    assert lost > 100, "crashes must lose some writes"
     assert removed > 20, "segments must be removed"
 
 
 class Files:
-    """A disk without faults, in memory."""
+    """An in-memory disk without faults."""
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()
@@ -183,11 +186,11 @@ class Files:
         journal = Journal(self.disk, preallocate=0, folder="data", **settings)
         journal.recover()
         for batch in writes:
-            told: list[StorageError | None] = []
-            journal.write(batch, told.append)
-            while not told:
+            results: list[StorageError | None] = []
+            journal.write(batch, results.append)
+            while not results:
                 self.scheduler.step()
-            assert told == [None]
+            assert results == [None]
         return journal
 
     def recover(self) -> tuple[dict[int, GroupLog], list[str]]:
@@ -203,7 +206,7 @@ def append(*payloads: bytes) -> AppendLog:
     return AppendLog(tuple(PaxosEntry(0, payload) for payload in payloads), 1)
 
 
-def test_a_bit_that_flips_in_an_acknowledged_record_is_corruption_and_named() -> None:
+def test_bit_flip_in_acknowledged_record_is_reported_as_corruption() -> None:
     files = Files()
     files.journal([[(1, append(b"first"))], [(1, append(b"second"))], [(1, append(b"third"))]])
     size = files.disk.size(path_of(1))
@@ -216,7 +219,7 @@ def test_a_bit_that_flips_in_an_acknowledged_record_is_corruption_and_named() ->
     assert [entry.payload for entry in files.recover()[0][1].entries] == [b"first", b"second", b"third"]
 
 
-def test_a_lost_sector_of_what_was_durable_is_corruption_and_of_the_last_write_a_torn_tail() -> None:
+def test_lost_sector_is_corruption_unless_in_last_write() -> None:
     files = Files()
     writes = [[(1, append(bytes([number]) * 2000))] for number in range(1, 5)]
     files.journal(writes)
@@ -238,7 +241,7 @@ def test_a_lost_sector_of_what_was_durable_is_corruption_and_of_the_last_write_a
     raise AssertionError("no sector lies in the last record alone")
 
 
-def test_what_is_no_journal_and_what_is_missing_is_told() -> None:
+def test_foreign_file_and_missing_segment_are_reported() -> None:
     files = Files()
     files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
     assert len(files.disk.list(FOLDER)) == 5
@@ -247,15 +250,15 @@ def test_what_is_no_journal_and_what_is_missing_is_told() -> None:
         files.recover()
     files = Files()
     files.journal([[(1, append(bytes(900)))] for _ in range(6)], segment=1000)
-    told: list[StorageError | None] = []
-    files.disk.submit([Remove(path_of(2))], told.append)
-    while not told:
+    results: list[StorageError | None] = []
+    files.disk.submit([Remove(path_of(2))], results.append)
+    while not results:
         files.scheduler.step()
     with pytest.raises(CorruptionError, match=r"data/journal/00000003: offset 0: the preceding segment 2 is missing"):
         files.recover()
 
 
-def test_an_adoption_in_parts_counts_as_a_whole_or_not_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_multi_record_adoption_is_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1000)
     files = Files()
     files.journal([[(1, append(b"old", b"chosen"))]])
@@ -265,7 +268,7 @@ def test_an_adoption_in_parts_counts_as_a_whole_or_not_at_all(monkeypatch: pytes
     found, _ = files.recover()
     assert found[1].entries == [PaxosEntry(0, b"old"), *entries]
     assert found[1].accepted == 7 << 16 | 1
-    # its end is lost: nothing of it is there, and what is left of it does no harm to the next one
+    # The end of the adoption is lost. None of it is recovered, and its remains do not affect the next adoption.
     size = files.disk.size(path_of(1))
     cut = size - 512
     files.change(cut, bytes(size - cut))
@@ -279,9 +282,11 @@ def test_an_adoption_in_parts_counts_as_a_whole_or_not_at_all(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("kept", [0, 1, 40, 53, 54, 60, 107])
-def test_a_segment_counts_once_the_states_at_its_head_are_whole(kept: int) -> None:
-    """A crash leaves a part of two groups' states in a new segment; what is written after that must not lose any of them. Found by the simulation
-    (seed 309635)."""
+def test_segment_is_valid_only_with_complete_head_states(kept: int) -> None:
+    """A crash tears the two group states at the head of a new segment. Later writes must not lose either state.
+
+    Found by the simulation (seed 309635).
+    """
     files = Files()
     files.journal([[(1, append(bytes(600))), (2, append(b"of the second"))]])
     files.journal([[(1, append(b"next"))]], segment=500)
@@ -293,16 +298,16 @@ def test_a_segment_counts_once_the_states_at_its_head_are_whole(kept: int) -> No
     found, _ = files.recover()
     assert (found[1].base, found[1].last, found[2].last) == (2, 2, 1)
     journal = files.journal([[(2, append(b"more")), (2, Install(2, 4))]], segment=500)
-    told: list[StorageError | None] = []
-    journal.remove_old(told.append)
-    while not told:
+    results: list[StorageError | None] = []
+    journal.remove_old(results.append)
+    while not results:
         files.scheduler.step()
     assert files.disk.list(FOLDER) == ["00000002"]
     found, _ = files.recover()
     assert (found[1].base, found[1].last, found[2].base, found[2].last) == (2, 2, 2, 2)
 
 
-def test_a_journal_that_ends_before_its_watermark_is_corruption_wherever_it_was_cut() -> None:
+def test_journal_truncated_before_watermark_is_corruption() -> None:
     files = Files()
     watermark = files.journal([[(1, append(b"first"))], [(1, append(b"second"))]]).watermark()
     assert Journal(files.disk).recover(watermark)[0][1].last == 2

@@ -27,11 +27,13 @@ def command(number: int) -> PaxosEntry:
 
 
 @pytest.mark.parametrize("members", [THREE, FOUR])
-def test_a_snapshot_that_comes_in_the_midst_of_phase_1_stands_for_what_is_promised_before_it(
+def test_snapshot_during_phase_1_replaces_promised_prefix(
     members: tuple[PaxosMember, ...],
 ) -> None:
-    """The candidate asks with two entries decided, installs a snapshot of five, and is then promised what follows the two. Found by the
-    simulation (seed 235)."""
+    """The candidate prepares with two entries decided and then installs a snapshot of five entries.
+
+    The promises that arrive afterwards start at entry 3. Found by the simulation (seed 235).
+    """
     settings = PaxosSettings(1, (1, 2, 3))
     before, ballot, newer = ballot_of(1, 2), ballot_of(2, 1), ballot_of(1, 3)
     peer = PaxosPeer(
@@ -57,13 +59,15 @@ def test_a_snapshot_that_comes_in_the_midst_of_phase_1_stands_for_what_is_promis
     assert [entry.kind for entry in log.after(5)] == [Kind.COMMAND, Kind.NOOP]
 
 
-def test_a_reply_to_a_read_of_the_process_before_is_nobody_s() -> None:
-    """It says what was decided when that one was asked. Found by the simulation (seed 309914)."""
+def test_read_reply_for_previous_process_is_ignored() -> None:
+    """The reply reflects the state at the time of the earlier request. Found by the simulation (seed 309914)."""
     ballot = ballot_of(1, 2)
-    answers: list[list[Event]] = []
+    events: list[list[Event]] = []
     request = 0
-    for life in range(2):
-        peer = PaxosPeer(PaxosSettings(1, (1, 2, 3)), 0, Random(f"life {life}"), promised=ballot, accepted=ballot)
+    for incarnation in range(2):
+        peer = PaxosPeer(
+            PaxosSettings(1, (1, 2, 3)), 0, Random(f"life {incarnation}"), promised=ballot, accepted=ballot
+        )
         peer.connected(2)
         peer.receive(2, Heartbeat(ballot, 1, 0))
         peer.drain()
@@ -71,6 +75,6 @@ def test_a_reply_to_a_read_of_the_process_before_is_nobody_s() -> None:
         (sent,) = [message for message in peer.drain().messages[2] if isinstance(message, ReadRequest)]
         request = request or sent.number
         peer.receive(2, ReadReply(request, 0))
-        answers.append(peer.drain().events)
-    assert [isinstance(event, ReadReady) for event in answers[0]] == [True]
-    assert answers[1] == []
+        events.append(peer.drain().events)
+    assert [isinstance(event, ReadReady) for event in events[0]] == [True]
+    assert events[1] == []

@@ -1,4 +1,4 @@
-"""Who dials whom, on a virtual network: whoever knows the other gets a connection, and two that dial at once keep one."""
+"""Connection setup on a virtual network: either member can dial, and simultaneous dials leave one connection."""
 
 from collections.abc import Callable
 from random import Random
@@ -17,7 +17,7 @@ IDLE = 200 * MILLISECOND
 
 
 class End:
-    """A member's links, and what they told it. Implements links.Receiver."""
+    """A member's links and the events that they reported. Implements links.Receiver."""
 
     def __init__(self, machine: Machine, sid: int, seed: int, key: bytes = b"") -> None:
         self.other = 3 - sid
@@ -33,7 +33,7 @@ class End:
         self.machine.enter(self.env, call)
 
     def begin(self, other: Machine | None = None) -> None:
-        """``other``: given if it knows the other's address."""
+        """Start the links. Pass ``other`` if this member knows the other's address."""
         self.know({} if other is None else {self.other: (other.address, PORT)})
         self.enter(self.links.begin)
 
@@ -68,8 +68,8 @@ class Pair:
         self.world.run(ms)
         assert not self.world.failures
 
-    def judge(self) -> None:
-        """Both are up, over one connection that carries frames both ways and stays."""
+    def assert_connected(self) -> None:
+        """Assert that both members are connected by one stable connection that carries frames in both directions."""
         ends = (self.lesser, self.greater)
         assert [end.up for end in ends] == [True, True]
         downs = [end.downs for end in ends]
@@ -82,16 +82,16 @@ class Pair:
 
 
 @pytest.mark.parametrize("knows", ["lesser", "greater"])
-def test_one_that_knows_the_other_is_enough(knows: str) -> None:
+def test_one_known_address_is_enough_to_connect(knows: str) -> None:
     pair = Pair(1, MILLISECOND)
     one, two = pair.world.one, pair.world.two
     pair.lesser.begin(two if knows == "lesser" else None)
     pair.greater.begin(one if knows == "greater" else None)
     pair.run(3000)
-    pair.judge()
+    pair.assert_connected()
 
 
-def test_the_lesser_leaves_it_to_the_greater_for_a_while() -> None:
+def test_lower_id_waits_before_dialing() -> None:
     pair = Pair(1, MILLISECOND)
     pair.lesser.begin(pair.world.two)
     pair.greater.begin()
@@ -99,15 +99,15 @@ def test_the_lesser_leaves_it_to_the_greater_for_a_while() -> None:
     assert not pair.lesser.up
     assert not pair.greater.up
     pair.run(3000)
-    pair.judge()
+    pair.assert_connected()
 
 
-def test_of_two_that_dial_at_once_the_greater_is_heard() -> None:
-    """The lesser's connection gives way at most once; the greater's is never dropped."""
+def test_higher_id_wins_simultaneous_dial() -> None:
+    """The lower member's connection is replaced at most once. The higher member's is never dropped."""
     collisions = 0
     for seed in range(300):
         pair = Pair(seed, 8 * MILLISECOND)
-        # the lesser dials between one and two idle times after its beginning: the greater begins then
+        # The lower member dials one to two idle timeouts after it starts. The higher member starts in that window.
         pair.lesser.begin(pair.world.two)
         pair.run(IDLE / MILLISECOND + Random(seed).randrange(200))
         pair.greater.begin(pair.world.one)
@@ -115,12 +115,12 @@ def test_of_two_that_dial_at_once_the_greater_is_heard() -> None:
         downs = pair.lesser.downs, pair.greater.downs
         assert max(downs) <= 1, f"seed {seed}"
         collisions += max(downs)
-        pair.judge()
+        pair.assert_connected()
         assert (pair.lesser.machine.address, PORT) in [end.local for end in pair.world.network.ends] or not max(downs)
     assert collisions > 10, f"only {collisions} of them dialled at once"
 
 
-def test_a_connection_that_broke_is_made_again_by_the_one_that_knows() -> None:
+def test_member_with_address_reconnects() -> None:
     for seed in range(20):
         pair = Pair(seed, MILLISECOND)
         pair.lesser.begin(pair.world.two)
@@ -130,32 +130,32 @@ def test_a_connection_that_broke_is_made_again_by_the_one_that_knows() -> None:
             pair.world.network.reset(end)
         pair.run(3000)
         assert pair.lesser.downs == pair.greater.downs == 1
-        pair.judge()
+        pair.assert_connected()
 
 
-def test_whoever_is_not_named_any_more_is_hung_up_on_and_a_stranger_is_not() -> None:
+def test_removed_member_is_disconnected_but_unknown_member_is_not() -> None:
     pair = Pair(1, MILLISECOND)
     one, two = pair.world.one, pair.world.two
     pair.lesser.begin()
     pair.greater.begin(one)
     pair.run(1000)
-    # the lesser learns of a third, then of the greater, and of the third again
+    # The lower member learns of a third member, then of the higher one, and then of the third again.
     for known in ({3: ("10.0.0.3", PORT)}, {2: (two.address, PORT)}, {2: (two.address, PORT), 3: ("10.0.0.3", PORT)}):
         pair.lesser.know(known)
         pair.run(1000)
     assert pair.lesser.downs == pair.greater.downs == 0
-    # the greater forgets the lesser, who does not give up
+    # The higher member forgets the lower one, which keeps dialing.
     pair.greater.know({})
     pair.run(1000)
     assert pair.lesser.downs == pair.greater.downs == 1
-    pair.judge()
+    pair.assert_connected()
     pair.lesser.know({})
     pair.run(1000)
     assert not pair.lesser.up
     assert not pair.greater.up
 
 
-def test_members_that_are_silent_because_they_are_busy_keep_their_connection() -> None:
+def test_starved_members_keep_their_connection() -> None:
     pair = Pair(1, MILLISECOND)
     pair.lesser.begin(pair.world.two)
     pair.greater.begin()
@@ -163,7 +163,9 @@ def test_members_that_are_silent_because_they_are_busy_keep_their_connection() -
     stream = Random(1)
 
     def starve() -> int:
-        """Each machine stands still for up to three idle times, and runs for a moment. At how many of 100 moments they were connected."""
+        """Repeatedly pause each machine for up to three idle timeouts. Return how many of 100 samples were
+        connected.
+        """
         up = 0
         for _ in range(50):
             for machine in (pair.world.one, pair.world.two):
@@ -177,61 +179,61 @@ def test_members_that_are_silent_because_they_are_busy_keep_their_connection() -
     pair.run(120_000)
     pair.world.two.pause(pair.world.scheduler.now + 10_000 * MILLISECOND)
     pair.run(2 * IDLE / MILLISECOND)
-    assert not pair.lesser.up, "it is as attentive as ever"
+    assert not pair.lesser.up, "the idle timeout is back to normal"
 
 
-class Stranger:
-    """Dials a member, sends something and waits. Implements runtime.environment.Handler."""
+class Outsider:
+    """An outsider that dials a member, sends some bytes and waits. Implements common.environment.Handler."""
 
-    def __init__(self, words: bytes) -> None:
-        self.words = words
-        self.heard = b""
-        self.over = False
+    def __init__(self, message: bytes) -> None:
+        self.message = message
+        self.response = b""
+        self.ended = False
 
     def connected(self, connection: Connection) -> None:
-        connection.write(self.words)
+        connection.write(self.message)
 
     def received(self, data: bytes) -> None:
-        self.heard += data
+        self.response += data
 
     def writing_paused(self) -> None: ...
 
     def writing_resumed(self) -> None: ...
 
     def closed(self, reason: str) -> None:
-        self.over = True
+        self.ended = True
 
 
-def test_members_with_different_keys_stay_apart_and_both_say_so_now_and_then(caplog: pytest.LogCaptureFixture) -> None:
+def test_key_mismatch_prevents_connection_and_logging_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     pair = Pair(1, MILLISECOND, (b"one" * 20, b"two" * 20))
     pair.lesser.begin(pair.world.two)
     pair.greater.begin(pair.world.one)
     pair.run(50_000)
     assert not pair.lesser.up
     assert not pair.greater.up
-    told = [record.getMessage() for record in caplog.records]
-    assert sorted(words.partition(": member ")[2] for words in told) == [
+    logged = [record.getMessage() for record in caplog.records]
+    assert sorted(message.partition(": member ")[2] for message in logged) == [
         "1 does not have this member's cluster key",
         "1 rejects this member: it has a different cluster key",
         "2 does not have this member's cluster key",
         "2 rejects this member: it has a different cluster key",
-    ], "each as the one that dials and as the one that is dialled"
+    ], "each member logs once as initiator and once as responder"
 
 
-def test_a_stranger_is_never_up_and_strangers_do_not_pile_up() -> None:
+def test_unauthenticated_connections_are_rejected_and_bounded() -> None:
     pair = Pair(1, MILLISECOND, (b"key" * 20, b"key" * 20))
     pair.lesser.begin()
     hello = Handshake(7, 2, 1, bytes(32), (b"",)).begin()
-    strangers = [Stranger(words) for words in (hello, b"", hello + b"\1" + bytes(32) + wire.frame([b"hello"])) * 30]
-    for stranger in strangers:
+    outsiders = [Outsider(message) for message in (hello, b"", hello + b"\1" + bytes(32) + wire.frame([b"hello"])) * 30]
+    for outsider in outsiders:
         pair.greater.enter(
-            lambda stranger=stranger: pair.greater.env.connect(pair.world.one.address, PORT, stranger, 1000)
+            lambda outsider=outsider: pair.greater.env.connect(pair.world.one.address, PORT, outsider, 1000)
         )
     pair.run(100)
-    assert 30 <= sum(not stranger.over for stranger in strangers) <= 64
-    # a member gets through all the same
+    assert 30 <= sum(not outsider.ended for outsider in outsiders) <= 64
+    # A real member can still connect.
     pair.greater.begin(pair.world.one)
     pair.run(100)
-    pair.judge()
+    pair.assert_connected()
     pair.run(10_000)
-    assert all(stranger.over for stranger in strangers)
+    assert all(outsider.ended for outsider in outsiders)

@@ -1,4 +1,4 @@
-"""Members that get too little CPU: silent for longer than an election timeout now and then, and alive all the time."""
+"""Members that are starved of CPU: they stay alive, but are often silent for longer than the election timeout."""
 
 from random import Random
 
@@ -13,7 +13,7 @@ SECOND = 1000 * MILLISECOND
 
 
 class Starved(Group):
-    """Each member runs for some milliseconds, and then waits for the CPU: for 70 to 200 ms, with an election timeout of 60."""
+    """A group whose members run briefly and then wait 70 to 200 ms for the CPU. The election timeout is 60 ms."""
 
     def starve(self) -> None:
         for sid in self.sids:
@@ -33,16 +33,16 @@ def test_starved_members_agree_on_a_leader_and_keep_it(seed: int) -> None:
     group.run(10 * SECOND)
     before = len(group.leaders)
     group.run(10 * SECOND)
-    assert len(group.leaders) <= before + 3, "with a fixed timeout it is one a second"
+    assert len(group.leaders) <= before + 3, "a fixed timeout causes one election per second"
 
 
-def test_a_group_that_is_well_again_soon_misses_a_dead_leader() -> None:
+def test_dead_leader_is_detected_quickly_after_starvation_ends() -> None:
     group = Starved(1, 3)
     group.starve()
     group.run(10 * SECOND)
     for member in group.members.values():
         member.paused_until = 0
-    group._pause = lambda sid: None  # type: ignore[method-assign]  # there is enough CPU from now on
+    group._pause = lambda sid: None  # type: ignore[method-assign]  # the starvation ends
     group.run(30 * SECOND)
     leader = group.leader()
     assert leader is not None
@@ -52,7 +52,7 @@ def test_a_group_that_is_well_again_soon_misses_a_dead_leader() -> None:
     assert now is not leader
 
 
-def test_a_process_that_was_held_up_listens_before_it_gives_up_its_leader() -> None:
+def test_paused_process_reads_input_before_suspecting_leader() -> None:
     ballot = ballot_of(1, 2)
     settings = PaxosSettings(1, (1, 2, 3))
     peer = PaxosPeer(settings, 0, Random(1), promised=ballot, accepted=ballot)
@@ -66,4 +66,4 @@ def test_a_process_that_was_held_up_listens_before_it_gives_up_its_leader() -> N
     peer.tick(held_up + settings.heartbeat)
     assert peer.following == ballot
     peer.tick(peer.deadline())
-    assert peer.following == 0, "it has listened, and heard nothing"
+    assert peer.following == 0, "no heartbeat arrived during the grace period"

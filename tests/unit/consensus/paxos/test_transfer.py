@@ -1,4 +1,4 @@
-"""Snapshots that others fetch: which are held, and what is served."""
+"""Snapshot transfer: which snapshots are retained for other members, and which chunks are served."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 def with_files(
     tmp_path: Path, indices: list[int], work: Callable[[FileDisk], None], kind: type[FileDisk] = FileDisk
 ) -> None:
-    """On a disk with snapshots of group 1 of these indices, each of which is its index as text, ten times."""
+    """Run ``work`` on a disk with these snapshots of group 1. Each contains its index as text, ten times."""
 
     loop = asyncio.new_event_loop()
     disk = kind(str(tmp_path), loop)
@@ -30,9 +30,9 @@ def with_files(
 
 
 def served(disk: FileDisk, index: int, offset: int, base: int = 0) -> tuple[int, int, int, bytes]:
-    """Index, size and offset of the chunk, and what is in it."""
+    """Return the index, size, offset and data of the served chunk."""
     chunks: list[list[bytes] | StorageError] = []
-    told = snapshot_transfer.serve(disk, 1, snapshot_transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
+    header = snapshot_transfer.serve(disk, 1, snapshot_transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
     while not chunks:
         disk._loop.run_until_complete(asyncio.sleep(0))
     (pieces,) = chunks
@@ -40,17 +40,17 @@ def served(disk: FileDisk, index: int, offset: int, base: int = 0) -> tuple[int,
         raise pieces
     chunk = b"".join(pieces)
     found: tuple[int, int, int] = unpack_from(">QQQ", chunk)
-    assert told == found[:2]
+    assert header == found[:2]
     return *found, chunk[24:]
 
 
-def test_the_newest_or_the_one_asked_for(tmp_path: Path) -> None:
+def test_serves_requested_or_newest_snapshot(tmp_path: Path) -> None:
     def work(disk: FileDisk) -> None:
         assert served(disk, 0, 0) == (9, 40, 0, b"00090009")
         assert served(disk, 9, 36) == (9, 40, 36, b"0009")
         assert served(disk, 5, 4) == (5, 40, 4, b"00050005")
         assert served(disk, 5, 40) == (5, 40, 40, b"")
-        # it is gone, or the log does not go on from there
+        # The requested snapshot was removed, or the log does not continue from it.
         assert served(disk, 4, 16) == (9, 40, 0, b"00090009")
         assert served(disk, 5, 4, base=6) == (9, 40, 0, b"00090009")
         with pytest.raises(RemoteProtocolError, match="offset 41 of a snapshot of 40 bytes"):
@@ -66,8 +66,8 @@ def _nothing(disk: FileDisk) -> None:
     assert served(disk, 7, 3) == (0, 0, 0, b"")
 
 
-def test_one_that_is_removed_just_now_is_gone(tmp_path: Path) -> None:
-    """The disk's thread removes it after it was listed."""
+def test_concurrently_removed_snapshot_falls_back_to_newest(tmp_path: Path) -> None:
+    """The disk thread removes the snapshot after it was listed."""
 
     class Overtaken(FileDisk):
         def list(self, folder: str) -> list[str]:
@@ -82,7 +82,7 @@ def test_one_that_is_removed_just_now_is_gone(tmp_path: Path) -> None:
     with_files(tmp_path, [5], work, Overtaken)
 
 
-def test_one_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
+def test_unreadable_snapshot_is_an_error(tmp_path: Path) -> None:
     def work(disk: FileDisk) -> None:
         (tmp_path / snapshots.path_of(1, 7)).mkdir()
         with pytest.raises(StorageError, match="snapshot-0000000000000007"):
@@ -91,7 +91,7 @@ def test_one_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
     with_files(tmp_path, [5], work)
 
 
-def test_what_is_held_and_how_long() -> None:
+def test_holds_expire_and_renew() -> None:
     holds = snapshot_transfer.SnapshotHolds(800)
     assert holds.indices(0) == set()
     holds.hold(2, 50, 200, now=0, logged=0)
@@ -101,18 +101,18 @@ def test_what_is_held_and_how_long() -> None:
     holds.hold(2, 50, 200, now=45, logged=900)
     assert holds.expire(now=51, timeout=10)
     assert holds.indices(900) == {50}
-    # who begins anew may take as long again
+    # A transfer that restarts gets a fresh allowance.
     holds.hold(2, 80, 200, now=60, logged=900)
     assert holds.indices(1900) == {80}
 
 
-def test_whoever_is_slower_than_the_log_grows_is_not_waited_for(caplog: pytest.LogCaptureFixture) -> None:
+def test_hold_is_released_when_log_outgrows_transfer(caplog: pytest.LogCaptureFixture) -> None:
     holds = snapshot_transfer.SnapshotHolds(800)
     holds.hold(2, 50, 200, now=0, logged=0)
     holds.hold(2, 50, 200, now=1, logged=900)
     assert holds.indices(1000) == {50}
     assert holds.indices(1001) == set()
-    # though it goes on asking: the file may be there for a moment yet
+    # Further requests do not renew the hold, although the file may still exist for a moment.
     holds.hold(2, 50, 200, now=2, logged=1001)
     assert holds.indices(1001) == set()
     assert not caplog.text
@@ -121,34 +121,34 @@ def test_whoever_is_slower_than_the_log_grows_is_not_waited_for(caplog: pytest.L
     assert "member 2 fetches a snapshot more slowly than the log grows" in caplog.text
 
 
-def test_however_large_a_snapshot_is_the_log_after_it_has_to_go_into_a_message() -> None:
+def test_retained_log_must_fit_in_one_message() -> None:
     holds = snapshot_transfer.SnapshotHolds(800)
     holds.hold(2, 80, 1 << 40, now=0, logged=0)
     assert holds.indices(snapshot_transfer.HELD_MAX) == {80}
     assert holds.indices(snapshot_transfer.HELD_MAX + 1) == set()
 
 
-def test_whoever_reads_what_came_goes_on_asking_so_that_it_is_held(tmp_path: Path) -> None:
+def test_receiver_keeps_requesting_to_renew_hold(tmp_path: Path) -> None:
     async def main() -> None:
         disk = FileDisk(str(tmp_path), asyncio.get_running_loop())
         disk.make_folder(snapshots.folder_of(1))
-        asked: list[tuple[int, ...]] = []
-        came = asyncio.Event()
+        requests: list[tuple[int, ...]] = []
+        completed = asyncio.Event()
 
-        def ask(source: int, body: bytes) -> None:
-            asked.append((source, *snapshot_transfer.REQUEST.unpack(body)))
+        def send_request(source: int, body: bytes) -> None:
+            requests.append((source, *snapshot_transfer.REQUEST.unpack(body)))
 
         def failed(error: StorageError) -> None:
             raise error
 
-        incoming = snapshot_transfer.SnapshotDownload(disk, 1, 3, ask, lambda path: came.set(), failed)
+        incoming = snapshot_transfer.SnapshotDownload(disk, 1, 3, send_request, lambda path: completed.set(), failed)
         incoming.request()
         incoming.chunk(3, pack(">QQQ", 9, 4, 0) + b"0009")
-        await came.wait()
+        await completed.wait()
         incoming.request()
-        # there is nothing more to come
+        # No data remains.
         incoming.chunk(3, pack(">QQQ", 9, 4, 4))
-        assert asked == [(3, 0, 0), (3, 9, 4)]
+        assert requests == [(3, 0, 0), (3, 9, 4)]
         incoming.end()
         disk.close()
 

@@ -1,4 +1,4 @@
-"""Messages as bytes: what is packed comes back, and what is no message is refused before memory is taken."""
+"""The Paxos wire format: messages round-trip, and invalid input is rejected before memory is allocated."""
 
 import struct
 from collections.abc import Callable
@@ -49,7 +49,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 
 
 @given(st.lists(st.tuples(st.integers(0, (1 << 32) - 1), messages), max_size=5), st.integers(1, 50))
-def test_whatever_is_packed_comes_back_however_it_is_cut(sent: list[tuple[int, Message]], cut: int) -> None:
+def test_messages_round_trip_under_any_fragmentation(sent: list[tuple[int, Message]], cut: int) -> None:
     pieces = [piece for group, message in sent for piece in wire.pack(group, message)]
     data = wire.frame(pieces)
     frames = wire.Frames()
@@ -69,7 +69,7 @@ def test_heartbeats_of_many_groups_are_one_item(rows: list[tuple[int, int, int, 
 
 
 @given(st.integers(0, 20), st.binary(max_size=80))
-def test_other_bytes_are_refused_and_nothing_else_happens(kind: int, body: bytes) -> None:
+def test_arbitrary_bytes_raise_only_protocol_errors(kind: int, body: bytes) -> None:
     calls: tuple[Callable[[], object], ...] = (
         lambda: wire.unpack(kind, body),
         lambda: wire.items(body),
@@ -81,7 +81,7 @@ def test_other_bytes_are_refused_and_nothing_else_happens(kind: int, body: bytes
             call()
 
 
-def test_lengths_are_checked_before_anything_is_kept() -> None:
+def test_lengths_are_checked_before_buffering() -> None:
     with pytest.raises(RemoteProtocolError, match="a frame of 4294967295 bytes, expected at most"):
         wire.Frames().feed(b"\xff\xff\xff\xff")
     with pytest.raises(RemoteProtocolError, match="an item of 100 bytes where 1 are left"):
@@ -103,7 +103,7 @@ def test_members_are_packed_in_order_and_bounded() -> None:
         unpack(struct.pack(">HHHHH", 2, 1, 0, 1, 0))
 
 
-def test_an_accept_on_the_wire() -> None:
+def test_accept_encoding() -> None:
     message = Accept(0x10001, 7, (PaxosEntry(0, b"ab"), PaxosEntry(1, b"")), 6)
     assert wire.frame(wire.pack(5, message)).hex() == (
         "0000002d" "00000005" "06" "00000024"
