@@ -10,10 +10,11 @@ import java.nio.file.Path;
 import java.util.Properties;
 
 /**
- * Reads configuration files as Apache ZooKeeper does and prints what it makes of them.
+ * Reads configuration files with Apache ZooKeeper's parser and prints the resulting settings.
  *
- * Arguments: ZooKeeper's own jars, which must not be on the class path. Standard input: the path of a zoo.cfg, one a line.
- * Standard output, for each: lines "name=value", then an empty line. The name "error" stands for a file that Apache refuses.
+ * Arguments: ZooKeeper's own jars, which must not be on the class path.
+ * Standard input: one path of a zoo.cfg per line.
+ * Standard output: "name=value" lines and an empty line for each file. The name "error" marks a rejected file.
  *
  * ZooKeeper reads most of its settings once, when a class is loaded, so every file gets freshly loaded classes.
  */

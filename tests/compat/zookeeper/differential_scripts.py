@@ -1,7 +1,8 @@
-"""The scripts of the differential suite: what clients send, by subject. Each script works under a path of its own.
+"""The request scripts of the differential suite, by subject. Each script uses its own path.
 
-Left out is what Apache itself changed after Debian's 3.8.0, where we do as the newer release does: exists needs READ (3.8.4),
-events are withheld from watchers without READ (3.8.4), one watcher may watch a path in several modes.
+The scripts omit behavior that Apache changed after Debian's 3.8.0, where Quorate follows the newer release: exists
+requires READ (3.8.4), events are withheld from watchers without READ (3.8.4), and one watcher may watch a path in
+several modes.
 """
 
 import struct
@@ -24,7 +25,7 @@ from tests.support.zookeeper_wire import (
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.protocol.constants import AUTH_XID, SET_WATCHES_XID, Op
 
-# ---- short words for steps
+# ---- Step constructors
 
 
 def create(
@@ -284,7 +285,7 @@ SCRIPTS: dict[str, Script] = {
         delete("b", "/eph"),
         Step("a", Op.GET_EPHEMERALS, pack_string("/")),
     ],
-    "ephemerals go with their session, and watchers hear of it": [
+    "ephemerals are deleted with their session and fire watches": [
         create("b", "/gone"),
         create("a", "/gone/1", b"", 1),
         get("b", "/gone/1", True),
@@ -383,7 +384,7 @@ SCRIPTS: dict[str, Script] = {
         Step(P, Op.WHO_AM_I),
     ],
     "auth: ip scheme in an auth packet": [auth(P, "ip", b"x"), Step(P, Op.WHO_AM_I)],
-    "auth: unknown scheme hangs up": [auth(P, "nonsense", b"x"), exists("b", "/")],
+    "auth: unknown scheme closes the connection": [auth(P, "nonsense", b"x"), exists("b", "/")],
     "auth: permissions one by one": [
         create(P, "/perm", b"", acl=[(1 | 4 | 8 | 16, "world", "anyone")]),
         put(P, "/perm", b"x"),
@@ -397,7 +398,7 @@ SCRIPTS: dict[str, Script] = {
         delete(P, "/perm/w"),
         delete(P, "/perm"),
     ],
-    "multi: all of it": [
+    "multi: success": [
         multi(P, m_create("/m", b"1"), m_create("/m/a"), m_set("/m", b"2"), m_check("/m", 1), m_delete("/m/a")),
         get(P, "/m"),
         multi(P, m_create("/m/s-", flags=2), m_create("/m/s-", flags=2), m_set("/m", b"3", 1)),
@@ -422,7 +423,7 @@ SCRIPTS: dict[str, Script] = {
         children(P, "/mf"),
         delete(P, "/mf"),
     ],
-    "multi: an operation that does not belong": [multi(P, (Op.GET_DATA, path_watch_body("/"))), exists(P, "/")],
+    "multi: an unsupported operation": [multi(P, (Op.GET_DATA, path_watch_body("/"))), exists(P, "/")],
     "multi and watches": [
         create("a", "/mw", b"1"),
         get("b", "/mw", True),
@@ -484,7 +485,7 @@ SCRIPTS: dict[str, Script] = {
         children("b", "/wc", True),
         delete("a", "/wc"),
     ],
-    "watches: one's own, before the reply": [
+    "watches: own write fires before its reply": [
         create(P, "/own", b"1"),
         get(P, "/own", True),
         children(P, "/own", True),
@@ -533,7 +534,7 @@ SCRIPTS: dict[str, Script] = {
         delete("a", "/wr"),
         remove_watches("b", "/wr", 3),
     ],
-    "watches: recursive at the root, and modes that are none": [
+    "watches: recursive at the root, and invalid modes": [
         add_watch("b", "/", 1),
         create("a", "/rr"),
         delete("a", "/rr"),
@@ -558,7 +559,7 @@ SCRIPTS: dict[str, Script] = {
         put("a", "/wcr", b"1"),
         delete("a", "/wcr"),
     ],
-    "setWatches: missed changes are told, the rest is armed": [
+    "setWatches: missed events are sent and other watches are restored": [
         create("a", "/sw", b"1"),
         create("a", "/sw/x"),
         set_watches("b", 0, ["/sw", "/sw/missing"], ["/sw/x", "/sw/later"], ["/sw", "/sw/nothing"]),
@@ -613,7 +614,7 @@ SCRIPTS: dict[str, Script] = {
         Step(P, Op.RECONFIG, pack_string("x") + pack_string(None) + pack_string(None) + struct.pack(">q", -1)),
     ],
     "sasl without configuration": [Step(P, Op.SASL, pack_buffer(b"token"))],
-    "unknown operations hang up": [Step("a", 98), Step("b", -5), Step("c", 1000), exists("d", "/")],
+    "unknown operations close the connection": [Step("a", 98), Step("b", -5), Step("c", 1000), exists("d", "/")],
     "malformed bodies": [
         Step("a", Op.GET_DATA, b""),
         Step("b", Op.CREATE, b"\0\0"),
@@ -621,13 +622,13 @@ SCRIPTS: dict[str, Script] = {
         Step("d", Op.GET_CHILDREN, struct.pack(">i", -5)),
         exists("e", "/"),
     ],
-    "frames that are none": [
+    "invalid frame lengths": [
         Step("a", "raw", struct.pack(">i", -1)),
         Step("b", "raw", struct.pack(">i", 0x7FFFFFFF)),
         Step("c", "raw", struct.pack(">i", 2_000_000)),
         exists("d", "/"),
     ],
-    "data as large as it may be": [
+    "data near the size limit": [
         create(P, "/big", b"x" * 1_000_000),
         put(P, "/big", b"y" * 1_040_000),
         exists(P, "/big"),
@@ -654,10 +655,10 @@ SCRIPTS: dict[str, Script] = {
 
 HANDSHAKES: dict[str, dict[str, Any]] = {
     "new": {},
-    "least timeout": {"timeout_ms": 1},
+    "minimum timeout": {"timeout_ms": 1},
     "no timeout": {"timeout_ms": 0},
     "negative timeout": {"timeout_ms": -5},
-    "greatest timeout": {"timeout_ms": 10_000_000},
+    "maximum timeout": {"timeout_ms": 10_000_000},
     "without the readOnly byte": {"read_only": None},
     "read-only": {"read_only": True},
     "unknown session": {"session": 12345},

@@ -1,13 +1,14 @@
-"""Makes ``testdata/``: data folders as ensembles of an old ZooKeeper leave them, for tests of upgrades.
+"""Generates ``testdata/``: data directories of an old ZooKeeper version, for the upgrade tests.
 
     python -m tests.compat.zookeeper.make_old_folders 3.4.14
 
-Needs Java and Maven, which fetches the version. Each ensemble has three members, does the same few things and ends:
+It needs Java and Maven, which downloads that version. Each ensemble has three members and runs the same short workload.
+The outputs are:
 
-- ``VERSION-log``: one member's folder with a log alone, as members have it before their first periodic snapshot;
-- ``VERSION-snapshots``: those of all members, whose snapshots are of different moments.
+- ``VERSION-log``: one member's directory with only a log, as it is before the first periodic snapshot.
+- ``VERSION-snapshots``: the directories of all members, whose snapshots were taken at different times.
 
-Log files are kept without the zeros that are written ahead.
+The preallocated zeros are stripped from the log files.
 """
 
 import shutil
@@ -23,14 +24,15 @@ from kazoo.security import make_acl, make_digest_acl
 from tests.support.processes import ServerProcess, four_letter_word, free_ports, wait_until
 
 TESTDATA = Path(__file__).parent / "testdata"
-_POM = """<project><modelVersion>4.0.0</modelVersion><groupId>old</groupId><artifactId>old</artifactId><version>1</version>
+_POM = """<project><modelVersion>4.0.0</modelVersion><groupId>old</groupId><artifactId>old</artifactId>\
+<version>1</version>
 <dependencies><dependency><groupId>org.apache.zookeeper</groupId><artifactId>zookeeper</artifactId>
 <version>{}</version></dependency></dependencies></project>
 """
 
 
 def fetch(version: str, folder: Path) -> str:
-    """The version's class path."""
+    """Download a ZooKeeper version and return its class path."""
     (folder / "pom.xml").write_text(_POM.format(version))
     subprocess.run(["mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=lib"], cwd=folder, check=True)
     return ":".join(sorted(str(jar) for jar in (folder / "lib").glob("*.jar")))
@@ -52,7 +54,7 @@ def write_some(client: KazooClient) -> None:
 
 
 def run(classpath: str, folder: Path, snap_count: int) -> None:
-    """An ensemble's life; member N's files are in ``folder/N``."""
+    """Start an ensemble, run the workload and stop it. The files of member N are in ``folder/N``."""
     ports = free_ports(9)
     lines = [f"server.{sid}=127.0.0.1:{ports[sid + 2]}:{ports[sid + 5]}" for sid in (1, 2, 3)]
     members: list[ServerProcess] = []
@@ -103,7 +105,7 @@ def main(version: str) -> None:
         folder = Path(name)
         classpath = fetch(version, folder)
         run(classpath, folder / "log", 100_000)
-        # a member that came late was sent a snapshot
+        # A member that joined late received a snapshot.
         members = [folder / "log" / str(sid) for sid in (1, 2, 3)]
         keep(next(one for one in members if not list(one.glob("version-2/snapshot.*"))), f"{version}-log")
         run(classpath, folder / "snapshots", 10)

@@ -1,4 +1,4 @@
-"""One suite of requests, sent to Apache ZooKeeper 3.8 and to us: equal replies, field by field."""
+"""Sends the same requests to Apache ZooKeeper 3.8 and to Quorate, and compares the responses field by field."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +18,7 @@ Server = tuple[str, int]
 def servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Server, Server]]:
-    """An Apache server and one of ours; of three members each, a follower."""
+    """An Apache server and a Quorate server. In an ensemble, each is a follower."""
     count: int = request.param
     folder: Path = tmp_path_factory.mktemp("differential")
     with Ensemble([THEIRS] * count, folder / "theirs") as theirs, Ensemble([OURS] * count, folder / "ours") as ours:
@@ -28,26 +28,25 @@ def servers(
 def _pick(ensemble: Ensemble) -> Server:
     member = ensemble.members[0]
     with RawClient(member.host, member.client_port) as client:
-        client.call(
-            Op.CLOSE_SESSION
-        )  # until there is a transaction in the epoch, Apache's members show different zxids
+        # Apache's members report different zxids until the epoch has a transaction.
+        client.call(Op.CLOSE_SESSION)
     ensemble.wait_converged()
     member = next(member for member in ensemble.members if member.mode in ("follower", "standalone"))
     return member.host, member.client_port
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_replies_equal_apaches(servers: tuple[Server, Server], name: str) -> None:
+def test_responses_match_apache(servers: tuple[Server, Server], name: str) -> None:
     theirs, ours = servers
     expected = Run(*theirs, SCRIPTS[name]).run()
     assert Run(*ours, SCRIPTS[name]).run() == expected
 
 
 @pytest.mark.parametrize("name", HANDSHAKES)
-def test_handshakes_equal_apaches(servers: tuple[Server, Server], name: str) -> None:
+def test_handshakes_match_apache(servers: tuple[Server, Server], name: str) -> None:
     theirs, ours = servers
     assert handshake(*ours, **HANDSHAKES[name]) == handshake(*theirs, **HANDSHAKES[name])
 
 
-def test_the_suite_is_a_few_hundred_requests() -> None:
+def test_suite_has_at_least_300_requests() -> None:
     assert sum(map(len, SCRIPTS.values())) >= 300

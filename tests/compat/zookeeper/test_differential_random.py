@@ -1,9 +1,11 @@
-"""Random requests from several connections, the same to Apache ZooKeeper 3.8 and to us: equal replies, events and stats.
+"""Sends the same random requests to Apache ZooKeeper 3.8 and to Quorate, and compares responses, events and stats.
 
-Seeds are fixed; QUORATE_DIFFERENTIAL_SEEDS=first..last runs others. What differs on purpose is not generated (see
-differential_scripts): access lists always allow READ, and no connection watches one path in two modes. Nor does checkWatches
-occur, which 3.8.0 answers with success if any connection watches the path, nor removeWatches by type for a persistent watch,
-of which 3.8.0 removes half; we do as the newer release does.
+The seeds are fixed. Set QUORATE_DIFFERENTIAL_SEEDS=first..last to run others.
+
+The generator avoids the intentional differences (see differential_scripts): ACLs always allow READ, and no connection
+watches one path in two modes. It also avoids two requests for which Quorate follows the newer release: checkWatches,
+which succeeds in 3.8.0 if any connection watches the path, and removeWatches by type for a persistent watch, which
+3.8.0 only half removes.
 """
 
 import os
@@ -26,9 +28,9 @@ FIRST, _, LAST = os.environ.get("QUORATE_DIFFERENTIAL_SEEDS", "1..12").partition
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
 STEPS = 150
 ONCE = "ab"
-"""Connections with one-time watches."""
+"""The connections with one-time watches."""
 FOREVER = "c"
-"""The connection with persistent watches: recursive at the script's root, plain below."""
+"""The connection with persistent watches, which are recursive at the script's root and non-recursive below it."""
 
 ACLS = [
     OPEN,
@@ -43,7 +45,7 @@ ACLS = [
 
 
 class Generator:
-    """Makes one script from a seed. Paths are few, so that requests meet."""
+    """Generates one script from a seed. It uses few paths, so that requests conflict."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -78,7 +80,7 @@ class Generator:
         steps += [maker() for maker in self.random.choices(makers, weights, k=STEPS)]
         return steps + [d.children2(name, self.root) for name in "abc"]
 
-    def who(self) -> str:
+    def connection(self) -> str:
         return self.random.choice("abc")
 
     def path(self) -> str:
@@ -99,27 +101,27 @@ class Generator:
     def create(self) -> Step:
         kind = self.random.randrange(10)
         if kind == 0:
-            return d.container(self.who(), self.path())
+            return d.container(self.connection(), self.path())
         if kind == 1:
-            return d.ttl(self.who(), self.path(), self.random.choice([3_600_000, 0, -1]))
+            return d.ttl(self.connection(), self.path(), self.random.choice([3_600_000, 0, -1]))
         flags = self.flags()
         make = d.create if kind < 7 else d.create2
         acl = self.random.choice(ACLS) if self.random.random() < 0.3 else None
-        return make(self.who(), self.new_path(flags), self.data(), flags, acl)
+        return make(self.connection(), self.new_path(flags), self.data(), flags, acl)
 
     def put(self) -> Step:
-        return d.put(self.who(), self.path(), self.data(), self.version())
+        return d.put(self.connection(), self.path(), self.data(), self.version())
 
     def delete(self) -> Step:
-        return d.delete(self.who(), self.path(), self.version())
+        return d.delete(self.connection(), self.path(), self.version())
 
     def read(self) -> Step:
-        who = self.who()
+        name = self.connection()
         read = self.random.choice([d.get, d.exists, d.children, d.children2])
-        return read(who, self.path(), who in ONCE and self.random.random() < 0.6)
+        return read(name, self.path(), name in ONCE and self.random.random() < 0.6)
 
     def multi(self) -> Step:
-        return d.multi(self.who(), *[self.part() for _ in range(self.random.randrange(1, 5))])
+        return d.multi(self.connection(), *[self.part() for _ in range(self.random.randrange(1, 5))])
 
     def part(self) -> tuple[int, bytes]:
         kind = self.random.randrange(5)
@@ -135,22 +137,26 @@ class Generator:
 
     def multi_read(self) -> Step:
         parts = [(self.random.choice([Op.GET_DATA, Op.GET_CHILDREN]), self.path()) for _ in range(3)]
-        return d.multi_read(self.who(), *parts)
+        return d.multi_read(self.connection(), *parts)
 
     def set_acl(self) -> Step:
-        return d.set_acl(self.who(), self.path(), self.random.choice(ACLS), self.version())
+        return d.set_acl(self.connection(), self.path(), self.random.choice(ACLS), self.version())
 
     def get_acl(self) -> Step:
-        return d.get_acl(self.who(), self.path())
+        return d.get_acl(self.connection(), self.path())
 
     def count(self) -> Step:
-        return Step(self.who(), Op.GET_ALL_CHILDREN_NUMBER, pack_string(self.random.choice([self.root, self.path()])))
+        return Step(
+            self.connection(), Op.GET_ALL_CHILDREN_NUMBER, pack_string(self.random.choice([self.root, self.path()]))
+        )
 
     def ephemerals(self) -> Step:
-        return Step(self.who(), Op.GET_EPHEMERALS, pack_string(self.random.choice([self.root, self.path(), "/"])))
+        return Step(
+            self.connection(), Op.GET_EPHEMERALS, pack_string(self.random.choice([self.root, self.path(), "/"]))
+        )
 
     def auth(self) -> Step:
-        return d.auth(self.who(), "digest", self.random.choice([b"ann:secret", b"bob:pw"]))
+        return d.auth(self.connection(), "digest", self.random.choice([b"ann:secret", b"bob:pw"]))
 
     def add_watch(self) -> Step:
         if self.random.random() < 0.3:
@@ -158,26 +164,26 @@ class Generator:
         return d.add_watch(FOREVER, self.path(), 0)
 
     def unwatch(self) -> Step:
-        who = self.who()
-        type_ = self.random.choice([1, 2, 3]) if who in ONCE else 3
-        return d.remove_watches(who, self.random.choice([self.root, self.path()]), type_)
+        name = self.connection()
+        type_ = self.random.choice([1, 2, 3]) if name in ONCE else 3
+        return d.remove_watches(name, self.random.choice([self.root, self.path()]), type_)
 
     def rewatch(self) -> Step:
         lists = [[self.path()] for _ in range(3)]
         return d.set_watches(self.random.choice(ONCE), self.random.choice([0, 1 << 60]), *lists)
 
     def sync(self) -> Step:
-        return d.sync(self.who(), self.path())
+        return d.sync(self.connection(), self.path())
 
     def reconnect(self) -> Step:
-        return Step(self.who(), "reconnect")
+        return Step(self.connection(), "reconnect")
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["standalone", "follower"])
 def servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Server, Server]]:
-    """An Apache server and one of ours, with TTL nodes on."""
+    """An Apache server and a Quorate server, with TTL nodes enabled."""
     folder: Path = tmp_path_factory.mktemp("random")
     settings = {"extendedTypesEnabled": "true"}
     with (
@@ -197,7 +203,7 @@ def _pick(ensemble: Ensemble) -> Server:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_requests_are_answered_equally(servers: tuple[Server, Server], seed: int) -> None:
+def test_responses_to_random_requests_match_apache(servers: tuple[Server, Server], seed: int) -> None:
     script = Generator(seed).script()
     theirs, ours = (Run(*server, script).run() for server in servers)
     for number, (expected, got) in enumerate(zip(theirs, ours, strict=False)):
@@ -206,6 +212,6 @@ def test_random_requests_are_answered_equally(servers: tuple[Server, Server], se
     assert len(ours) == len(theirs)
 
 
-def test_scripts_depend_on_the_seed_alone() -> None:
+def test_scripts_are_deterministic() -> None:
     assert Generator(1).script() == Generator(1).script()
     assert Generator(1).script() != Generator(2).script()

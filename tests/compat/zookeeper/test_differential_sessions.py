@@ -1,7 +1,7 @@
-"""Sessions, sent to Apache ZooKeeper 3.8 and to us: who may re-attach, what the old connection hears, what is left behind.
+"""Compares session behavior of Apache ZooKeeper 3.8 and Quorate: reconnects, old connections and cleanup.
 
-What cannot be told as one request and one reply: two connections of one session, expiry, passwords, zxids from the future.
-Every scenario tells what it saw as text, and the two texts must be equal.
+These scenarios need more than one request and response: two connections of one session, expiry, passwords, and zxids
+from the future. Each scenario returns a transcript, and the transcripts of both servers must be equal.
 """
 
 from collections.abc import Callable, Iterator
@@ -23,11 +23,11 @@ from quorate.common.jute import pack_string
 from quorate.zookeeper.protocol.constants import Code, Op
 
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
-Told = list[str]
+Transcript = list[str]
 
 
 class Pair:
-    """A leader and a follower of one ensemble, or one standalone server twice."""
+    """Two members of one ensemble (``home`` is a follower), or one standalone server in both roles."""
 
     def __init__(self, ensemble: Ensemble) -> None:
         self.members = [*ensemble.members]
@@ -48,7 +48,8 @@ def pairs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 def attach(member: Member, client: RawClient, **options: bytes | int) -> RawClient:
     shake = client.handshake
     wanted = {"session": shake.session, "password": shake.password, **options}
-    return RawClient(member.host, member.client_port, timeout_ms=shake.timeout, **wanted)  # type: ignore[arg-type]  # the names' types are RawClient's
+    # the options are RawClient's
+    return RawClient(member.host, member.client_port, timeout_ms=shake.timeout, **wanted)  # type: ignore[arg-type]
 
 
 def fresh(member: Member, timeout_ms: int = 8000) -> RawClient:
@@ -62,8 +63,8 @@ def error_of(client: RawClient, op: int, body: bytes = b"") -> str:
         return "closed"
 
 
-def hung_up(client: RawClient) -> str:
-    """Whether the server ends the connection, without being asked anything."""
+def next_event(client: RawClient) -> str:
+    """Wait for the server's next action without sending a request: "closed" or the xid of a frame."""
     try:
         return f"frame {client.read().xid}"
     except ServerClosedError:
@@ -75,137 +76,143 @@ def exists(client: RawClient, path: str) -> str:
     return error_of(client, Op.EXISTS, path_watch_body(path))
 
 
-def moved(pair: Pair) -> Told:
-    """The session goes to another member; the old connection's next write."""
+def moved(pair: Pair) -> Transcript:
+    """The session moves to another member, and then the old connection sends a write."""
     old = fresh(pair.home)
-    told = [error_of(old, Op.CREATE, create_body("/moved", b"", None, 1))]
+    transcript = [error_of(old, Op.CREATE, create_body("/moved", b"", None, 1))]
     new = attach(pair.other, old)
-    told.append(f"same {new.handshake.session == old.handshake.session} {new.handshake.timeout}")
-    told.append("new " + error_of(new, Op.SET_DATA, set_body("/moved", b"new")))
-    told.append("old " + error_of(old, Op.SET_DATA, set_body("/moved", b"old")))
-    told.append("new " + error_of(new, Op.SET_DATA, set_body("/moved", b"new")))
-    told.append("close " + error_of(new, Op.CLOSE_SESSION))
-    told.append("after " + hung_up(new))
+    transcript.append(f"same {new.handshake.session == old.handshake.session} {new.handshake.timeout}")
+    transcript.append("new " + error_of(new, Op.SET_DATA, set_body("/moved", b"new")))
+    transcript.append("old " + error_of(old, Op.SET_DATA, set_body("/moved", b"old")))
+    transcript.append("new " + error_of(new, Op.SET_DATA, set_body("/moved", b"new")))
+    transcript.append("close " + error_of(new, Op.CLOSE_SESSION))
+    transcript.append("after " + next_event(new))
     with fresh(pair.home) as another:
-        told.append("gone " + exists(another, "/moved"))
+        transcript.append("gone " + exists(another, "/moved"))
     old.close()
-    return told
+    return transcript
 
 
-def wrong_password(pair: Pair) -> Told:
-    """Refused, and the session lives on."""
+def wrong_password(pair: Pair) -> Transcript:
+    """A wrong password is rejected, and the session survives."""
     client = fresh(pair.home)
-    told = [error_of(client, Op.CREATE, create_body("/kept", b"", None, 1))]
+    transcript = [error_of(client, Op.CREATE, create_body("/kept", b"", None, 1))]
     for member in (pair.home, pair.other):
         for password in (b"\1" * 16, b"", b"short"):
             try:
                 thief = attach(member, client, password=password)
-                told.append(f"{thief.handshake.session} {thief.handshake.timeout} {thief.handshake.password.hex()}")
-                told.append(hung_up(thief))
+                transcript.append(
+                    f"{thief.handshake.session} {thief.handshake.timeout} {thief.handshake.password.hex()}"
+                )
+                transcript.append(next_event(thief))
                 thief.close()
             except ServerClosedError:
-                told.append("closed at once")
+                transcript.append("closed at once")
     again = attach(pair.home, client)
-    told.append(f"same {again.handshake.session == client.handshake.session}")
-    told.append(error_of(again, Op.SET_DATA, set_body("/kept", b"x")))
-    told.append(error_of(again, Op.CLOSE_SESSION))
-    return told
+    transcript.append(f"same {again.handshake.session == client.handshake.session}")
+    transcript.append(error_of(again, Op.SET_DATA, set_body("/kept", b"x")))
+    transcript.append(error_of(again, Op.CLOSE_SESSION))
+    return transcript
 
 
-def expired(pair: Pair) -> Told:
-    """Nobody pings: the ephemerals go, the watcher hears it, and the session is refused ever after."""
-    told: Told = []
+def expired(pair: Pair) -> Transcript:
+    """Without pings the session expires: its ephemerals are deleted, watches fire, and it cannot be resumed."""
+    transcript: Transcript = []
     watcher = fresh(pair.other)
     client = fresh(pair.home, 1000)
-    told.append(f"timeout {client.handshake.timeout}")
+    transcript.append(f"timeout {client.handshake.timeout}")
     for path in ("/expired-a", "/expired-b"):
-        told.append(error_of(client, Op.CREATE, create_body(path, b"", None, 1)))
+        transcript.append(error_of(client, Op.CREATE, create_body(path, b"", None, 1)))
     watcher.call(Op.SYNC, pack_string("/expired-b"))
-    told.append(error_of(watcher, Op.EXISTS, path_watch_body("/expired-b", True)))
-    told.append("client " + hung_up(client))
-    told.append(f"watcher {hung_up(watcher)}")
-    told += [exists(watcher, path) for path in ("/expired-a", "/expired-b")]
+    transcript.append(error_of(watcher, Op.EXISTS, path_watch_body("/expired-b", True)))
+    transcript.append("client " + next_event(client))
+    transcript.append(f"watcher {next_event(watcher)}")
+    transcript += [exists(watcher, path) for path in ("/expired-a", "/expired-b")]
     try:
         again = attach(pair.home, client)
-        told.append(f"{again.handshake.session} {again.handshake.timeout} {hung_up(again)}")
+        transcript.append(f"{again.handshake.session} {again.handshake.timeout} {next_event(again)}")
     except ServerClosedError:
-        told.append("closed at once")
-    told.append(error_of(watcher, Op.CLOSE_SESSION))
-    return told
+        transcript.append("closed at once")
+    transcript.append(error_of(watcher, Op.CLOSE_SESSION))
+    return transcript
 
 
-def future(pair: Pair) -> Told:
-    """A client that has seen more than the server is sent away; its session lives on."""
+def future(pair: Pair) -> Transcript:
+    """A client whose last zxid is ahead of the server is disconnected, and its session survives."""
     client = fresh(pair.home)
-    told = []
+    transcript = []
     for zxid in (1 << 60, (1 << 62) + 5):
         try:
             ahead = attach(pair.home, client, last_zxid=zxid)
-            told.append(f"taken {ahead.handshake.session == client.handshake.session}")
+            transcript.append(f"taken {ahead.handshake.session == client.handshake.session}")
             ahead.close()
         except ServerClosedError:
-            told.append("closed")
-    told.append(error_of(client, Op.EXISTS, path_watch_body("/")))
-    told.append(error_of(client, Op.CLOSE_SESSION))
-    return told
+            transcript.append("closed")
+    transcript.append(error_of(client, Op.EXISTS, path_watch_body("/")))
+    transcript.append(error_of(client, Op.CLOSE_SESSION))
+    return transcript
 
 
-def timeouts(pair: Pair) -> Told:
-    """Negotiated between 2 and 20 ticks; on re-attaching, the new wish counts."""
-    told = []
-    for wish in (1, 999, 1000, 1001, 5000, 9999, 10_000, 10_001, 60_000):
-        with fresh(pair.home, wish) as client:
-            told.append(f"{wish}: {client.handshake.timeout}")
+def timeouts(pair: Pair) -> Transcript:
+    """Timeouts are negotiated between 2 and 20 ticks. On a reconnect, the newly requested timeout applies."""
+    transcript = []
+    for requested in (1, 999, 1000, 1001, 5000, 9999, 10_000, 10_001, 60_000):
+        with fresh(pair.home, requested) as client:
+            transcript.append(f"{requested}: {client.handshake.timeout}")
             error_of(client, Op.CLOSE_SESSION)
     client = fresh(pair.home, 4000)
     shake = client.handshake
-    for wish in (2000, 9000, 50_000):
+    for requested in (2000, 9000, 50_000):
         client.close()
         client = RawClient(
-            pair.other.host, pair.other.client_port, timeout_ms=wish, session=shake.session, password=shake.password
+            pair.other.host,
+            pair.other.client_port,
+            timeout_ms=requested,
+            session=shake.session,
+            password=shake.password,
         )
-        told.append(f"again {wish}: {client.handshake.timeout}")
-    told.append(error_of(client, Op.CLOSE_SESSION))
-    return told
+        transcript.append(f"again {requested}: {client.handshake.timeout}")
+    transcript.append(error_of(client, Op.CLOSE_SESSION))
+    return transcript
 
 
-def watches_do_not_move(pair: Pair) -> Told:
-    """A watch belongs to the connection: setWatches brings it along, told at once of what was missed."""
+def watches_do_not_move(pair: Pair) -> Transcript:
+    """A watch belongs to its connection. setWatches restores it and immediately fires the missed events."""
     client, other = fresh(pair.home), fresh(pair.other)
-    told = [error_of(other, Op.CREATE, create_body("/wm", b"1"))]
+    transcript = [error_of(other, Op.CREATE, create_body("/wm", b"1"))]
     client.call(Op.SYNC, pack_string("/wm"))
     seen = client.call(Op.GET_DATA, path_watch_body("/wm", True))[-1].zxid
     client.close()
-    told.append(error_of(other, Op.SET_DATA, set_body("/wm", b"2")))
+    transcript.append(error_of(other, Op.SET_DATA, set_body("/wm", b"2")))
     client = attach(pair.other, client)
     body = seen.to_bytes(8, "big") + strings_body(["/wm"]) + strings_body(["/wm-none"]) + strings_body([])
-    told += [f"{frame.xid} {frame.err} {frame.body.hex()}" for frame in client.call(Op.SET_WATCHES, body, -8)]
-    told.append(error_of(other, Op.CREATE, create_body("/wm-none")))
-    told += [f"{frame.xid} {frame.err} {frame.body.hex()}" for frame in client.ping()]
-    told += [error_of(other, Op.DELETE, pack_string(path) + b"\xff" * 4) for path in ("/wm", "/wm-none")]
-    told += [f"{frame.xid} {frame.err}" for frame in client.ping()]
-    told += [error_of(each, Op.CLOSE_SESSION) for each in (client, other)]
-    return told
+    transcript += [f"{frame.xid} {frame.err} {frame.body.hex()}" for frame in client.call(Op.SET_WATCHES, body, -8)]
+    transcript.append(error_of(other, Op.CREATE, create_body("/wm-none")))
+    transcript += [f"{frame.xid} {frame.err} {frame.body.hex()}" for frame in client.ping()]
+    transcript += [error_of(other, Op.DELETE, pack_string(path) + b"\xff" * 4) for path in ("/wm", "/wm-none")]
+    transcript += [f"{frame.xid} {frame.err}" for frame in client.ping()]
+    transcript += [error_of(each, Op.CLOSE_SESSION) for each in (client, other)]
+    return transcript
 
 
-def closed_in_a_pipeline(pair: Pair) -> Told:
-    """Requests behind closeSession in the same packet."""
+def closed_in_a_pipeline(pair: Pair) -> Transcript:
+    """closeSession is pipelined behind another request."""
     client = fresh(pair.home)
     xids = [client.send(Op.CREATE, create_body("/cp", b"", None, 1)), client.send(Op.CLOSE_SESSION)]
-    told = []
+    transcript = []
     try:
         while True:
             frame = client.read()
-            told.append(f"{frame.xid in xids} {frame.err}")
+            transcript.append(f"{frame.xid in xids} {frame.err}")
     except ServerClosedError:
-        told.append("closed")
+        transcript.append("closed")
     with fresh(pair.other) as other:
-        told.append(exists(other, "/cp"))
+        transcript.append(exists(other, "/cp"))
         error_of(other, Op.CLOSE_SESSION)
-    return told
+    return transcript
 
 
-SCENARIOS: list[Callable[[Pair], Told]] = [
+SCENARIOS: list[Callable[[Pair], Transcript]] = [
     moved,
     wrong_password,
     expired,
@@ -217,16 +224,16 @@ SCENARIOS: list[Callable[[Pair], Told]] = [
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-def test_sessions_equal_apaches(pairs: tuple[Pair, Pair], scenario: Callable[[Pair], Told]) -> None:
+def test_sessions_match_apache(pairs: tuple[Pair, Pair], scenario: Callable[[Pair], Transcript]) -> None:
     theirs, ours = pairs
     expected = scenario(theirs)
     assert scenario(ours) == expected
     assert len(expected) >= 3
 
 
-def test_an_ephemeral_goes_while_its_member_is_down(tmp_path: Path) -> None:
-    """The member with the connection dies: the leader expires the session, as everybody sees."""
-    told = []
+def test_ephemeral_expires_while_its_member_is_down(tmp_path: Path) -> None:
+    """The member with the connection dies, and the leader expires the session."""
+    transcript = []
     for kind in (THEIRS, OURS):
         with Ensemble([kind] * 3, tmp_path / kind, settings=SETTINGS) as ensemble:
             leader = ensemble.leader()
@@ -234,10 +241,11 @@ def test_an_ephemeral_goes_while_its_member_is_down(tmp_path: Path) -> None:
             client = fresh(home, 2000)
             seen = [error_of(client, Op.CREATE, create_body("/orphan", b"", None, 1))]
             home.kill()
-            seen.append(hung_up(client))
+            seen.append(next_event(client))
             with fresh(leader) as other:
                 seen.append(exists(other, "/orphan"))
-                wait_until(lambda o=other: exists(o, "/orphan") == str(int(Code.NO_NODE)), 30, "expired")  # type: ignore[misc]  # mypy cannot infer lambdas with defaults
+                # lambda default
+                wait_until(lambda o=other: exists(o, "/orphan") == str(int(Code.NO_NODE)), 30, "expired")  # type: ignore[misc]
                 error_of(other, Op.CLOSE_SESSION)
-            told.append(seen)
-    assert told[0] == told[1]
+            transcript.append(seen)
+    assert transcript[0] == transcript[1]

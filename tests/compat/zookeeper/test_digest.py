@@ -1,7 +1,8 @@
-"""Apache ZooKeeper's own files, judged by our tree and the other way round.
+"""Checks Apache ZooKeeper's files against Quorate's data tree, and the reverse.
 
-A real server carries out operations; its log is replayed on our tree, whose digest must equal the one that Apache wrote
-into every transaction. Its snapshot must load as the tree that the replay made, and a snapshot of ours must start it.
+A real Apache server runs a workload. Its log is replayed on Quorate's tree, whose digest must equal the one that Apache
+wrote into each transaction. Apache's snapshot must load as the replayed tree, and Apache must start from a Quorate
+snapshot.
 """
 
 import shutil
@@ -32,16 +33,16 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 JAVA = shutil.which("java")
-PATIENCE = 60.0
-"""Seconds after which a server that does not do what is waited for has failed."""
-PROBE = 2.0
-"""Seconds to wait for an answer: a connection that meets a server while it starts is sometimes never served."""
+TIMEOUT = 60.0
+"""The timeout in seconds for any wait on the server."""
+PROBE_TIMEOUT = 2.0
+"""The timeout in seconds for one probe. A connection made during startup is sometimes never served."""
 
 pytestmark = pytest.mark.skipif(JAVA is None or not JAR.exists(), reason="Apache ZooKeeper (Debian) is not installed")
 
 
 class Apache:
-    """A standalone server on ``folder``, ended when the block is left."""
+    """A standalone Apache server on ``folder``, as a context manager."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -66,10 +67,10 @@ class Apache:
             cwd=self.folder.parent,
         )
         try:
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TIMEOUT
             while self.word("ruok") != "imok":
-                assert self.process.poll() is None, "the server ended"
-                assert time.monotonic() < deadline, "the server does not answer"
+                assert self.process.poll() is None, "the server exited"
+                assert time.monotonic() < deadline, "the server does not respond"
                 time.sleep(0.02)
         except BaseException:
             self.__exit__()
@@ -77,9 +78,9 @@ class Apache:
         return self
 
     def word(self, word: str) -> str:
-        """The answer to a four-letter word; empty while the server is not there."""
+        """Return the response to a four-letter word, which is empty while the server is down."""
         try:
-            with socket.create_connection(("127.0.0.1", self.port), timeout=PROBE) as connection:
+            with socket.create_connection(("127.0.0.1", self.port), timeout=PROBE_TIMEOUT) as connection:
                 connection.sendall(word.encode())
                 return b"".join(iter(lambda: connection.recv(65536), b"")).decode()
         except OSError:
@@ -92,7 +93,7 @@ class Apache:
     def __exit__(self, *_: object) -> None:
         self.process.terminate()
         try:
-            self.process.wait(PATIENCE)
+            self.process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
@@ -104,13 +105,13 @@ class Apache:
 
 
 class Connected:
-    """A kazoo client for the length of a block; its session is closed at the end."""
+    """A kazoo client as a context manager, which closes the session on exit."""
 
     def __init__(self, apache: Apache) -> None:
         self.client = KazooClient(f"127.0.0.1:{apache.port}", timeout=10)
 
     def __enter__(self) -> KazooClient:
-        self.client.start(PATIENCE)
+        self.client.start(TIMEOUT)
         return self.client
 
     def __exit__(self, *_: object) -> None:
@@ -119,7 +120,7 @@ class Connected:
 
 
 class RawCreate:
-    """A create that kazoo has no call for: containers and TTL nodes."""
+    """A create request that kazoo does not support, for containers and TTL nodes."""
 
     def __init__(self, op: Op, path: str, data: bytes | None, flags: int, ttl: int | None = None) -> None:
         self.type = int(op)
@@ -138,12 +139,12 @@ class RawCreate:
     def send(self, client: KazooClient) -> str:
         result = client.handler.async_result()
         client._call(self, result)
-        path: str = result.get(timeout=PATIENCE)
+        path: str = result.get(timeout=TIMEOUT)
         return path
 
 
 def exercise(client: KazooClient) -> None:
-    """Every kind of transaction, and failures between them."""
+    """Run every kind of transaction, with failing requests in between."""
     client.create("/a", b"first")
     client.create("/a/b", b"")
     client.set("/a", b"second")
@@ -193,7 +194,7 @@ def exercise(client: KazooClient) -> None:
 
 
 def entries(path: Path) -> Iterator[bytes]:
-    """The transactions of a log file."""
+    """Yield the transactions of a log file."""
     data = path.read_bytes()
     assert data[:4] == b"ZKLG"
     offset = 16
@@ -217,7 +218,7 @@ def logged(folder: Path) -> list[Txn]:
 
 
 def replay(tree: DataTree, txns: list[Txn]) -> int:
-    """Apply what the tree does not have yet; how many digests were compared."""
+    """Apply the transactions that the tree lacks, and return the number of digests compared."""
     compared = 0
     for txn in txns:
         if txn.zxid > tree.last_zxid:
@@ -233,19 +234,19 @@ def contents(tree: DataTree) -> dict[str, tuple[object, ...]]:
     return {path: tuple(getattr(node, name) for name in fields) for path, node in tree.nodes.items()}
 
 
-class Story(NamedTuple):
-    """What a server made of :func:`exercise`, and was asked afterwards."""
+class Recording(NamedTuple):
+    """The server's files and state after :func:`exercise`."""
 
     folder: Path
     txns: list[Txn]
     stats: dict[str, bytes]
-    """Every node's Stat as the server tells it, packed."""
+    """The packed Stat of every node, as the server reported it."""
     children: dict[str, list[str]]
     metrics: dict[str, str]
 
 
 @pytest.fixture(scope="module")
-def story(tmp_path_factory: pytest.TempPathFactory) -> Story:
+def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
     apache = Apache(tmp_path_factory.mktemp("apache") / "data")
     with apache:
         with Connected(apache) as client:
@@ -253,7 +254,7 @@ def story(tmp_path_factory: pytest.TempPathFactory) -> Story:
         with Connected(apache) as client:
             client.create("/after", b"", ephemeral=True)
     txns = logged(apache.files)
-    # on its second start the server writes a snapshot of all this
+    # On its second start, the server writes a snapshot of this state.
     with apache, Connected(apache) as client:
         stats: dict[str, bytes] = {}
         children: dict[str, list[str]] = {}
@@ -264,28 +265,28 @@ def story(tmp_path_factory: pytest.TempPathFactory) -> Story:
             children[path] = sorted(client.get_children(path))
             waiting += [path.rstrip("/") + "/" + name for name in children[path]]
         metrics = apache.metrics()
-    return Story(apache.files, txns, stats, children, metrics)
+    return Recording(apache.files, txns, stats, children, metrics)
 
 
-def test_log_holds_every_kind_of_transaction(story: Story) -> None:
-    """Or the other tests would show less than they say; and the bytes of each come back as they were."""
-    parts = [part for txn in story.txns if isinstance(txn.record, Multi) for part in txn.record.parts]
-    kinds = {txn.record.op for txn in story.txns} | {part.op for part in parts}
+def test_log_holds_every_kind_of_transaction(recording: Recording) -> None:
+    """The other tests rely on this coverage. Each transaction must also re-encode to its original bytes."""
+    parts = [part for txn in recording.txns if isinstance(txn.record, Multi) for part in txn.record.parts]
+    kinds = {txn.record.op for txn in recording.txns} | {part.op for part in parts}
     expected = {Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL, Op.DELETE, Op.SET_DATA, Op.SET_ACL}
     expected |= {Op.MULTI, Op.CHECK, Op.ERROR, Op.CREATE_SESSION, Op.CLOSE_SESSION}
     assert not expected - kinds
-    for entry, txn in zip(logged_bytes(story.folder), story.txns, strict=False):
+    for entry, txn in zip(logged_bytes(recording.folder), recording.txns, strict=False):
         assert txn.pack() == entry
 
 
-def test_digest_of_every_transaction(story: Story) -> None:
-    assert replay(DataTree(), story.txns) > 30
+def test_digest_of_every_transaction(recording: Recording) -> None:
+    assert replay(DataTree(), recording.txns) > 30
 
 
-def test_snapshot_loads_as_the_replayed_tree(story: Story) -> None:
+def test_snapshot_loads_as_the_replayed_tree(recording: Recording) -> None:
     tree = DataTree()
-    replay(tree, story.txns)
-    snapshot = max(story.folder.glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
+    replay(tree, recording.txns)
+    snapshot = max(recording.folder.glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
     loaded = load_snapshot_file(snapshot.read_bytes(), str(snapshot))
     assert loaded.last_zxid == tree.last_zxid
     assert loaded.snapshot_digest == (tree.last_zxid, tree.digest)
@@ -299,24 +300,24 @@ def test_snapshot_loads_as_the_replayed_tree(story: Story) -> None:
     assert loaded.data_size == tree.data_size
 
 
-def test_stat_of_every_node(story: Story) -> None:
+def test_stat_of_every_node(recording: Recording) -> None:
     tree = DataTree()
-    replay(tree, story.txns)
-    assert {path: node.stat() for path, node in tree.nodes.items()} == story.stats
+    replay(tree, recording.txns)
+    assert {path: node.stat() for path, node in tree.nodes.items()} == recording.stats
 
 
-def test_children_and_counts(story: Story) -> None:
+def test_children_and_counts(recording: Recording) -> None:
     tree = DataTree()
-    replay(tree, story.txns)
-    assert {path: sorted(node.children or ()) for path, node in tree.nodes.items()} == story.children
-    assert int(story.metrics["zk_znode_count"]) == tree.node_count
-    assert int(story.metrics["zk_ephemerals_count"]) == tree.ephemeral_count == 0
+    replay(tree, recording.txns)
+    assert {path: sorted(node.children or ()) for path, node in tree.nodes.items()} == recording.children
+    assert int(recording.metrics["zk_znode_count"]) == tree.node_count
+    assert int(recording.metrics["zk_ephemerals_count"]) == tree.ephemeral_count == 0
 
 
-def test_apache_starts_from_our_snapshot(story: Story, tmp_path: Path) -> None:
-    """And goes on from there: the digests in its log are still ours, its own comparison finds no fault."""
+def test_apache_starts_from_quorate_snapshot(recording: Recording, tmp_path: Path) -> None:
+    """Apache continues from the snapshot: its new digests match Quorate's, and it reports no mismatch."""
     tree = DataTree()
-    replay(tree, story.txns)
+    replay(tree, recording.txns)
     apache = Apache(tmp_path / "data")
     apache.files.mkdir(parents=True)
     (apache.files / f"snapshot.{tree.last_zxid:x}").write_bytes(b"".join(snapshot_file(tree)))

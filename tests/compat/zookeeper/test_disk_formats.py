@@ -1,7 +1,7 @@
-"""Data folders go back and forth between Apache ZooKeeper 3.8 and us: each starts on what the other wrote.
+"""Apache ZooKeeper 3.8 and Quorate can each start on a data directory that the other wrote.
 
-Apache's server is killed with SIGKILL, so that its folder is what a crash leaves: a log with zeros written ahead and no
-fresh snapshot. Ours are written by the store alone, without a server.
+The Apache server is killed with SIGKILL, so its directory is what a crash leaves: a preallocated log and no recent
+snapshot. Quorate's directories are written directly by the store, without a server.
 """
 
 import os
@@ -43,7 +43,7 @@ def java(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @contextmanager
 def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subprocess.Popen[bytes]"]]:
-    """A standalone Apache server over ``folder``, and a client; killed at the end."""
+    """Run a standalone Apache server on ``folder`` with a client, and kill the server on exit."""
     (port,) = free_ports(1)
     folder.mkdir(parents=True, exist_ok=True)
     config = folder.parent / f"{folder.name}.cfg"
@@ -71,12 +71,12 @@ def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subp
         deadline = time.monotonic() + 60
         while four_letter_word(port, "ruok") != "imok":
             assert server.poll() is None, output.read_text()
-            assert time.monotonic() < deadline, "the server does not answer"
+            assert time.monotonic() < deadline, "the server does not respond"
             time.sleep(0.02)
         client.start(timeout=60)
         yield client, server
     finally:
-        # the server first: a session that is closed would change what the test is to find
+        # Kill the server first, because closing the session would change the data that the test expects.
         server.kill()
         server.wait(30)
         client.stop()
@@ -84,7 +84,7 @@ def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subp
 
 
 def four_letter_word(port: int, word: str) -> str:
-    """The answer; empty while there is no server."""
+    """Return the response, which is empty while the server is down."""
     try:
         with socket.create_connection(("127.0.0.1", port), timeout=2) as connection:
             connection.sendall(word.encode())
@@ -94,7 +94,7 @@ def four_letter_word(port: int, word: str) -> str:
 
 
 def write_some(client: KazooClient) -> dict[str, bytes]:
-    """A bit of everything; what is in the tree afterwards."""
+    """Run a mixed workload and return the resulting contents of the tree."""
     client.create("/app", b"root")
     for index in range(40):
         client.create(f"/app/n{index:02d}", b"x" * (index * 50))
@@ -122,7 +122,7 @@ def in_tree(nodes: dict[str, bytes | None]) -> dict[str, bytes]:
     return {path: data or b"" for path, data in nodes.items() if path.startswith("/app")}
 
 
-def test_we_recover_what_a_killed_apache_left(tmp_path: Path) -> None:
+def test_quorate_recovers_directory_of_killed_apache(tmp_path: Path) -> None:
     folder = tmp_path / "apache"
     with apache(folder) as (client, server):
         expected = write_some(client)
@@ -145,12 +145,12 @@ def test_we_recover_what_a_killed_apache_left(tmp_path: Path) -> None:
     assert (found.accepted_epoch, found.current_epoch) == (0, 0)
 
 
-def test_we_recover_apaches_snapshots(tmp_path: Path) -> None:
+def test_quorate_recovers_apache_snapshots(tmp_path: Path) -> None:
     folder = tmp_path / "apache"
     with apache(folder, **{"zookeeper.snapCount": "20"}) as (client, _):
         expected = write_some(client)
-        # its thread writes them under their final names; a whole one is what is waited for
-        while not any(_is_whole(file) for file in (folder / FOLDER).glob("snapshot.*") if file.name != "snapshot.0"):
+        # A background thread writes snapshots under their final names, so wait for a complete one.
+        while not any(_is_complete(file) for file in (folder / FOLDER).glob("snapshot.*") if file.name != "snapshot.0"):
             client.set("/app", b"root")
     found = recover(folder)
     assert found.snapshot_zxid > 0
@@ -158,12 +158,12 @@ def test_we_recover_apaches_snapshots(tmp_path: Path) -> None:
     assert in_tree({path: node.data for path, node in found.tree.nodes.items()}) == expected
 
 
-def _is_whole(file: Path) -> bool:
+def _is_complete(file: Path) -> bool:
     return file.read_bytes().endswith(b"\0\0\0\1/")
 
 
-def ours(folder: Path, snapshot_after: int) -> dict[str, bytes]:
-    """A folder of our own: a session and 60 transactions, a snapshot after some of them, digests in all."""
+def write_directory(folder: Path, snapshot_after: int) -> dict[str, bytes]:
+    """Write a data directory with a session, 60 transactions with digests, and a snapshot partway through."""
     with Session(folder, small(preallocate=1 << 20)) as session:
         tree = session.recover().tree
         time = 1_700_000_000_000
@@ -183,9 +183,9 @@ def ours(folder: Path, snapshot_after: int) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("snapshot_after", [0, 25, 62])
-def test_apache_starts_on_ours(tmp_path: Path, snapshot_after: int) -> None:
+def test_apache_starts_on_quorate_directory(tmp_path: Path, snapshot_after: int) -> None:
     folder = tmp_path / "ours"
-    expected = ours(folder, snapshot_after)
+    expected = write_directory(folder, snapshot_after)
     with apache(folder) as (client, _):
         assert contents(client, "/app") == expected
         client.set("/app", b"theirs")
@@ -193,16 +193,16 @@ def test_apache_starts_on_ours(tmp_path: Path, snapshot_after: int) -> None:
         metrics = dict(line.split("\t") for line in four_letter_word(client.hosts[0][1], "mntr").splitlines())
         assert metrics["zk_digest_mismatches_count"] == "0"
         assert int(metrics["zk_znode_count"]) > 40
-    # and back again
+    # Quorate can read the directory again.
     found = recover(folder)
     apply(found.tree, found.tail)
     assert in_tree({path: node.data for path, node in found.tree.nodes.items()}) == expected
 
 
-def test_apache_starts_on_ours_after_a_crash(tmp_path: Path) -> None:
-    """A tail that was torn and cut by us, and a file of ours behind it."""
+def test_apache_starts_on_quorate_directory_after_crash(tmp_path: Path) -> None:
+    """Quorate has truncated a torn tail and written a new log file after it."""
     folder = tmp_path / "ours"
-    ours(folder, 0)
+    write_directory(folder, 0)
     log = folder / FOLDER / "log.1"
     data = log.read_bytes().rstrip(b"\0")
     log.write_bytes(data[:-10] + bytes(4096))
@@ -216,8 +216,8 @@ def test_apache_starts_on_ours_after_a_crash(tmp_path: Path) -> None:
         assert client.get("/app")[0] == b"after the crash"
 
 
-def test_apaches_toolkit_reads_our_log(tmp_path: Path) -> None:
-    ours(tmp_path / "ours", 25)
+def test_apache_toolkit_reads_quorate_log(tmp_path: Path) -> None:
+    write_directory(tmp_path / "ours", 25)
     for name, count in (("log.1", 25), ("log.1a", 37)):
         shown = java(
             "org.apache.zookeeper.server.persistence.TxnLogToolkit", "-d", str(tmp_path / "ours" / FOLDER / name)

@@ -1,4 +1,4 @@
-"""Small things that clients, tools and their own test suites come across, asked of Apache's server and of ours."""
+"""Edge cases that clients, tools and their test suites depend on, run against both Apache ZooKeeper and Quorate."""
 
 from base64 import b64encode
 from collections.abc import Iterator
@@ -46,7 +46,7 @@ def test_the_superuser_may_have_any_name(server: Member) -> None:
 
 def test_four_letter_words_outside_the_whitelist(server: Member) -> None:
     assert four_letter_word(server.host, server.client_port, "isro") == "rw"
-    # stmk has an argument, which a refusal must not wait for
+    # stmk takes an argument, but the server must reject it without waiting for one.
     for word in ("stmk", "mntr"):
         text = four_letter_word(server.host, server.client_port, word)
         assert text == f"{word} is not executed because it is not in the whitelist.\n"
@@ -58,7 +58,7 @@ def read_stat(reader: Reader) -> list[int]:
 
 
 def test_create2_in_a_multi(server: Member) -> None:
-    """Its result has the node's Stat since 3.8.2. A later part changes that Stat, but not in the result."""
+    """Since 3.8.2 the result has the node's Stat. Later operations of the multi do not change the returned Stat."""
     parts: list[tuple[int, bytes]] = [
         (Op.CREATE2, create_body("/two", b"abc", None, 0)),
         (Op.CREATE, create_body("/two/child", b"", None, 0)),
@@ -78,4 +78,4 @@ def test_create2_in_a_multi(server: Member) -> None:
     if server.kind == THEIRS and found[0][0] == Op.CREATE:
         return  # before 3.8.2
     assert [op for op, _, _ in found] == [Op.CREATE2, Op.CREATE, Op.CREATE2, Op.DELETE]
-    assert found[0][2][8:10] == [3, 0]  # length of the data, children
+    assert found[0][2][8:10] == [3, 0]  # dataLength and numChildren

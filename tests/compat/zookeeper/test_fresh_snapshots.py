@@ -1,6 +1,6 @@
-"""Backups and migrations take a member's newest snapshot alone, without any log: right after a start, or after an election.
+"""Backups and migrations copy only a member's newest snapshot, without logs, after a start or an election.
 
-Both kinds are run: what the newest snapshot of Apache's server holds at these moments, ours holds.
+At these moments, Quorate's newest snapshot must contain everything that Apache's does. Both servers are tested.
 """
 
 import shutil
@@ -15,7 +15,7 @@ NODES = {f"n{number}": b"data of %d" % number for number in range(10)}
 
 
 def create(ensemble: Ensemble) -> int:
-    """Create the nodes; the last zxid."""
+    """Create the nodes and return the last zxid."""
     client = KazooClient(ensemble.addresses, timeout=10)
     client.start(timeout=30)
     try:
@@ -29,21 +29,21 @@ def create(ensemble: Ensemble) -> int:
 
 
 def newest(member: Member, zxid: int) -> Path:
-    """The newest snapshot, once there is one that is at least as new as ``zxid``. It is whole when the member serves."""
+    """Wait for a snapshot at or after ``zxid`` and return the newest. It is complete once the member serves."""
     found: list[tuple[int, Path]] = []
 
-    def look() -> bool:
+    def poll() -> bool:
         files = (member.folder / "version-2").glob("snapshot.*")
         found[:] = sorted((int(file.name.split(".")[1], 16), file) for file in files)
         return found[-1][0] >= zxid
 
     member.wait_serving()
-    wait_until(look, 60, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
+    wait_until(poll, 60, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
     return found[-1][1]
 
 
 def seeded(snapshot: Path, kinds: list[str], folder: Path) -> dict[str, bytes]:
-    """The nodes of a new ensemble whose members were given this one file."""
+    """Start a new ensemble from only this snapshot and return its nodes."""
     ensemble = Ensemble(kinds, folder)
     for member in ensemble.members:
         (member.folder / "version-2").mkdir()
@@ -61,8 +61,8 @@ def seeded(snapshot: Path, kinds: list[str], folder: Path) -> dict[str, bytes]:
 @pytest.mark.parametrize(
     ("kind", "compression"), [(OURS, ""), (THEIRS, ""), (OURS, "gz"), (OURS, "snappy"), (THEIRS, "snappy")]
 )
-def test_after_a_start(kind: str, compression: str, tmp_path: Path) -> None:
-    """The new server is of the other kind, and is not told how the snapshot is compressed."""
+def test_snapshot_is_current_after_start(kind: str, compression: str, tmp_path: Path) -> None:
+    """The new server is the other implementation, and its configuration does not name the compression method."""
     with Ensemble([kind], tmp_path / "old", {"snapshot.compression.method": compression}) as old:
         (server,) = old.members
         last = create(old)
@@ -75,7 +75,7 @@ def test_after_a_start(kind: str, compression: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_after_an_election(kind: str, tmp_path: Path) -> None:
+def test_snapshot_is_current_after_election(kind: str, tmp_path: Path) -> None:
     with Ensemble([kind] * 3, tmp_path / "old") as old:
         last = create(old)
         old.leader().kill()

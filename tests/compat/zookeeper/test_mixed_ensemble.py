@@ -1,7 +1,7 @@
-"""Ensembles of Apache ZooKeeper 3.8 and ours: each follows the other by SNAP, DIFF and TRUNC, and acknowledges its writes.
+"""Mixed ensembles of Apache ZooKeeper 3.8 and Quorate: each syncs from the other by SNAP, DIFF and TRUNC.
 
-After every scenario all members hold the same tree to the last field of every stat, and nobody has seen the digest that
-a leader puts into its transactions differ from its own.
+Each implementation also acknowledges the other's writes. After every scenario, all members have the same tree,
+including every stat field, and no member has seen a digest mismatch.
 """
 
 from collections.abc import Iterator
@@ -17,10 +17,10 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_version_bo
 from quorate.zookeeper.protocol.constants import Code, Op
 
 PROPERTIES = {"zookeeper.snapshotSizeFactor": "-1"}
-"""Apache's leader sends what its memory no longer has as a SNAP, never from its log files."""
+"""Makes an Apache leader send a SNAP for transactions that are no longer in memory, instead of reading its logs."""
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 BEYOND_MEMORY = 250
-"""Nodes to write for more transactions than a leader keeps in memory (500)."""
+"""The number of nodes to write to exceed the 500 transactions that a leader keeps in memory."""
 SNAP = "Getting a snapshot from leader"
 DIFF = "Getting a diff from the leader"
 TRUNC = "Truncating log to get in sync with the leader"
@@ -28,7 +28,7 @@ TRUNC = "Truncating log to get in sync with the leader"
 
 @contextmanager
 def mixed(folder: Path, *kinds: str, observers: tuple[int, ...] = (), sids: tuple[int, ...] = ()) -> Iterator[Ensemble]:
-    """An ensemble, not started; at the end its members, all of which must run, are compared."""
+    """Yield an ensemble that is not started. On exit, all members must be running, and their state is compared."""
     ensemble = Ensemble(kinds, folder, settings=SETTINGS, observers=observers, properties=PROPERTIES, sids=sids)
     try:
         yield ensemble
@@ -53,7 +53,7 @@ def call(client: RawClient, op: int, body: bytes) -> None:
 
 
 def write(member: Member, prefix: str, count: int = 20) -> None:
-    """At least two transactions for each of ``count`` nodes: created, set, some with sequential children, some deleted."""
+    """Create and set ``count`` nodes. Some get a sequential child, and some are deleted."""
     with RawClient(member.host, member.client_port) as client:
         call(client, Op.CREATE, create_body(prefix, b"parent"))
         for number in range(count):
@@ -81,7 +81,7 @@ def new_output(member: Member, before: str) -> str:
 
 
 def rejoin_with_uncommitted_tail(ensemble: Ensemble, member: Member, path: str) -> None:
-    """Stop ``member``, put a transaction into its log that nobody else has, and start it again."""
+    """Stop ``member``, add a transaction that no other member has to its log, and restart it."""
     ensemble.wait_converged()
     zxid = member.zxid
     member.stop()
@@ -90,7 +90,7 @@ def rejoin_with_uncommitted_tail(ensemble: Ensemble, member: Member, path: str) 
     start(member)
 
 
-def test_ours_follows_theirs(tmp_path: Path) -> None:
+def test_quorate_follows_apache(tmp_path: Path) -> None:
     """Sid 1 never wins against an equal history, so Apache leads."""
     with mixed(tmp_path, OURS, THEIRS, THEIRS) as ensemble:
         ours, *theirs = ensemble.members
@@ -100,7 +100,7 @@ def test_ours_follows_theirs(tmp_path: Path) -> None:
 
         start(ours)
         assert ours.mode == "follower"
-        assert metrics(leader)["snap_count"] != "0", "joined an empty folder by SNAP"
+        assert metrics(leader)["snap_count"] != "0", "an empty member joins by SNAP"
         assert_equal_trees(ensemble)
         write(ours, "/through-us")
 
@@ -131,8 +131,8 @@ def test_ours_follows_theirs(tmp_path: Path) -> None:
         start(other)
 
 
-def test_ours_leads_theirs(tmp_path: Path) -> None:
-    """Sids 2 and 3, ours, win against an equal history."""
+def test_quorate_leads_apache(tmp_path: Path) -> None:
+    """The Quorate members, sids 2 and 3, win against an equal history."""
     with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:
         theirs, *ours = ensemble.members
         start(*ours)
@@ -175,7 +175,7 @@ def test_ours_leads_theirs(tmp_path: Path) -> None:
 
 
 def test_leadership_moves_between_kinds(tmp_path: Path) -> None:
-    """Kill whoever leads, again and again: each time another history must win and the killed one follow it."""
+    """Kill the leader repeatedly. Each time another member wins, and the killed member rejoins as a follower."""
     with mixed(tmp_path, THEIRS, OURS, THEIRS) as ensemble:
         ensemble.start()
         leaders = []
@@ -189,11 +189,11 @@ def test_leadership_moves_between_kinds(tmp_path: Path) -> None:
             write(survivor, f"/round-{round_}-without")
             start(leader)
             assert_equal_trees(ensemble)
-        assert set(leaders) == {OURS, THEIRS}, "of two survivors with equal histories the greater sid leads: 2 is ours"
+        assert set(leaders) == {OURS, THEIRS}, "with equal histories the higher sid leads, and sid 2 is Quorate"
 
 
 def test_sessions_move_between_kinds(tmp_path: Path) -> None:
-    """The members' numbers are greater than the byte of a session id that they go into."""
+    """The member ids do not fit into the byte that a session id reserves for them."""
     with mixed(tmp_path, THEIRS, OURS, OURS, sids=(300, 1011, (1 << 63) - 2)) as ensemble:
         ensemble.start()
         theirs, first, second = ensemble.members
@@ -214,14 +214,14 @@ def test_sessions_move_between_kinds(tmp_path: Path) -> None:
         call(client, Op.CLOSE_SESSION, b"")
         client.close()
         event = watcher.read()
-        assert event.xid == -1, "told of the deletion"
+        assert event.xid == -1, "expected a deletion event"
         for member in ensemble.members:
             assert not exists(member, "/mine")
 
-        mortal = RawClient(theirs.host, theirs.client_port, timeout_ms=2000)
-        call(mortal, Op.CREATE, create_body("/mortal", b"", None, 1))
-        mortal.close()
-        wait_until(lambda: not exists(second, "/mortal"), 30, "our leader expires a session of their follower's client")
+        expiring = RawClient(theirs.host, theirs.client_port, timeout_ms=2000)
+        call(expiring, Op.CREATE, create_body("/mortal", b"", None, 1))
+        expiring.close()
+        wait_until(lambda: not exists(second, "/mortal"), 30, "the Quorate leader expires the session")
         watcher.call(Op.CLOSE_SESSION)
         watcher.close()
 
@@ -233,7 +233,7 @@ def test_observers_of_both_kinds(tmp_path: Path) -> None:
         start(voters[1], our_observer, their_observer)
         assert our_observer.mode == "observer"
         assert their_observer.mode == "observer"
-        assert ensemble.leader() is voters[2], "of the two that were there first the greater sid"
+        assert ensemble.leader() is voters[2], "the higher sid of the first two voters leads"
         write(our_observer, "/through-our-observer")
         write(their_observer, "/through-their-observer")
         assert_equal_trees(ensemble)
@@ -243,16 +243,17 @@ def test_observers_of_both_kinds(tmp_path: Path) -> None:
         assert_equal_trees(ensemble)
 
         voters[2].stop()
-        assert ensemble.leader().kind == OURS, "of sids 1 and 2 with equal histories, 2"
+        assert ensemble.leader().kind == OURS, "with equal histories sid 2 wins over sid 1"
         for observer in (our_observer, their_observer):
-            wait_until(lambda o=observer: o.mode == "observer", 60, "observes our leader")  # type: ignore[misc]  # mypy cannot infer lambdas with defaults
+            # lambda default
+            wait_until(lambda o=observer: o.mode == "observer", 60, "observes the Quorate leader")  # type: ignore[misc]
         write(our_observer, "/ours-leads-our-observer")
         write(their_observer, "/ours-leads-their-observer")
         start(voters[2])
 
 
 def test_members_are_replaced_one_by_one(tmp_path: Path) -> None:
-    """An ensemble of theirs becomes one of ours on the same data folders, without a pause, and theirs again."""
+    """An Apache ensemble is migrated to Quorate and back, on the same data directories and without downtime."""
     with mixed(tmp_path, THEIRS, THEIRS, THEIRS) as ensemble:
         ensemble.start()
         write(ensemble.leader(), "/theirs")
@@ -263,7 +264,8 @@ def test_members_are_replaced_one_by_one(tmp_path: Path) -> None:
                 ensemble.replace(member, kind)
                 start(member)
                 ensemble.leader()
-                wait_until(lambda m=member: bool(m.mode), 60, "serves under a leader")  # type: ignore[misc]  # as above
+                # lambda default
+                wait_until(lambda m=member: bool(m.mode), 60, "serves under a leader")  # type: ignore[misc]
                 write(member, f"/{kind}-{member.sid}")
             tree = assert_equal_trees(ensemble)
             assert {"/theirs", f"/{kind}-1", f"/{kind}-2", f"/{kind}-3"} <= tree.keys()

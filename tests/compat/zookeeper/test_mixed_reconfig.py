@@ -1,4 +1,7 @@
-"""A reconfig by an Apache leader stops our members, and never splits the ensemble (``zookeeper.server.membership``)."""
+"""A reconfig by an Apache leader stops Quorate members and never splits the ensemble.
+
+See ``zookeeper.server.membership``.
+"""
 
 import shutil
 from collections.abc import Iterator
@@ -30,7 +33,7 @@ def server_line(member: Member, role: str = "participant", host: str = "127.0.0.
 
 
 def with_client_ports(ensemble: Ensemble, observers: tuple[int, ...] = ()) -> list[str]:
-    """Give every member the list with client ports, which a reconfig needs."""
+    """Give every member the server list with client ports, which a reconfig requires."""
     lines = [server_line(one, "observer" if one.sid in observers else "participant") for one in ensemble.members]
     for member in ensemble.members:
         set_members(member, lines)
@@ -67,12 +70,12 @@ def has_logged_a_reconfig(member: Member) -> bool:
 
 @pytest.fixture
 def ours(tmp_path: Path) -> Iterator[Ensemble]:
-    """Five of our members, not started."""
+    """Five Quorate members that are not started."""
     with closing(Ensemble([OURS] * 5, tmp_path, SETTINGS)) as ensemble:
         yield ensemble
 
 
-def test_a_reconfig_that_needs_our_acknowledgement_does_not_commit(tmp_path: Path) -> None:
+def test_reconfig_that_needs_quorate_ack_does_not_commit(tmp_path: Path) -> None:
     with closing(Ensemble([OURS, OURS, THEIRS], tmp_path, {**RECONFIG, "initLimit": "16"})) as ensemble:
         one, two, apache = ensemble.members
         lines = with_client_ports(ensemble)
@@ -86,16 +89,16 @@ def test_a_reconfig_that_needs_our_acknowledgement_does_not_commit(tmp_path: Pat
             for member in (one, two):
                 assert_stops(member, 1, "leader 3 has a reconfig", "voters 1, 2, 3, 4, 5", "has voters 1, 2, 3 (")
         wait_until(lambda: not apache.mode, 60, "the leader loses its quorum")
-        # Apache's member has the longest log, so it is elected and offers the reconfig again.
+        # The Apache member has the longest log, so it is elected and proposes the reconfig again.
         before = one.process.output()
         one.start()
-        wait_until(lambda: "FOLLOWING" in new_output(one, before), 60, "member 1 votes for Apache's")
+        wait_until(lambda: "FOLLOWING" in new_output(one, before), 60, "member 1 votes for the Apache member")
         two.start()
         for member in (one, two):
             assert_stops(member, 1, "leader 3", "voters 1, 2, 3, 4, 5")
             assert not has_logged_a_reconfig(member)
 
-        # The documented way out: our members get the proposed list.
+        # The documented recovery is to give the Quorate members the proposed list.
         proposed = Path(f"{apache.config}.dynamic.next").read_text().splitlines()
         assert len(proposed) == len(lines) + 3, "two more servers, and the version"
         for member in (one, two):
@@ -106,8 +109,8 @@ def test_a_reconfig_that_needs_our_acknowledgement_does_not_commit(tmp_path: Pat
         assert all(exists(member, "/before") and exists(member, "/after") for member in ensemble.members)
 
 
-def test_a_reconfig_that_commits_without_us_stops_our_members_until_they_have_the_list(tmp_path: Path) -> None:
-    """Voters 2 and 3 are Apache's. Ours are voter 1, which is down during the change, and observer 4."""
+def test_committed_reconfig_stops_quorate_members_until_reconfigured(tmp_path: Path) -> None:
+    """Voters 2 and 3 run Apache. Voter 1, which is down during the change, and observer 4 run Quorate."""
     with closing(Ensemble([OURS, THEIRS, THEIRS, OURS], tmp_path, RECONFIG, observers=(4,))) as ensemble:
         voter, two, three, observer = ensemble.members
         old = with_client_ports(ensemble, observers=(4,))
@@ -123,7 +126,7 @@ def test_a_reconfig_that_commits_without_us_stops_our_members_until_they_have_th
             member.start()
             assert_stops(member, 1, "has voters 2, 3 (", "after a reconfig")  # by a vote
 
-        # The voters are ours again, but the DIFF holds two reconfigs.
+        # The voters match the Quorate member's list again, but the DIFF contains two reconfigs.
         with RawClient(three.host, three.client_port) as client:
             assert client.call(Op.RECONFIG, reconfig_body(joining=absent_server(1)))[-1].err == 0
             assert client.call(Op.RECONFIG, reconfig_body(joining=server_line(voter)))[-1].err == 0
@@ -138,7 +141,7 @@ def test_a_reconfig_that_commits_without_us_stops_our_members_until_they_have_th
         write(observer, "/after", 2)
         assert exists(voter, "/after")
 
-        # Our member takes over an Apache member's data folder: only with the version of the last reconfig.
+        # Quorate can take over an Apache member's data directory only with the version of the last reconfig.
         two.stop()
         ensemble.replace(two, OURS)
         shutil.copy(two.config, tmp_path / "rewritten.cfg")
@@ -151,7 +154,7 @@ def test_a_reconfig_that_commits_without_us_stops_our_members_until_they_have_th
 
 
 def test_a_rolling_restart_adds_one_voter_at_a_time(ours: Ensemble) -> None:
-    """Each member spells its own address as 0.0.0.0."""
+    """Each member lists its own address as 0.0.0.0."""
 
     def restart(member: Member, count: int) -> None:
         member.stop()
@@ -164,7 +167,7 @@ def test_a_rolling_restart_adds_one_voter_at_a_time(ours: Ensemble) -> None:
     for count in (4, 5):
         restart(ours.members[count - 1], count)
         ours.members[0].wait_serving()
-        # if the new voter becomes the leader, a member with the old list serves only after its own restart
+        # If the new voter becomes the leader, a member with the old list serves only after its own restart.
         for member in ours.members[: count - 1]:
             restart(member, count)
             member.wait_serving()
@@ -182,7 +185,7 @@ def test_a_member_does_not_follow_a_leader_whose_list_allows_a_separate_majority
     write(two, "/still-serving", 1)
 
 
-def test_an_apache_follower_with_a_later_reconfig_stops_our_leader(tmp_path: Path) -> None:
+def test_apache_follower_with_later_reconfig_stops_quorate_leader(tmp_path: Path) -> None:
     with closing(Ensemble([THEIRS, OURS, OURS], tmp_path, RECONFIG)) as ensemble:
         apache, two, three = ensemble.members
         lines = with_client_ports(ensemble)

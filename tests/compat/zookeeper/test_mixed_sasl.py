@@ -1,4 +1,4 @@
-"""Members of Apache's and of ours that log in where they call (quorum SASL)."""
+"""Quorum SASL between Apache and Quorate members."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,13 +11,13 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 ENABLED, LEARNER, SERVER = "quorum.auth.enableSasl", "quorum.auth.learnerRequireSasl", "quorum.auth.serverRequireSasl"
 
 
 def with_logins(kinds: Sequence[str], folder: Path, *switches: str) -> Ensemble:
-    """Members that have the same user and password, with these switches on."""
+    """Return an ensemble whose members share one user and password, with these settings set to true."""
     file = folder / "jaas.conf"
     file.write_text(
         f'QuorumServer {{ {MODULE} required user_member="secret"; }};\n'
@@ -37,14 +37,14 @@ def switch(member: Member, *switches: str) -> None:
 
 
 def create(member: Member, path: str) -> None:
-    with RawClient(member.host, member.client_port, timeout=PATIENCE) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT) as client:
         assert client.call(Op.CREATE, create_body(path, b"x"))[-1].err == 0
 
 
-@pytest.mark.parametrize("kinds", [[OURS, OURS, THEIRS], [THEIRS, OURS, OURS]], ids=["Apache's leads", "ours leads"])
-def test_members_log_in_at_each_other(tmp_path: Path, kinds: list[str]) -> None:
+@pytest.mark.parametrize("kinds", [[OURS, OURS, THEIRS], [THEIRS, OURS, OURS]], ids=["Apache leads", "Quorate leads"])
+def test_members_authenticate_each_other(tmp_path: Path, kinds: list[str]) -> None:
     with with_logins(kinds, tmp_path, ENABLED, LEARNER, SERVER) as ensemble:
-        # among equals the greatest number wins, if all were there in time
+        # With equal histories the highest sid wins, if all members started in time.
         for member in ensemble.members:
             create(member, f"/by{member.sid}")
         leader = ensemble.leader()
@@ -59,11 +59,11 @@ def test_members_log_in_at_each_other(tmp_path: Path, kinds: list[str]) -> None:
         assert_equal_trees(ensemble)
 
 
-@pytest.mark.parametrize("stranger", [OURS, THEIRS])
+@pytest.mark.parametrize("outsider", [OURS, THEIRS])
 @pytest.mark.parametrize("password", ["", "another"])
-def test_a_member_without_the_password_is_not_let_in(tmp_path: Path, stranger: str, password: str) -> None:
-    """Neither as a follower nor, with the greatest number, as a leader."""
-    ensemble = with_logins([OURS, THEIRS, stranger], tmp_path, ENABLED, LEARNER, SERVER)
+def test_member_without_password_is_rejected(tmp_path: Path, outsider: str, password: str) -> None:
+    """The member is accepted neither as a follower nor, despite its highest sid, as a leader."""
+    ensemble = with_logins([OURS, THEIRS, outsider], tmp_path, ENABLED, LEARNER, SERVER)
     first, second, third = ensemble.members
     if password:
         file = tmp_path / "jaas.conf"
@@ -79,7 +79,7 @@ def test_a_member_without_the_password_is_not_let_in(tmp_path: Path, stranger: s
         first.wait_serving()
         second.wait_serving()
         why = "wrong password for user" if password else "connected without a login"
-        wait_until(lambda: why in first.process.output(), PATIENCE, "a refusal")
+        wait_until(lambda: why in first.process.output(), TIMEOUT, "the login is rejected")
         assert third.process.alive
         assert third.mode == ""
         create(first, "/without-it")
@@ -87,8 +87,8 @@ def test_a_member_without_the_password_is_not_let_in(tmp_path: Path, stranger: s
         ensemble.close()
 
 
-def test_a_running_ensemble_is_switched_over(tmp_path: Path) -> None:
-    """One member after the other, as Apache's guide says; the others serve on."""
+def test_sasl_is_enabled_by_rolling_restart(tmp_path: Path) -> None:
+    """The members are restarted one at a time, as in Apache's guide, while the others keep serving."""
     with with_logins([OURS, OURS, THEIRS], tmp_path) as ensemble:
         for step, switches in enumerate([(ENABLED,), (ENABLED, LEARNER), (ENABLED, LEARNER, SERVER)]):
             for member in ensemble.members:

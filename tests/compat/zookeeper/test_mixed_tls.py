@@ -1,4 +1,4 @@
-"""Members of Apache's and of ours that call each other by TLS only (sslQuorum)."""
+"""Quorum TLS (sslQuorum) between Apache and Quorate members."""
 
 import shutil
 from pathlib import Path
@@ -13,7 +13,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def secured(kinds: list[str], folder: Path, authority: trustme.CA) -> Ensemble:
@@ -33,10 +33,10 @@ def create(member: Member, path: str) -> None:
         assert client.call(Op.CREATE, create_body(path, b"x" * 500_000))[-1].err == 0
 
 
-@pytest.mark.parametrize("kinds", [[OURS, THEIRS], [THEIRS, OURS]], ids=["Apache's leads", "ours leads"])
+@pytest.mark.parametrize("kinds", [[OURS, THEIRS], [THEIRS, OURS]], ids=["Apache leads", "Quorate leads"])
 def test_each_follows_the_other(tmp_path: Path, kinds: list[str]) -> None:
     with secured(kinds, tmp_path, trustme.CA()) as ensemble:
-        # among equals the greatest number wins
+        # With equal histories the highest sid wins.
         follower, leader = ensemble.members
         assert (follower.mode, leader.mode) == ("follower", "leader")
         create(follower, "/a")
@@ -48,9 +48,9 @@ def test_each_follows_the_other(tmp_path: Path, kinds: list[str]) -> None:
         assert_equal_trees(ensemble)
 
 
-@pytest.mark.parametrize("first", [OURS, THEIRS], ids=["ours calls by TLS", "Apache's calls by TLS"])
-def test_a_running_ensemble_can_be_switched_over(tmp_path: Path, first: str) -> None:
-    """Half-way: one member calls by TLS already, the other one does not yet, and both take either."""
+@pytest.mark.parametrize("first", [OURS, THEIRS], ids=["Quorate dials with TLS", "Apache dials with TLS"])
+def test_port_unification_allows_rolling_migration_to_tls(tmp_path: Path, first: str) -> None:
+    """Midway through the migration, only one member dials with TLS, and both accept TLS and plain text."""
     with_tls, without = first, THEIRS if first == OURS else OURS
     ensemble = secured([with_tls, without], tmp_path, trustme.CA())
     for member, tls in zip(ensemble.members, ("true", "false"), strict=True):
@@ -61,31 +61,33 @@ def test_a_running_ensemble_can_be_switched_over(tmp_path: Path, first: str) -> 
         assert_equal_trees(ensemble)
 
 
-def test_only_certificates_of_members_are_let_in(tmp_path: Path) -> None:
+def test_only_member_certificates_are_accepted(tmp_path: Path) -> None:
     authority = trustme.CA()
     ensemble = secured([OURS] * 3, tmp_path, authority)
     first, second, third = ensemble.members
     (tmp_path / "others").mkdir()
     keys = tmp_path / "others" / "member.p12"
     third.config.write_text(third.config.read_text().replace(str(tmp_path / "member.p12"), str(keys)))
-    stranger = Holder(trustme.CA(), tmp_path / "others", "member")
+    outsider = Holder(trustme.CA(), tmp_path / "others", "member")
     try:
         for member in (first, second, third):
             member.start()
         first.wait_serving()
         second.wait_serving()
         wait_until(
-            lambda: "handshake: the certificate is not accepted" in first.process.output(), PATIENCE, "a refusal"
+            lambda: "handshake: the certificate is not accepted" in first.process.output(),
+            TIMEOUT,
+            "the unknown CA is rejected",
         )
-        # of the right authority, but another host's
-        stranger = Holder(authority, tmp_path / "others", "member", host="elsewhere.example")
+        # A certificate from the right CA, but for another host.
+        outsider = Holder(authority, tmp_path / "others", "member", host="elsewhere.example")
         wait_until(
             lambda: "the certificate is for elsewhere.example, expected one of 127.0.0.1" in first.process.output(),
-            PATIENCE,
-            "another refusal",
+            TIMEOUT,
+            "the wrong host name is rejected",
         )
         assert third.mode == ""
-        shutil.copy(tmp_path / "member.p12", stranger.p12)
+        shutil.copy(tmp_path / "member.p12", outsider.p12)
         third.wait_serving()
     finally:
         ensemble.close()

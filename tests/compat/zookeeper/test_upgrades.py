@@ -1,4 +1,4 @@
-"""Upgrades: on the folders of an old ZooKeeper, every member of ours comes up with the tree that Apache's 3.8 makes of them."""
+"""Upgrades: on the data directories of an old ZooKeeper, Quorate recovers the same tree as Apache ZooKeeper 3.8."""
 
 import shutil
 from pathlib import Path
@@ -11,19 +11,18 @@ from tests.support.zookeeper_trees import Tree, assert_equal_trees
 
 OLD = "3.4.14"
 SNAPSHOTS = [TESTDATA / f"{OLD}-snapshots" / str(sid) for sid in (1, 2, 3)]
-LOG_ALONE = [TESTDATA / f"{OLD}-log"] * 3
+LOG_ONLY = [TESTDATA / f"{OLD}-log"] * 3
 
 
 def upgraded(kind: str, old: list[Path], folder: Path, settings: dict[str, str]) -> tuple[Tree, list[list[str]]]:
-    """The tree, which all members have alike, and what each has below /zookeeper."""
+    """Start an ensemble on old data. Return the common tree and each member's children of /zookeeper."""
     ensemble = Ensemble([kind] * len(old), folder, settings)
     for member, files in zip(ensemble.members, old, strict=True):
         shutil.copytree(files, member.folder / "version-2")
     system: list[list[str]] = []
     with ensemble:
-        for (
-            member
-        ) in ensemble.members:  # these sessions are the first transactions: Apache's members show one zxid only then
+        # These sessions are the first transactions. Apache's members report the same zxid only after them.
+        for member in ensemble.members:
             client = KazooClient(member.address, timeout=10)
             client.start(30)
             system.append(sorted(client.get_children("/zookeeper")))
@@ -34,17 +33,17 @@ def upgraded(kind: str, old: list[Path], folder: Path, settings: dict[str, str])
         tree = assert_equal_trees(ensemble)
         if settings:
             for member in ensemble.members:
-                # it is an upgrade once: from now on there is a snapshot
+                # The setting is needed only once, because a snapshot exists from now on.
                 assert list((member.folder / "version-2").glob("snapshot.*")), member.sid
     return tree, system
 
 
 @pytest.mark.parametrize(
     ("old", "settings"),
-    [(SNAPSHOTS, {}), (LOG_ALONE, {"snapshot.trust.empty": "true"})],
+    [(SNAPSHOTS, {}), (LOG_ONLY, {"snapshot.trust.empty": "true"})],
     ids=["snapshots", "a log alone"],
 )
-def test_an_ensemble(old: list[Path], settings: dict[str, str], tmp_path: Path) -> None:
+def test_ensemble_upgrade(old: list[Path], settings: dict[str, str], tmp_path: Path) -> None:
     tree, system = upgraded(OURS, old, tmp_path / "ours", settings)
     assert system == [["config", "quota"]] * 3
     theirs, _ = upgraded(THEIRS, old, tmp_path / "theirs", settings)
@@ -52,13 +51,13 @@ def test_an_ensemble(old: list[Path], settings: dict[str, str], tmp_path: Path) 
     assert tree["/app/n1"].data == b"changed"
 
 
-def test_a_standalone_server(tmp_path: Path) -> None:
-    """It has no membership to tell, and Apache's adds no node for it."""
+def test_standalone_upgrade(tmp_path: Path) -> None:
+    """A standalone server has no membership, so Apache adds no /zookeeper/config node."""
     ours = upgraded(OURS, SNAPSHOTS[:1], tmp_path / "ours", {})
     assert ours == upgraded(THEIRS, SNAPSHOTS[:1], tmp_path / "theirs", {})
     assert ours[1] == [["quota"]]
 
 
-def test_a_log_alone_needs_the_setting(tmp_path: Path) -> None:
+def test_log_without_snapshot_requires_trust_empty(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=r"no snapshot that they continue from; expected one, or snapshot\.trust"):
-        upgraded(OURS, LOG_ALONE[:1], tmp_path, {})
+        upgraded(OURS, LOG_ONLY[:1], tmp_path, {})

@@ -1,6 +1,6 @@
-"""Apache's own command-line client (ZooKeeperMain, Java) typed at, on a server of theirs and one of ours: the same output.
+"""Apache's Java command-line client (ZooKeeperMain) prints the same output for an Apache and a Quorate server.
 
-Masked is what must differ: times, session ids, ports. Zxids are told by their rank among those shown.
+Times, session ids and ports are masked. Each zxid is replaced by its rank among the zxids in the output.
 """
 
 import re
@@ -149,8 +149,11 @@ COMMANDS: dict[str, list[str]] = {
 
 
 def run(member: Member, commands: list[str]) -> tuple[list[str], list[str]]:
-    """What the client prints, and the watch events it prints: these come whenever they come, so they are told sorted. "Closed" is left out: the client tells it to
-    itself when it ends, if its process does not end sooner."""
+    """Return the client's output and, separately, its watch events.
+
+    The events arrive asynchronously, so they are sorted. The "Closed" event is omitted, because the client prints it
+    only if it does not exit first.
+    """
     result = subprocess.run(
         [
             "java",
@@ -172,18 +175,18 @@ def run(member: Member, commands: list[str]) -> tuple[list[str], list[str]]:
     )
     lines = [unordered(line) for line in result.stdout.splitlines() if line and line != "WATCHER::"]
     events = sorted(line for line in lines if line.startswith("WatchedEvent") and "state:Closed" not in line)
-    return normalised([line for line in lines if not line.startswith("WatchedEvent")]), events
+    return normalized([line for line in lines if not line.startswith("WatchedEvent")]), events
 
 
 def unordered(line: str) -> str:
-    """Ephemerals, ``[/a, /b]``, come from a hash set."""
+    """Sort a list of ephemerals such as ``[/a, /b]``, whose order comes from a hash set."""
     return f"[{', '.join(sorted(line[1:-1].split(', ')))}]" if re.fullmatch(r"\[/.*\]", line) else line
 
 
-def normalised(lines: list[str]) -> list[str]:
+def normalized(lines: list[str]) -> list[str]:
     text = "\n".join(lines) + "\n"
-    who = re.compile(r"(?<=Auth scheme: User\n)((?:ip|digest): .*\n)+")
-    text = who.sub(lambda found: "\n".join([*sorted(found[0].splitlines()), ""]), text)  # from a hash set, too
+    identities = re.compile(r"(?<=Auth scheme: User\n)((?:ip|digest): .*\n)+")
+    text = identities.sub(lambda found: "\n".join([*sorted(found[0].splitlines()), ""]), text)  # also from a hash set
     text = re.sub(r"time = .*", "time = TIME", text)
     text = re.sub(r"(127\.0\.0\.1|localhost):\d+(:\d+)?", "HOST", text)
     text = re.sub(r"ephemeralOwner = 0x(?!0$)\w+", "ephemeralOwner = SESSION", text, flags=re.MULTILINE)
@@ -204,6 +207,6 @@ def test_the_java_client_sees_no_difference(count: int, tmp_path: Path) -> None:
         ]
         for subject, commands in COMMANDS.items():
             expected, got = (run(member, commands) for member in servers)
-            assert len(expected[0]) >= len(commands) / 2, f"{subject}: the client says too little:\n{expected[0]}"
+            assert len(expected[0]) >= len(commands) / 2, f"{subject}: the output is too short:\n{expected[0]}"
             assert "\n".join(got[0]) == "\n".join(expected[0]), subject
             assert got[1] == expected[1], f"{subject}: watch events"

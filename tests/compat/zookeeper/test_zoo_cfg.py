@@ -1,7 +1,8 @@
-"""The same zoo.cfg for Apache ZooKeeper's parser and for ours: both start or both refuse, and they read the same values.
+"""Apache ZooKeeper's parser and Quorate's accept or reject the same zoo.cfg files, and read the same values.
 
-The files are those that people have: what images, charts, operators, roles and distributions write, what guides tell them to
-add, and each value in the spellings that Java takes. REFUSED lists the only files that Apache starts on and we do not.
+The files are realistic: the output of images, charts, operators, roles and distributions, the additions that guides
+recommend, and each value in every spelling that Java accepts. REFUSED lists the only files that Apache accepts and
+Quorate rejects.
 """
 
 import os
@@ -27,7 +28,7 @@ PORT = "clientPort=2181\n"
 PROVIDERS = "org.apache.zookeeper.server.auth"
 
 FILES = {
-    # what others write
+    # Files that other projects generate
     "sample": PORT + "tickTime=2000\ninitLimit=10\nsyncLimit=5\n",
     "Debian": PORT + "tickTime=2000\ninitLimit=10\nsyncLimit=5\n#server.1=zookeeper1:2888:3888\n\n#leaderServes=yes\n",
     "container": "dataLogDir={folder}/log\ntickTime=2000\ninitLimit=5\nsyncLimit=2\nautopurge.snapRetainCount=3\n"
@@ -51,7 +52,7 @@ FILES = {
     + "tickTime=2000\ninitLimit=30000\nsyncLimit=10\nmaxClientCnxns=2000\nmaxSessionTimeout=60000000\n"
     "autopurge.snapRetainCount=10\nautopurge.purgeInterval=1\npreAllocSize=131072\nsnapCount=3000000\nleaderServes=yes\n",
     "Windows line ends": "tickTime=2000\r\nclientPort=2181\r\n\r\ninitLimit=5\r\n",
-    # what guides tell people to add
+    # Additions that guides recommend
     "guide to SASL, without it": PORT
     + f"authProvider.0={PROVIDERS}.DigestAuthenticationProvider\njaasLoginRenew=3600000\n"
     "requireClientAuthScheme=sasl\nkerberos.removeHostFromPrincipal=true\nkerberos.removeRealmFromPrincipal=true\n",
@@ -59,7 +60,7 @@ FILES = {
     f"authProvider.digest={PROVIDERS}.DigestAuthenticationProvider\n",
     "a client's settings": PORT + "clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty\nclient.secure=true\n"
     "zookeeper.sasl.client=true\n",
-    "settings of old": PORT + "traceFile=tracelog\nrandomExtra=value\nticktime=5\nmaxClientCnxn=5\n",
+    "obsolete settings": PORT + "traceFile=tracelog\nrandomExtra=value\nticktime=5\nmaxClientCnxn=5\n",
     "security that is off": PORT + "secureClientPort=0\nsslQuorum=false\nportUnification=FALSE\nssl.clientAuth=none\n"
     "ssl.quorum.hostnameVerification=false\nquorum.auth.enableSasl=false\nquorum.auth.learnerRequireSasl=false\n"
     "quorum.auth.serverRequireSasl=false\nenforce.auth.enabled=no\nenforce.auth.schemes=sasl\naudit.enable=0\n"
@@ -75,7 +76,7 @@ FILES = {
     "ssl.quorum.trustStore.location=/t.jks\nsslQuorumReloadCertFiles=true\n",
     "TLS only": "secureClientPort=2281\nssl.keyStore.location=/k.pem\nssl.trustStore.location=/t.pem\n",
     "a TLS port's address without a port": PORT + "secureClientPortAddress=127.0.0.1\n",
-    # the syntax of properties
+    # Properties syntax
     "separators": "clientPort : 2181\ntickTime 1234\n  initLimit\t=\t7  \nmaxClientCnxns=\\\n    7\\\n    0\nsyncLimit=\\u0037\n",
     "escapes": PORT
     + THREE.replace("server.1=a:2888:3888", "server.1=a\\:2888\\:3888")
@@ -83,9 +84,9 @@ FILES = {
     "a line without a key": PORT + "=5\n",
     "a key twice": PORT + "tickTime=1000\ntickTime=3500\n",
     "comments of both kinds": PORT + "! tickTime=1\n  # tickTime=2\n",
-    "a comment behind a property": PORT + "snapCount=5000 # often\npreAllocSize=100 # KiB\n",
-    "a comment behind a number": PORT + "tickTime=2000 # ms\n",
-    # numbers
+    "a comment after a property": PORT + "snapCount=5000 # often\npreAllocSize=100 # KiB\n",
+    "a comment after a number": PORT + "tickTime=2000 # ms\n",
+    # Numbers
     "hexadecimal properties": PORT + "snapCount=0x10\nglobalOutstandingLimit=#ff\nsnapSizeLimitInKb=0X100\n"
     "fsync.warningthresholdms=0x64\nadmin.serverPort=0x1f90\nadmin.idleTimeout=0x3E8\n",
     "octal properties": PORT + "snapCount=010\nglobalOutstandingLimit=+0777\n",
@@ -95,8 +96,8 @@ FILES = {
     "blanks inside a number": PORT + "snapCount=100 000\n",
     "blanks inside a tickTime": PORT + "tickTime=2 000\n",
     "blanks around numbers": "clientPort= 2181 \ntickTime =\t2000\t\nsnapCount =  5000  \n",
-    "too great for a property": PORT + "snapCount=9999999999\nglobalOutstandingLimit=0x80000000\n",
-    "too great for tickTime": PORT + "tickTime=9999999999\n",
+    "too large for a property": PORT + "snapCount=9999999999\nglobalOutstandingLimit=0x80000000\n",
+    "too large for tickTime": PORT + "tickTime=9999999999\n",
     "no number at all": PORT + "snapCount=many\nglobalOutstandingLimit=\ncommitLogCount=some\npreAllocSize=64M\n",
     "raised": PORT + "snapCount=0\ncommitLogCount=7\nautopurge.snapRetainCount=-1\n",
     "no limits": PORT + "snapSizeLimitInKb=-1\nminSessionTimeout=0\nmaxClientCnxns=0\nautopurge.purgeInterval=-1\n",
@@ -107,16 +108,16 @@ FILES = {
     "empty values, as templates leave them": PORT + "clientPortAddress=\nadmin.serverPort=\nsnapCount=\n"
     "admin.commandURL=\nmetricsProvider.httpPort=\nleaderServes=\nforceSync=\nautopurge.snapRetainCount=3\n",
     "no idle limit": PORT + "admin.idleTimeout=0\n",
-    # switches
+    # Booleans and lists
     "booleans of properties": PORT
     + "enforceQuota=TRUE\ndigest.enabled=yes\nextendedTypesEnabled=1\nadmin.enableServer=no\n",
     "yes and no": PORT + "skipACL=YES\nforceSync=false\nleaderServes=false\n",
     "strict booleans": PORT + "standaloneEnabled=True\nquorumListenOnAllIPs=TRUE\n",
-    "a strict boolean that is none": PORT + "quorumListenOnAllIPs=yes\n",
+    "an invalid strict boolean": PORT + "quorumListenOnAllIPs=yes\n",
     "four-letter words": PORT + "4lw.commands.whitelist= stat ,ruok, nosuch,*x\n",
     "every four-letter word": PORT + "4lw.commands.whitelist=*\n",
     "no four-letter word": PORT + "4lw.commands.whitelist=\n",
-    # members
+    # Members
     "numbers above 255": PORT + THREE + "server.256=d:1:2\nserver.9223372036854775806=e:1:2\n",
     "a member's number above 255": PORT + THREE + "server.1012=d:1:2\n",
     "a number with TTL nodes": PORT + THREE + "server.1012=d:1:2\nextendedTypesEnabled=false\n",
@@ -145,10 +146,10 @@ FILES = {
     "observers without voters": PORT + "server.1=a:1:2:observer\n",
     "without limits": PORT + THREE.replace("initLimit=10", ""),
     "electionAlg": PORT + "electionAlg=3\n",
-    "an election of old": PORT + "electionAlg=0\n",
+    "an obsolete election algorithm": PORT + "electionAlg=0\n",
     "an address without a port": "clientPortAddress=127.0.0.1\n",
     "a version": PORT + THREE + "version=1a\n",
-    # what would be unsafe to leave out
+    # Settings that would be unsafe to ignore
     "TLS without a key": PORT + "secureClientPort=2281\n",
     "TLS for members without a key": PORT + THREE + "sslQuorum=true\n",
     "SASL for clients": PORT + f"authProvider.1={PROVIDERS}.SASLAuthenticationProvider\n",
@@ -164,21 +165,21 @@ REFUSED = {
     "an audit log": "audit.enable is refused: there is no audit log yet",
     "weights": "group.1 is refused: only plain majorities are supported",
 }
-"""Files that Apache starts on, and why we do not."""
+"""The files that Apache accepts, with the reason why Quorate rejects each."""
 
 MY_ID = {"a member's number above 255": "1012", "a number with TTL nodes": "1012"}
 
 
-class Verdicts(NamedTuple):
-    """What both parsers say of one file: its values, or ``{"error": reason}``."""
+class ParseResults(NamedTuple):
+    """Each parser's result for one file: its values, or ``{"error": reason}``."""
 
     apache: Mapping[str, str]
     ours: Mapping[str, str]
 
 
 @pytest.fixture(scope="module")
-def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdicts]:
-    """All files, read by one Java process and by us."""
+def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]:
+    """Parse all files with Quorate and with one Java process."""
     if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed (make test-deps)"):
         pytest.skip(reason)
     paths: dict[str, Path] = {}
@@ -195,18 +196,18 @@ def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdicts]:
     jars = [str(JAVA_FOLDER / f"{name}.jar") for name in ("zookeeper", "zookeeper-jute")]
     libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
     options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *QUICK_JAVA]
-    answer = subprocess.run(
+    process = subprocess.run(
         ["java", *options, "-cp", libraries, str(PROBE), *jars],
         input="".join([f"{path}\n" for path in paths.values()]),
         capture_output=True,
         text=True,
         check=False,
     )
-    assert answer.returncode == 0, answer.stderr[-2000:]
-    blocks = [block.splitlines() for block in answer.stdout.split("\n\n") if block]
-    assert len(blocks) == len(paths), answer.stdout[-2000:]
+    assert process.returncode == 0, process.stderr[-2000:]
+    blocks = [block.splitlines() for block in process.stdout.split("\n\n") if block]
+    assert len(blocks) == len(paths), process.stdout[-2000:]
     return {
-        name: Verdicts({key: value for key, _, value in [line.partition("=") for line in block]}, read(path))
+        name: ParseResults({key: value for key, _, value in [line.partition("=") for line in block]}, read(path))
         for (name, path), block in zip(paths.items(), blocks, strict=True)
     }
 
@@ -226,7 +227,7 @@ def shown(value: object) -> str:
 
 
 def values(config: MemberConfig) -> dict[str, object]:
-    """Our configuration by the names of ApacheConfig.java."""
+    """Return Quorate's configuration under the names that ApacheConfig.java prints."""
     fields: dict[str, object] = {
         "DataDir": config.data_dir,
         "DataLogDir": config.data_log_dir,
@@ -268,12 +269,12 @@ def values(config: MemberConfig) -> dict[str, object]:
 
 
 def comparable(values: Mapping[str, str]) -> dict[str, str]:
-    """What both print alike: the members in one order, IPv6 addresses in one form, no names that Java looked up."""
+    """Normalize the values: sort the members, use one form of IPv6 address, and drop names that Java resolved."""
     same = {key: value for key, value in values.items() if key not in ("AuthProviders", "PurgeInterval")}
     same["QuorumVerifier"] = " ".join(sorted(re.sub(r"\[(.*?)]", short, same["QuorumVerifier"]).split()))
     for key in ("ClientPortAddress", "SecureClientPortAddress"):
         same[key] = re.sub(r"\[(.*?)]", short, same[key].rpartition("/")[2])
-    if same["SecureClientPortAddress"] == "0.0.0.0:0":  # a port that nobody could know; here it stands for none
+    if same["SecureClientPortAddress"] == "0.0.0.0:0":  # an ephemeral port, which Quorate treats as no port
         same["SecureClientPortAddress"] = "null"
     return same
 
@@ -283,18 +284,18 @@ def short(match: re.Match[str]) -> str:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_a_file_means_the_same_to_both(name: str, verdicts: dict[str, Verdicts]) -> None:
-    apache, ours = verdicts[name]
+def test_file_is_parsed_like_apache(name: str, results: dict[str, ParseResults]) -> None:
+    apache, ours = results[name]
     if name in REFUSED:
         assert "error" not in apache
         assert REFUSED[name] in ours["error"]
-        assert "zoo.cfg:" in ours["error"], "the line is told"
+        assert "zoo.cfg:" in ours["error"], "the error names the line"
     elif "error" in apache:
-        assert "error" in ours, f"Apache refuses it: {apache['error']}"
+        assert "error" in ours, f"Apache rejects the file: {apache['error']}"
     else:
-        assert "error" not in ours, f"Apache starts on it, ours: {ours['error']}"
+        assert "error" not in ours, f"Apache accepts the file, but Quorate reports: {ours['error']}"
         assert comparable(ours) == comparable(apache)
 
 
-def test_a_built_in_provider_adds_none(verdicts: dict[str, Verdicts]) -> None:
-    assert verdicts["built-in providers"].apache["AuthProviders"] == verdicts["sample"].apache["AuthProviders"]
+def test_built_in_provider_is_not_added_twice(results: dict[str, ParseResults]) -> None:
+    assert results["built-in providers"].apache["AuthProviders"] == results["sample"].apache["AuthProviders"]

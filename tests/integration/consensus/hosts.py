@@ -1,4 +1,4 @@
-"""Hosts of a small service, over TCP and files, on one loop: the real thing but for the processes."""
+"""Paxos hosts for a small test service, with real TCP and files, but on one event loop in one process."""
 
 import asyncio
 import json
@@ -18,8 +18,8 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
-class Copy:
-    """A snapshot that comes."""
+class SnapshotRestorer:
+    """The restorer for an incoming snapshot."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -35,8 +35,8 @@ class Copy:
             raise CorruptionError("snapshot", 0, str(error)) from None
 
 
-class Journalist:
-    """A service that keeps what it is told, in order."""
+class RecordingService:
+    """A service that records the applied values in order."""
 
     def __init__(self, env: Environment, replica: LogReplica) -> None:
         self.replica = replica
@@ -45,7 +45,7 @@ class Journalist:
         self.roles: list[tuple[int, bool]] = []
 
     def check(self, payload: bytes) -> None:
-        """Whatever is text."""
+        """Accept every payload."""
 
     def apply(self, index: int, payload: bytes) -> None:
         self.values.append(payload.decode())
@@ -60,17 +60,17 @@ class Journalist:
         self.reads[key] = "failed"
 
     def flush(self) -> None:
-        """There is nobody to tell."""
+        """Do nothing, because the service has no clients."""
 
     def snapshot(self) -> Iterator[bytes]:
         data = json.dumps(self.values).encode()
         return iter([data[at : at + 1000] for at in range(0, len(data), 1000)])
 
-    def restorer(self) -> Copy:
-        return Copy()
+    def restorer(self) -> SnapshotRestorer:
+        return SnapshotRestorer()
 
     def adopt(self, restorer: Restorer) -> None:
-        assert isinstance(restorer, Copy)
+        assert isinstance(restorer, SnapshotRestorer)
         self.values = list(restorer.values)
 
 
@@ -113,13 +113,13 @@ class Hosts:
             segment=self.segment,
             preallocate=self.segment // 4,
         )
-        host = Host(self.env, *disks, settings, Journalist, self.failures.append)
+        host = Host(self.env, *disks, settings, RecordingService, self.failures.append)
         self.hosts[sid], self.disks[sid] = host, disks
         host.start()
         return host
 
     def keep_leader(self) -> None:
-        """The members that run now keep their leader, however long a busy machine holds them up."""
+        """Disable elections on the running members, so that a busy machine cannot cause a leader change."""
         for host in self.hosts.values():
             for group in host.groups.values():
                 group.peer.settings.election_timeout = 3600 * 1000 * MILLISECOND
@@ -134,13 +134,13 @@ class Hosts:
             self.stop(sid)
         self.env.close()
 
-    def service(self, sid: int, group: int = 1) -> Journalist:
+    def service(self, sid: int, group: int = 1) -> RecordingService:
         service = self.hosts[sid].groups[group].service
-        assert isinstance(service, Journalist)
+        assert isinstance(service, RecordingService)
         return service
 
-    async def until(self, condition: Callable[[], bool], patience: float = 20.0) -> None:
-        async with asyncio.timeout(patience):
+    async def until(self, condition: Callable[[], bool], timeout: float = 20.0) -> None:
+        async with asyncio.timeout(timeout):
             while not condition():
                 assert not self.failures, self.failures
                 await asyncio.sleep(0.005)
@@ -153,7 +153,11 @@ class Hosts:
         return self.hosts[self.leading(group)]
 
     async def propose(self, *values: str, group: int = 1) -> None:
-        """Until a leader has applied them; they are chosen once. A leader has all that was chosen before it, so the next one shows what is missing."""
+        """Propose the values until a leader has applied them, each exactly once.
+
+        A leader has every value chosen before its term, so after a leader change only the missing values are proposed
+        again.
+        """
         while True:
             host = await self.leader(group)
             sid, service = host.settings.sid, self.service(host.settings.sid, group)
@@ -163,18 +167,19 @@ class Hosts:
             for value in missing:
                 host.groups[group].propose(value.encode())
             await self.until(
-                lambda sid=sid, service=service: values[-1] in service.values or self.leading(group) != sid  # type: ignore[misc]  # lambdas with defaults
+                # lambda defaults
+                lambda sid=sid, service=service: values[-1] in service.values or self.leading(group) != sid  # type: ignore[misc]
             )
 
     async def change(self, sid: int, wanted: bool, group: int = 1) -> QuorateError | None:
-        """What a leader says that stays one until the change is over."""
+        """Add or remove a member. Retry after a leader change, and return the final result."""
         while True:
             host = await self.leader(group)
-            told: list[QuorateError | None] = []
+            results: list[QuorateError | None] = []
             if wanted:
-                host.add_member(group, self.member(sid), 10_000 * MILLISECOND, told.append)
+                host.add_member(group, self.member(sid), 10_000 * MILLISECOND, results.append)
             else:
-                host.remove_member(group, sid, 10_000 * MILLISECOND, told.append)
-            await self.until(lambda told=told: bool(told))  # type: ignore[misc]  # lambdas with defaults
-            if told[0] is None or host.groups[group].leading:
-                return told[0]
+                host.remove_member(group, sid, 10_000 * MILLISECOND, results.append)
+            await self.until(lambda results=results: bool(results))  # type: ignore[misc]  # lambda default
+            if results[0] is None or host.groups[group].leading:
+                return results[0]

@@ -1,4 +1,4 @@
-"""The host over TCP and files: groups that elect, replicate, restart, catch up by snapshots, and change their members."""
+"""The Paxos host over TCP and files: elections, replication, restarts, snapshot transfer and membership changes."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -40,7 +40,7 @@ def test_three_members_elect_a_leader_and_replicate_over_restarts(tmp_path: Path
     run(work())
 
 
-def test_the_loss_of_the_leader_and_reads_everywhere(tmp_path: Path) -> None:
+def test_reads_succeed_on_all_members_after_leader_failure(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
         try:
@@ -54,10 +54,11 @@ def test_the_loss_of_the_leader_and_reads_everywhere(tmp_path: Path) -> None:
                 while service.reads.get("now") != "ready":
                     service.reads.clear()
                     host.groups[1].read("now")
-                    await hosts.until(lambda service=service: "now" in service.reads)  # type: ignore[misc]  # lambdas with defaults
+                    # lambda default
+                    await hosts.until(lambda service=service: "now" in service.reads)  # type: ignore[misc]
                 assert service.values == ["a", "b"]
                 host.groups[1].read("lately", staleness=60 * 10**9)
-                assert service.reads["lately"] == "ready", "no need to ask the leader again"
+                assert service.reads["lately"] == "ready", "a stale read does not contact the leader"
         finally:
             hosts.close()
 
@@ -81,7 +82,7 @@ def test_many_groups_share_a_journal_and_connections(tmp_path: Path) -> None:
     run(work())
 
 
-def test_a_member_that_was_away_for_long_gets_a_snapshot(tmp_path: Path) -> None:
+def test_lagging_member_catches_up_by_snapshot(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3, limits=Limits(snapshot_entries=50, kept_entries=10))
         try:
@@ -94,7 +95,7 @@ def test_a_member_that_was_away_for_long_gets_a_snapshot(tmp_path: Path) -> None
             for at in range(0, 600, 20):
                 await hosts.propose(*values[at : at + 20])
             leader = await hosts.leader()
-            # what the member lacks is in the leader's snapshot alone
+            # The entries that the member lacks are only in the leader's snapshot.
             await hosts.until(lambda: leader.groups[1].peer.acceptor.log.base > 1)
             hosts.start(away)
             await hosts.until(lambda: hosts.service(away).values == ["first", *values])
@@ -115,10 +116,10 @@ def test_a_member_that_was_away_for_long_gets_a_snapshot(tmp_path: Path) -> None
     run(work())
 
 
-def test_a_snapshot_that_is_being_fetched_is_held_though_newer_ones_are_made(
+def test_snapshot_is_retained_during_transfer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A member that began anew with each newer snapshot would never be done."""
+    """A member that restarted the transfer for each newer snapshot would never finish."""
 
     async def work() -> None:
         hosts = Hosts(tmp_path, 3, limits=Limits(snapshot_entries=50, kept_entries=10, chunk_bytes=500))
@@ -134,21 +135,21 @@ def test_a_snapshot_that_is_being_fetched_is_held_though_newer_ones_are_made(
             hosts.keep_leader()
             group = leader.groups[1]
             serve = snapshot_transfer.serve
-            asked = 0
-            of: set[int] = set()
+            requests = 0
+            requested_indices: set[int] = set()
             withheld: list[list[bytes] | StorageError] = []
 
             def serving(disk: Disk, number: int, body: bytes, size: int, base: int, done: Chunk) -> tuple[int, int]:
-                """The third chunk comes only when newer snapshots were made."""
-                nonlocal asked
-                asked += 1
-                if asked >= 3:
-                    of.add(snapshot_transfer.REQUEST.unpack(body)[0])
-                return serve(disk, number, body, size, base, done if asked < 3 or len(made) > 3 else withheld.append)
+                """Withhold the third chunk until newer snapshots exist."""
+                nonlocal requests
+                requests += 1
+                if requests >= 3:
+                    requested_indices.add(snapshot_transfer.REQUEST.unpack(body)[0])
+                return serve(disk, number, body, size, base, done if requests < 3 or len(made) > 3 else withheld.append)
 
             made: set[int] = set()
             monkeypatch.setattr(snapshot_transfer, "serve", serving)
-            # one that is being written now may still remove what is asked for first
+            # A snapshot that is being written could still remove the one that is requested first.
             await hosts.until(lambda: group._writer is None)
             hosts.start(away)
             await hosts.until(lambda: bool(withheld))
@@ -163,8 +164,8 @@ def test_a_snapshot_that_is_being_fetched_is_held_though_newer_ones_are_made(
             await hosts.propose("last")
             await hosts.until(lambda: hosts.service(away).values[-1] == "last")
             assert hosts.service(away).values == hosts.service(leader.settings.sid).values
-            assert len(of) == 1, "it began anew with a newer snapshot"
-            # nobody asks any more
+            assert len(requested_indices) == 1, "the transfer restarted with a newer snapshot"
+            # The hold expires after the last request.
             await hosts.until(lambda: group.peer.acceptor.log.base >= max(made) - 10)
             for number in range(60):
                 await hosts.propose(f"later {number}")
@@ -213,7 +214,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path) -> None:
     run(work())
 
 
-def test_a_leader_hands_over(tmp_path: Path) -> None:
+def test_leadership_transfer(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
         try:
@@ -222,10 +223,10 @@ def test_a_leader_hands_over(tmp_path: Path) -> None:
             await hosts.propose("a")
             leader = await hosts.leader()
             target = next(sid for sid in (1, 2, 3) if sid != leader.settings.sid)
-            told: list[QuorateError | None] = []
-            leader.hand_over(1, target, told.append)
-            await hosts.until(lambda: hosts.leading() == target and bool(told))
-            assert told == [None]
+            results: list[QuorateError | None] = []
+            leader.hand_over(1, target, results.append)
+            await hosts.until(lambda: hosts.leading() == target and bool(results))
+            assert results == [None]
             await hosts.propose("b")
         finally:
             hosts.close()

@@ -1,4 +1,4 @@
-"""Members that are added while others come and go, under load, and again after it came to nothing."""
+"""Adding Paxos members: across leader changes, under load, and after a failed attempt."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -19,14 +19,14 @@ def run(work: Coroutine[None, None, None]) -> None:
 
 async def hand_over(hosts: Hosts, sid: int) -> None:
     leader = await hosts.leader()
-    told: list[QuorateError | None] = []
-    leader.hand_over(1, sid, told.append)
-    await hosts.until(lambda: bool(told) and hosts.leading() == sid)
-    assert told == [None]
+    results: list[QuorateError | None] = []
+    leader.hand_over(1, sid, results.append)
+    await hosts.until(lambda: bool(results) and hosts.leading() == sid)
+    assert results == [None]
 
 
-def test_a_newcomer_is_added_by_a_leader_that_it_was_never_told_of(tmp_path: Path) -> None:
-    """Its file names the members that the cluster began with; the leader came later."""
+def test_member_is_added_by_leader_missing_from_its_configuration(tmp_path: Path) -> None:
+    """The new member's configuration lists only the initial members, and the leader joined later."""
 
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
@@ -45,8 +45,8 @@ def test_a_newcomer_is_added_by_a_leader_that_it_was_never_told_of(tmp_path: Pat
     run(work())
 
 
-def test_a_newcomer_is_added_while_writes_never_pause(tmp_path: Path) -> None:
-    """Whenever one looks, dozens of entries are on their way to it."""
+def test_member_is_added_under_continuous_writes(tmp_path: Path) -> None:
+    """Dozens of entries are in flight to the new member at all times."""
 
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
@@ -65,7 +65,7 @@ def test_a_newcomer_is_added_while_writes_never_pause(tmp_path: Path) -> None:
                         peer.propose(b"x")
                 return drain()
 
-            group.drain = busy_drain  # type: ignore[method-assign]  # clients that ask whenever anything happens
+            group.drain = busy_drain  # type: ignore[method-assign]  # proposes on every drain
             hosts.start(4)
             error = await hosts.change(4, True)
             writing = False
@@ -76,14 +76,14 @@ def test_a_newcomer_is_added_while_writes_never_pause(tmp_path: Path) -> None:
     run(work())
 
 
-async def add(hosts: Hosts, member: PaxosMember, patience: int) -> QuorateError | None:
-    told: list[QuorateError | None] = []
-    (await hosts.leader()).add_member(1, member, patience * MILLISECOND, told.append)
-    await hosts.until(lambda: bool(told))
-    return told[0]
+async def add(hosts: Hosts, member: PaxosMember, timeout_ms: int) -> QuorateError | None:
+    results: list[QuorateError | None] = []
+    (await hosts.leader()).add_member(1, member, timeout_ms * MILLISECOND, results.append)
+    await hosts.until(lambda: bool(results))
+    return results[0]
 
 
-def test_what_came_to_nothing_is_told_and_may_be_asked_for_again(tmp_path: Path) -> None:
+def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
         try:
@@ -96,25 +96,25 @@ def test_what_came_to_nothing_is_told_and_may_be_asked_for_again(tmp_path: Path)
                 f"the addresses peer 127.0.0.1:{hosts.ports[4]}"
             )
             sids = (await hosts.leader()).groups[1].peer.acceptor.log.sids
-            assert sids == (1, 2, 3), "the group is as it was"
+            assert sids == (1, 2, 3), "the membership is unchanged"
             hosts.start(4)
             assert await hosts.change(4, True) is None
-            assert await hosts.change(4, True) is None, "it is there already"
+            assert await hosts.change(4, True) is None, "adding is idempotent"
             elsewhere = PaxosMember(4, {"peer": "127.0.0.1:1"})
             error = await add(hosts, elsewhere, 300)
             assert isinstance(error, UsageError)
             assert str(error) == f"member 4 already exists, with the addresses peer 127.0.0.1:{hosts.ports[4]}"
             gone = next(sid for sid in (1, 2, 3) if sid != hosts.leading())
             assert await hosts.change(gone, False) is None
-            assert await hosts.change(gone, False) is None, "it is gone already"
+            assert await hosts.change(gone, False) is None, "removing is idempotent"
         finally:
             hosts.close()
 
     run(work())
 
 
-def test_who_asks_for_what_is_under_way_waits_for_it(tmp_path: Path) -> None:
-    """One who gave up waiting asks again; somebody else asks for something else."""
+def test_duplicate_change_waits_and_conflicting_change_fails(tmp_path: Path) -> None:
+    """A client that timed out repeats its request, while other clients request different changes."""
 
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
@@ -122,22 +122,22 @@ def test_who_asks_for_what_is_under_way_waits_for_it(tmp_path: Path) -> None:
             for sid in (1, 2, 3):
                 hosts.start(sid)
             leader = await hosts.leader()
-            told: dict[str, QuorateError | None] = {}
+            results: dict[str, QuorateError | None] = {}
 
-            def ask(name: str, member: PaxosMember) -> None:
-                leader.add_member(1, member, 10_000 * MILLISECOND, lambda error: told.update({name: error}))
+            def request(name: str, member: PaxosMember) -> None:
+                leader.add_member(1, member, 10_000 * MILLISECOND, lambda error: results.update({name: error}))
 
-            ask("first", hosts.member(4))
-            ask("again", hosts.member(4))
-            ask("elsewhere", PaxosMember(4, {"peer": "127.0.0.1:1"}))
-            ask("another", hosts.member(5))
-            assert {name: str(error) for name, error in told.items()} == {
+            request("first", hosts.member(4))
+            request("again", hosts.member(4))
+            request("elsewhere", PaxosMember(4, {"peer": "127.0.0.1:1"}))
+            request("another", hosts.member(5))
+            assert {name: str(error) for name, error in results.items()} == {
                 "elsewhere": "another membership change is in progress",
                 "another": "another membership change is in progress",
             }
             hosts.start(4)
-            await hosts.until(lambda: len(told) == 4)
-            assert told["first"] is told["again"] is None
+            await hosts.until(lambda: len(results) == 4)
+            assert results["first"] is results["again"] is None
         finally:
             hosts.close()
 
@@ -145,7 +145,7 @@ def test_who_asks_for_what_is_under_way_waits_for_it(tmp_path: Path) -> None:
 
 
 class Rounds:
-    """A newcomer of a group whose election timeout is 100."""
+    """Tracks the catch-up of a new member in a group whose election timeout is 100."""
 
     def __init__(self) -> None:
         self.joining = Reconfiguration(PaxosMember(4, {}), True, 0, 10_000, lambda error: None)
@@ -154,15 +154,15 @@ class Rounds:
         return self.joining.caught_up(now, progress, last, 100)
 
 
-def test_a_round_that_is_short_is_enough() -> None:
+def test_short_round_completes_catch_up() -> None:
     caught_up = Rounds()
-    assert not caught_up(0, 0, 1000), "it holds nothing yet"
+    assert not caught_up(0, 0, 1000), "the member has no entries yet"
     assert not caught_up(10, 500, 1100), "the first round begins"
     assert not caught_up(50, 1099, 2000)
     assert caught_up(109, 1100, 2100)
 
 
-def test_a_round_that_is_long_is_followed_by_another() -> None:
+def test_long_round_starts_another_round() -> None:
     caught_up = Rounds()
     assert not caught_up(10, 500, 1100)
     assert not caught_up(110, 1100, 2000), "the second begins"
@@ -172,7 +172,7 @@ def test_a_round_that_is_long_is_followed_by_another() -> None:
     assert caught_up(260, 3500, 4000)
 
 
-def test_few_entries_may_be_lacking_however_long_it_took() -> None:
+def test_small_lag_completes_catch_up_regardless_of_time() -> None:
     caught_up = Rounds()
     assert not caught_up(0, 500, 1000)
     assert not caught_up(500, 991, 1000)

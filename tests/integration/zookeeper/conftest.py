@@ -1,4 +1,4 @@
-"""A three-member ensemble for real clients: ours, or Apache's with QUORATE_TEST_KIND=apache (to test the tests)."""
+"""A three-member ensemble for real clients. QUORATE_TEST_KIND=apache validates the tests against Apache ZooKeeper."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -23,7 +23,7 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 @pytest.fixture
 def connect(ensemble: Ensemble) -> Iterator[Connect]:
-    """Makes started kazoo clients; all are stopped at the end."""
+    """A factory of started kazoo clients, which are stopped at the end of the test."""
     clients: list[KazooClient] = []
 
     def make() -> KazooClient:

@@ -1,4 +1,4 @@
-"""Our client for ZooKeeper's protocol, at Apache's server and at ours in one ensemble."""
+"""Quorate's ZooKeeper client against an ensemble of Apache and Quorate servers."""
 
 import asyncio
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, reque
 from quorate.zookeeper.protocol.acl import AclEntry
 from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 
-PATIENCE = 60
+TIMEOUT = 60
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 
 class Program:
-    """A client and what it hears."""
+    """A client and the events that it receives."""
 
     def __init__(self, members: list[Member], credentials: list[tuple[str, bytes]]) -> None:
         self.events: asyncio.Queue[WatchedEvent] = asyncio.Queue()
@@ -32,30 +32,30 @@ class Program:
         self.client = Client(environment, servers, self.events.put_nowait, credentials=credentials)
         self.client.start()
 
-    def ask(self, request: Request) -> asyncio.Future[Reply]:
-        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        self.client.ask(request, answer.set_result)
-        return answer
+    def send(self, request: Request) -> asyncio.Future[Reply]:
+        response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        self.client.ask(request, response.set_result)
+        return response
 
     async def done(self, request: Request) -> Any:
-        reply = await self.ask(request)
+        reply = await self.send(request)
         assert reply.code == 0, reply
         return reply.value
 
-    async def hears(self, *states: KeeperState) -> None:
+    async def expect_states(self, *states: KeeperState) -> None:
         for state in states:
             assert await self.events.get() == WatchedEvent(Event.NONE, state)
 
 
 async def use(program: Program, root: str) -> None:
-    """Every kind of request."""
-    ask, done = program.ask, program.done
+    """Send every kind of request."""
+    send, done = program.send, program.done
     assert await done(requests.create(root, b"1")) == root
     assert await done(requests.create(f"{root}/s-", sequential=True, ephemeral=True)) == f"{root}/s-0000000000"
     only_mine = (AclEntry(ALL, "auth", ""),)
     assert await done(requests.create(f"{root}/mine", b"secret", only_mine)) == f"{root}/mine"
     assert (await done(requests.set_data(root, b"22", 0))).version == 1
-    assert (await ask(requests.set_data(root, b"333", 0))).code == Code.BAD_VERSION
+    assert (await send(requests.set_data(root, b"333", 0))).code == Code.BAD_VERSION
     data, stat = await done(requests.get_data(root))
     assert (data, stat.data_length, stat.num_children) == (b"22", 2, 2)
     names, same = await done(requests.get_children(root))
@@ -70,16 +70,16 @@ async def use(program: Program, root: str) -> None:
     ]
     checked, created, changed, deleted = await done(requests.multi(changes))
     assert (checked, created, changed.version, deleted) == (None, f"{root}/m", 2, None)
-    refused = await ask(requests.multi([requests.set_data(root, b"4"), requests.create(root), requests.delete(root)]))
+    refused = await send(requests.multi([requests.set_data(root, b"4"), requests.create(root), requests.delete(root)]))
     assert refused.code == Code.NODE_EXISTS
     assert refused.value == [0, Code.NODE_EXISTS, Code.RUNTIME_INCONSISTENCY]
 
 
-def test_a_session_moves_from_one_kind_of_server_to_the_other(ensemble: Ensemble) -> None:
+def test_session_moves_between_apache_and_quorate(ensemble: Ensemble) -> None:
     async def main() -> None:
         members = ensemble.members[:2]
         program = Program(members, [("digest", b"alice:secret")])
-        await program.hears(KeeperState.SYNC_CONNECTED)
+        await program.expect_states(KeeperState.SYNC_CONNECTED)
         session = program.client.session.id
         await use(program, "/first")
         await program.done(requests.exists("/later", watch=True))
@@ -88,12 +88,12 @@ def test_a_session_moves_from_one_kind_of_server_to_the_other(ensemble: Ensemble
         _, port = program.client.servers[program.client.next_server - 1]
         (left,) = [member for member in members if member.client_port == port]
         left.pause()
-        asked = program.ask(requests.create("/maybe"))
+        pending = program.send(requests.create("/maybe"))
         left.kill()
-        assert (await asked).unknown
-        await program.hears(KeeperState.DISCONNECTED, KeeperState.SYNC_CONNECTED)
+        assert (await pending).unknown
+        await program.expect_states(KeeperState.DISCONNECTED, KeeperState.SYNC_CONNECTED)
         assert program.client.session.id == session
-        # the other server knows the session's ephemeral, credentials and watches
+        # The other server has the session's ephemeral node, credentials and watches.
         stat = await program.done(requests.exists("/first/s-0000000000"))
         assert stat.ephemeral_owner == session
         assert (await program.done(requests.get_data("/first/mine")))[0] == b"secret"
@@ -106,30 +106,30 @@ def test_a_session_moves_from_one_kind_of_server_to_the_other(ensemble: Ensemble
             assert await program.events.get() == WatchedEvent(Event.CREATED, KeeperState.SYNC_CONNECTED, path)
         await use(program, "/second")
         program.client.stop()
-        await program.hears(KeeperState.DISCONNECTED, KeeperState.CLOSED)
+        await program.expect_states(KeeperState.DISCONNECTED, KeeperState.CLOSED)
 
     try:
-        asyncio.run(asyncio.wait_for(main(), PATIENCE))
+        asyncio.run(asyncio.wait_for(main(), TIMEOUT))
     finally:
         ensemble.start()
 
 
 @pytest.mark.parametrize("kind", [THEIRS, OURS])
-def test_a_client_whose_credentials_are_refused_ends(ensemble: Ensemble, kind: str) -> None:
+def test_client_closes_when_credentials_are_rejected(ensemble: Ensemble, kind: str) -> None:
     async def main() -> None:
         members = [next(member for member in ensemble.members if member.kind == kind)]
         program = Program(members, [("no such scheme", b"")])
-        await program.hears(
+        await program.expect_states(
             *(KeeperState[name] for name in ("SYNC_CONNECTED", "AUTH_FAILED", "DISCONNECTED", "CLOSED"))
         )
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
 
 
 def test_the_program_in_the_documentation(ensemble: Ensemble, capsys: pytest.CaptureFixture[str]) -> None:
     main = snippets.run("zookeeper-client.md", "Client(")["main"]
     servers = [(member.host, member.client_port) for member in ensemble.members]
-    asyncio.run(asyncio.wait_for(main(servers), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(servers), TIMEOUT))
     page = (snippets.DOCS / "zookeeper-client.md").read_text(encoding="utf-8")
     shown = page.partition("It prints\n\n")[2].partition("\n\n")[0]
     assert capsys.readouterr().out.splitlines() == [line.strip() for line in shown.splitlines()]

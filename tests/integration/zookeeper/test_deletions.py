@@ -1,4 +1,4 @@
-"""A real ZooKeeper server removes what a crash or a failed write has left behind, and nothing else."""
+"""A real ZooKeeper server removes the leftovers of a crash or a failed write, and nothing else."""
 
 import resource
 import shutil
@@ -24,7 +24,7 @@ def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
 
 
 def create(member: Member, count: int, data: bytes = b"") -> Iterator[tuple[str, int]]:
-    """Yields the name and the zxid of each znode once it is acknowledged."""
+    """Create znodes and yield the name and zxid of each once it is acknowledged."""
     with RawClient(member.host, member.client_port, timeout=60) as client:
         for number in range(count):
             response = client.call(Op.CREATE, create_body(f"/{number}", data))[-1]
@@ -56,7 +56,7 @@ def test_unfinished_files_are_removed(ensemble: Ensemble) -> None:
     assert children(member) == written.keys()
 
 
-def test_a_torn_tail_is_cut(ensemble: Ensemble) -> None:
+def test_torn_tail_is_truncated(ensemble: Ensemble) -> None:
     [member] = ensemble.members
     written = dict(create(member, 3, b"payload"))
     member.kill()
@@ -69,7 +69,7 @@ def test_a_torn_tail_is_cut(ensemble: Ensemble) -> None:
 
 
 def test_an_interrupted_installation_replaces_the_newer_history(ensemble: Ensemble) -> None:
-    """The member crashed after it had committed a leader's snapshot and log, which end before its own history."""
+    """The member crashed after it committed a leader's snapshot and log, which end before its own history does."""
     [member] = ensemble.members
     written = dict(create(member, 100))
     member.stop()
@@ -79,7 +79,7 @@ def test_an_interrupted_installation_replaces_the_newer_history(ensemble: Ensemb
     end = logs[logs.index(base + 1) + 1]
     (folder / f"snapshot.{base:x}").rename(folder / f"installed.{base + 1:x}.snapshot.{base:x}")
     shutil.copy(folder / f"log.{base + 1:x}", folder / f"installed.log.{base + 1:x}")
-    (folder / f"log.{base:x}").write_bytes(LOG_HEADER)  # begun, but without a transaction
+    (folder / f"log.{base:x}").write_bytes(LOG_HEADER)  # a log without transactions
     ensemble.start()
     assert not list(folder.glob("installed.*"))
     assert zxids(folder, "log")[-1] <= end
@@ -89,7 +89,7 @@ def test_an_interrupted_installation_replaces_the_newer_history(ensemble: Ensemb
 
 def test_a_snapshot_that_cannot_be_written_loses_nothing(ensemble: Ensemble) -> None:
     [member] = ensemble.members
-    limit = 2 << 20  # more than any log reaches, and less than the tree
+    limit = 2 << 20  # larger than any log, but smaller than the tree
     resource.prlimit(member.process.pid, resource.RLIMIT_FSIZE, (limit, limit))
     written: list[str] = []
     with pytest.raises(ServerClosedError):

@@ -1,7 +1,7 @@
-"""Apache's command-line client (ZooKeeperMain, Java) with several addresses: what others change, and the loss of its member.
+"""Apache's Java command-line client (ZooKeeperMain) with several addresses, when its member fails.
 
-Its session, ephemeral nodes and watches go with it to another member. The same on an ensemble of Apache's and on one of
-ours, with the same output; ``test_zkcli.py`` compares its commands one by one.
+The client's session, ephemeral nodes and watches move to another member, and it sees other clients' changes. The output
+must be the same on an Apache ensemble and a Quorate ensemble. ``test_zkcli.py`` compares the individual commands.
 """
 
 import os
@@ -21,14 +21,14 @@ pytestmark = pytest.mark.skipif(bool(why_no_apache()) and not os.environ.get("CI
 
 
 def followers_command_line(ensemble: Ensemble, folder: Path) -> AbstractContextManager[CommandLine]:
-    """At a follower: when that is lost there is no election, which would disconnect clients once more, or not."""
+    """Connect to a follower, whose loss causes no election. An election might disconnect the client a second time."""
     leader = ensemble.leader()
     addresses = ",".join(member.address for member in ensemble.members if member is not leader)
     return command_line(addresses, folder / "client.log")
 
 
 def member_of(ensemble: Ensemble) -> Member:
-    """The member that holds the only session."""
+    """Return the member that holds the only session."""
     holders = [
         member
         for member in ensemble.members
@@ -45,13 +45,13 @@ def change(member: Member, op: int, body: bytes) -> None:
 
 
 def session(kind: str, folder: Path) -> list[str]:
-    """What the client printed, times and ids masked."""
+    """Run the scenario and return the client's output, with times and ids masked."""
     with Ensemble([kind] * 3, folder) as ensemble, followers_command_line(ensemble, folder) as client:
         client.type("create /seen one", "create -e /mortal mine", "create /once x", "addWatch /seen", "get -w /once")
         client.type("stat /mortal")
         client.wait_for("numChildren = 0")
-        theirs = member_of(ensemble)
-        others = [member for member in ensemble.members if member is not theirs]
+        connected = member_of(ensemble)
+        others = [member for member in ensemble.members if member is not connected]
 
         change(others[0], Op.SET_DATA, set_body("/seen", b"two"))
         client.wait_for("NodeDataChanged path:/seen")
@@ -60,12 +60,12 @@ def session(kind: str, folder: Path) -> list[str]:
         change(others[0], Op.DELETE, path_version_body("/seen/child"))
         client.wait_for("NodeDeleted path:/seen/child")
 
-        theirs.kill()
+        connected.kill()
         client.wait_for("state:Disconnected type:None")
         client.wait_for("state:SyncConnected type:None", 2)
         for member in others:
             member.wait_serving()
-        # the watches came along: the persistent one fires again, the one for once fires its first time
+        # The watches were restored: the persistent watch fires again, and the one-time watch fires for the first time.
         change(others[0], Op.SET_DATA, set_body("/once", b"y"))
         client.wait_for("NodeDataChanged path:/once")
         change(others[1], Op.SET_DATA, set_body("/seen", b"three"))
@@ -75,7 +75,7 @@ def session(kind: str, folder: Path) -> list[str]:
         client.wait_for("NodeDataChanged path:/seen", 3)
         client.wait_for("^/zookeeper/quota$")
         client.quit()
-        # and the ephemeral node goes with the session
+        # The ephemeral node is deleted with the session.
         with RawClient(others[0].host, others[0].client_port) as last:
             assert last.call(Op.SYNC, b"\0\0\0\1/")[-1].err == 0
             assert last.call(Op.EXISTS, b"\0\0\0\7/mortal\0")[-1].err == -101
@@ -91,14 +91,14 @@ def masked(lines: list[str]) -> list[str]:
     return text.splitlines()
 
 
-def told(lines: list[str]) -> tuple[list[str], list[str]]:
-    """Events come on a thread of their own, between the lines of the answers: told apart, each in its order."""
+def split_output(lines: list[str]) -> tuple[list[str], list[str]]:
+    """Split the output into responses and events, because a separate thread prints the events."""
     events = [line for line in lines if line.startswith("WatchedEvent")]
     return [line for line in lines if not line.startswith("WatchedEvent")], events
 
 
 def test_the_session_outlives_its_member_as_with_apache(tmp_path: Path) -> None:
-    answers, events = told(session(OURS, tmp_path / "ours"))
-    their_answers, their_events = told(session(THEIRS, tmp_path / "theirs"))
-    assert answers == their_answers
-    assert events == their_events
+    responses, events = split_output(session(OURS, tmp_path / "ours"))
+    apache_responses, apache_events = split_output(session(THEIRS, tmp_path / "theirs"))
+    assert responses == apache_responses
+    assert events == apache_events

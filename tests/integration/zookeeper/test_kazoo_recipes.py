@@ -1,4 +1,4 @@
-"""Every recipe of kazoo, with several clients at once, on a three-member ensemble."""
+"""Every kazoo recipe, with several concurrent clients, on a three-member ensemble."""
 
 import threading
 import uuid
@@ -20,7 +20,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 WORKERS = 4
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 @pytest.fixture
@@ -40,31 +40,31 @@ def pool() -> Iterator[ThreadPoolExecutor]:
 
 
 class Section:
-    """A place that counts who is inside at once."""
+    """A critical section that counts how many threads are inside at once."""
 
     def __init__(self) -> None:
         self.inside = 0
         self.most = 0
         self.entries = 0
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     def __enter__(self) -> None:
-        with self._guard:
+        with self._lock:
             self.inside += 1
             self.entries += 1
             self.most = max(self.most, self.inside)
 
     def __exit__(self, *_: object) -> None:
-        with self._guard:
+        with self._lock:
             self.inside -= 1
 
 
 def all_results(futures: list[Any]) -> list[Any]:
-    return [future.result(PATIENCE) for future in futures]
+    return [future.result(TIMEOUT) for future in futures]
 
 
 def sync(clients: list[KazooClient]) -> None:
-    """Let every client see all acknowledged writes: each one reads from its own member, which may lag."""
+    """Make all acknowledged writes visible to every client. Each reads from its own member, which may lag."""
     for client in clients:
         client.sync("/")
 
@@ -90,31 +90,33 @@ def test_lock_times_out_and_can_be_cancelled(clients: list[KazooClient], pool: T
     sync(clients)
     waiting = clients[2].Lock(path, "cancelled")
     future = pool.submit(waiting.acquire)
-    wait_until(lambda: len(holder.contenders()) == 2, PATIENCE, "the second contender waits")
+    wait_until(lambda: len(holder.contenders()) == 2, TIMEOUT, "the second contender waits")
     assert holder.contenders() == ["holder", "cancelled"]
     waiting.cancel()
     with pytest.raises(CancelledError):
-        future.result(PATIENCE)
+        future.result(TIMEOUT)
     holder.release()
 
 
-def test_lock_goes_on_when_its_holder_dies(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
+def test_lock_passes_to_next_waiter_when_holder_stops(
+    clients: list[KazooClient], pool: ThreadPoolExecutor, path: str
+) -> None:
     assert clients[0].Lock(path).acquire()
-    heir = pool.submit(clients[1].Lock(path).acquire)
+    waiter = pool.submit(clients[1].Lock(path).acquire)
     clients[0].stop()
-    assert heir.result(PATIENCE)
+    assert waiter.result(TIMEOUT)
 
 
 def test_read_and_write_locks(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
     readers = [client.ReadLock(path) for client in clients[:2]]
-    assert all(reader.acquire(timeout=PATIENCE) for reader in readers), "readers share"
+    assert all(reader.acquire(timeout=TIMEOUT) for reader in readers), "readers share"
     writer = clients[2].WriteLock(path)
     with pytest.raises(LockTimeout):
         writer.acquire(timeout=0.2)
     future = pool.submit(writer.acquire)
     for reader in readers:
         reader.release()
-    assert future.result(PATIENCE)
+    assert future.result(TIMEOUT)
     with pytest.raises(LockTimeout):
         clients[3].ReadLock(path).acquire(timeout=0.2)
     writer.release()
@@ -153,7 +155,7 @@ def test_party(clients: list[KazooClient], path: str) -> None:
     assert sorted(parties[0]) == [f"member-{i}" for i in range(WORKERS)]
     parties[1].leave()
     clients[2].stop()
-    wait_until(lambda: len(parties[0]) == WORKERS - 2, PATIENCE, "two members have left")
+    wait_until(lambda: len(parties[0]) == WORKERS - 2, TIMEOUT, "two members have left")
     shallow = clients[0].ShallowParty(path + "-shallow", "only")
     shallow.join()
     assert list(shallow) == ["only"]
@@ -164,7 +166,7 @@ def test_barrier(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str
     barrier.create()
     sync(clients)
     assert not clients[1].Barrier(path).wait(0.1)
-    waiting = [pool.submit(client.Barrier(path).wait, PATIENCE) for client in clients[1:]]
+    waiting = [pool.submit(client.Barrier(path).wait, TIMEOUT) for client in clients[1:]]
     assert barrier.remove()
     assert all(all_results(waiting))
 
@@ -237,7 +239,7 @@ def test_set_partitioner(clients: list[KazooClient], path: str) -> None:
                 partitioner.release_set()
         return all(partitioner.acquired for partitioner in partitioners)
 
-    wait_until(settled, PATIENCE, "every client has its part")
+    wait_until(settled, TIMEOUT, "every client has its part")
     parts = [list(partitioner) for partitioner in partitioners]
     assert sorted(chain.from_iterable(parts)) == sorted(items)
     assert all(parts)
@@ -254,36 +256,36 @@ def test_tree_cache(clients: list[KazooClient], path: str) -> None:
     cache.listen(lambda event: ready.set() if event.event_type == TreeEvent.INITIALIZED else None)
     cache.start()
     try:
-        assert ready.wait(PATIENCE)
+        assert ready.wait(TIMEOUT)
         assert cache.get_children(path) == frozenset({"a"})
         clients[0].set(f"{path}/a", b"2")
         clients[0].create(f"{path}/a/b", b"3")
         wait_until(
-            lambda: (node := cache.get_data(f"{path}/a/b")) is not None and node.data == b"3", PATIENCE, "the new node"
+            lambda: (node := cache.get_data(f"{path}/a/b")) is not None and node.data == b"3", TIMEOUT, "the new node"
         )
-        wait_until(lambda: cache.get_data(f"{path}/a").data == b"2", PATIENCE, "the new data")
+        wait_until(lambda: cache.get_data(f"{path}/a").data == b"2", TIMEOUT, "the new data")
         clients[0].delete(path, recursive=True)
-        wait_until(lambda: cache.get_data(f"{path}/a") is None, PATIENCE, "the deletion")
+        wait_until(lambda: cache.get_data(f"{path}/a") is None, TIMEOUT, "the deletion")
     finally:
         cache.close()
 
 
 def test_children_and_data_watches(clients: list[KazooClient], path: str) -> None:
     clients[0].ensure_path(path)
-    sync(clients)  # a ChildrenWatch ends at once if it finds no node
+    sync(clients)  # a ChildrenWatch stops if the node does not exist
     children: list[list[str]] = []
     values: list[bytes | None] = []
     clients[1].ChildrenWatch(path, children.append)
     clients[2].DataWatch(f"{path}/n", lambda data, stat: values.append(data))
     clients[0].create(f"{path}/n", b"1")
-    wait_until(lambda: values[-1:] == [b"1"], PATIENCE, "creation seen")
+    wait_until(lambda: values[-1:] == [b"1"], TIMEOUT, "creation seen")
     clients[0].set(f"{path}/n", b"2")
-    wait_until(lambda: values[-1:] == [b"2"], PATIENCE, "change seen")
-    # a watcher that reads after the deletion would never see the child
-    wait_until(lambda: children[-1:] == [["n"]], PATIENCE, "child seen")
+    wait_until(lambda: values[-1:] == [b"2"], TIMEOUT, "change seen")
+    # A watcher that reads after the deletion would never see the child.
+    wait_until(lambda: children[-1:] == [["n"]], TIMEOUT, "child seen")
     clients[0].delete(f"{path}/n")
-    wait_until(lambda: values[-1:] == [None], PATIENCE, "deletion seen")
-    wait_until(lambda: children[-1] == [], PATIENCE, "no child seen")
+    wait_until(lambda: values[-1:] == [None], TIMEOUT, "deletion seen")
+    wait_until(lambda: children[-1] == [], TIMEOUT, "no child seen")
     assert values == [None, b"1", b"2", None]
 
 
@@ -321,7 +323,8 @@ def test_version_checks_are_optimistic_locks(clients: list[KazooClient], pool: T
                 winners.append(version)
             except BadVersionError:
                 client.sync(path)
-                wait_until(lambda v=version: client.get(path)[1].version > v, PATIENCE, "another has set it")  # type: ignore[misc]  # mypy cannot infer lambdas with defaults
+                # lambda default
+                wait_until(lambda v=version: client.get(path)[1].version > v, TIMEOUT, "another client wrote")  # type: ignore[misc]
 
     all_results([pool.submit(work, client) for client in clients])
     assert sorted(winners) == list(range(10)), "each version is won once"
@@ -335,22 +338,22 @@ def test_a_session_and_its_watches_survive_a_lost_connection(clients: list[Kazoo
     clients[1].create(f"{path}/mine", ephemeral=True)
     clients[1]._connection._socket.shutdown(2)
     clients[0].set(path, b"changed")
-    wait_until(lambda: seen[-1:] == [b"changed"], PATIENCE, "the change is seen after the connection is made anew")
+    wait_until(lambda: seen[-1:] == [b"changed"], TIMEOUT, "the change is seen after reconnecting")
     assert clients[1].client_id == session
     assert clients[0].exists(f"{path}/mine") is not None
 
 
-def test_ephemerals_go_when_their_session_expires(
+def test_ephemerals_are_deleted_when_session_expires(
     ensemble: Ensemble, connect: Callable[..., KazooClient], path: str
 ) -> None:
     observer = connect()
     observer.ensure_path("/recipes")
     member = ensemble.members[0]
-    with RawClient(member.host, member.client_port, timeout_ms=8000) as mortal:
-        assert mortal.call(Op.CREATE, create_body(path, flags=EPHEMERAL))[-1].err == 0
+    with RawClient(member.host, member.client_port, timeout_ms=8000) as owner:
+        assert owner.call(Op.CREATE, create_body(path, flags=EPHEMERAL))[-1].err == 0
         gone = threading.Event()
         observer.sync(path)
         assert observer.exists(path, watch=lambda event: gone.set()) is not None
-    assert gone.wait(PATIENCE), "expired by the leader"
+    assert gone.wait(TIMEOUT), "expired by the leader"
     with pytest.raises(NoNodeError):
         observer.get(path)

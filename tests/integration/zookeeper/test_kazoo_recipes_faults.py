@@ -1,10 +1,10 @@
-"""kazoo's recipes while the ensemble loses its leader: killed, or cut off from everybody. All recipes go on at once over one cluster, that of the pytest plugin.
+"""kazoo's recipes while the leader is killed or partitioned. They run concurrently on the pytest plugin's cluster.
 
-What kazoo itself does not keep when its connection breaks is counted here, and told in docs/testing.md:
+The tests allow for the guarantees that kazoo itself loses when its connection breaks (see docs/testing.md):
 
-- ``Counter``: an increment whose answer was lost is done again.
-- ``Queue.get``: an item whose removal was not answered is lost. ``LockingQueue`` loses none.
-- ``Barrier.wait`` and ``DoubleBarrier.enter`` forget their watch, and do not hear that the barrier is gone, or full.
+- ``Counter`` repeats an increment whose response was lost.
+- ``Queue.get`` loses an item if the response to its removal was lost. ``LockingQueue`` loses none.
+- ``Barrier.wait`` and ``DoubleBarrier.enter`` lose their watch, and miss that the barrier was removed or is full.
 """
 
 import threading
@@ -19,29 +19,29 @@ from kazoo.exceptions import ConnectionLoss, NoNodeError, SessionExpiredError
 
 from quorate.testing.zookeeper import ZooKeeper
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 RETRY = {"max_tries": -1, "max_delay": 0.3}
 ITEMS = 30
 
 
-class Scene:
-    """``lost`` is set when the leader has been lost and another one leads."""
+class Scenario:
+    """The state that the recipes share. ``lost`` is set once the leader has failed and a new one is elected."""
 
     def __init__(self, hosts: str) -> None:
         self.lost = threading.Event()
         self.ready = threading.Semaphore(0)
-        """Released once by each recipe that is under way."""
+        """Released once by each worker when it has started."""
         self.clients: list[KazooClient] = []
         self._hosts = hosts
 
     def client(self) -> KazooClient:
         client = KazooClient(self._hosts, timeout=6.0, connection_retry=RETRY, command_retry=RETRY)
         self.clients.append(client)
-        client.start(PATIENCE)
+        client.start(TIMEOUT)
         return client
 
-    def until_after(self, work: Callable[[], None]) -> None:
-        """Again and again until the loss, and some more times after it."""
+    def repeat_across_failover(self, work: Callable[[], None]) -> None:
+        """Repeat ``work`` until the failover, and three more times after it."""
         work()
         self.ready.release()
         while not self.lost.is_set():
@@ -50,8 +50,8 @@ class Scene:
             work()
 
 
-def stubbornly(work: Callable[[], object]) -> int:
-    """Call until it is answered, as programs do. How often it was not: what then was done is not known."""
+def retry(work: Callable[[], object]) -> int:
+    """Retry until a response arrives, as applications do. Return the number of attempts with an unknown outcome."""
     losses = 0
     while True:
         try:
@@ -62,8 +62,8 @@ def stubbornly(work: Callable[[], object]) -> int:
             time.sleep(0.02)
 
 
-def lock(scene: Scene) -> None:
-    """No two hold it at a time."""
+def lock(scenario: Scenario) -> None:
+    """At most one client holds the lock at a time."""
     inside = threading.Lock()
 
     def contend(client: KazooClient) -> None:
@@ -72,46 +72,46 @@ def lock(scene: Scene) -> None:
                 assert inside.acquire(blocking=False), "two clients hold the lock"
                 inside.release()
 
-        scene.until_after(hold)
+        scenario.repeat_across_failover(hold)
 
     with ThreadPoolExecutor() as pool:
-        list(pool.map(contend, [scene.client() for _ in range(3)]))
+        list(pool.map(contend, [scenario.client() for _ in range(3)]))
 
 
-def election(scene: Scene) -> None:
-    """One leads at a time, and after the loss others get to lead, too."""
+def election(scenario: Scenario) -> None:
+    """At most one client leads at a time, and every client leads again after the failover."""
     inside = threading.Lock()
     terms: Counter[int] = Counter()
 
     def run(number: int) -> None:
         def lead() -> None:
             assert inside.acquire(blocking=False), "two clients lead"
-            terms[number] += scene.lost.is_set()
+            terms[number] += scenario.lost.is_set()
             inside.release()
 
-        client = scene.client()
-        scene.until_after(lambda: client.Election("/election", str(number)).run(lead))
+        client = scenario.client()
+        scenario.repeat_across_failover(lambda: client.Election("/election", str(number)).run(lead))
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(run, range(2)))
     assert all(terms[number] for number in range(2))
 
 
-def party(scene: Scene) -> None:
-    """Who has joined stays."""
-    members = [scene.client().Party("/party", f"member-{number}") for number in range(3)]
+def party(scenario: Scenario) -> None:
+    """Members that joined stay in the party."""
+    members = [scenario.client().Party("/party", f"member-{number}") for number in range(3)]
     for member in members[:2]:
         member.join()
-    scene.ready.release()
-    assert scene.lost.wait(PATIENCE)
+    scenario.ready.release()
+    assert scenario.lost.wait(TIMEOUT)
     members[2].join()
     members[0].client.retry(members[0].client.sync, "/party")
     assert sorted(members[0]) == ["member-0", "member-1", "member-2"]
 
 
-def counter(scene: Scene) -> None:
-    """No increment is missing. Each loss of the connection may add one."""
-    client = scene.client()
+def counter(scenario: Scenario) -> None:
+    """No increment is lost. Each connection loss may duplicate one."""
+    client = scenario.client()
     lost: list[str] = []
     client.add_listener(lambda state: lost.append(state))
     done = 0
@@ -122,100 +122,100 @@ def counter(scene: Scene) -> None:
         value += 1
         done += 1
 
-    scene.until_after(increment)
+    scenario.repeat_across_failover(increment)
     found = client.retry(lambda: value.value)
     assert done <= found <= done + lost.count("SUSPENDED")
 
 
-def queue(scene: Scene) -> None:
-    """Each item comes out once at most, and each loss of the connection may lose one."""
-    client = scene.client()
-    line = client.Queue("/queue")
+def queue(scenario: Scenario) -> None:
+    """Each item is delivered at most once. Each connection loss may lose one."""
+    client = scenario.client()
+    items = client.Queue("/queue")
     lost: list[str] = []
     client.add_listener(lambda state: lost.append(state))
     for number in range(ITEMS):
-        line.put(b"%d" % number)
+        items.put(b"%d" % number)
     taken: list[bytes] = []
 
     def take() -> None:
-        if (item := line.get()) is not None:
+        if (item := items.get()) is not None:
             taken.append(item)
         time.sleep(0.01)
 
-    scene.until_after(take)
-    while (item := line.get()) is not None:
+    scenario.repeat_across_failover(take)
+    while (item := items.get()) is not None:
         taken.append(item)
     assert len(set(taken)) == len(taken) >= ITEMS - lost.count("SUSPENDED")
 
 
-def locking_queue(scene: Scene) -> None:
-    """Every item is worked on, if need be once the session has ended that was not told of its lock."""
-    put = scene.client().LockingQueue("/locking")
+def locking_queue(scenario: Scenario) -> None:
+    """Every item is processed, if necessary after the end of a session that held a lock without knowing it."""
+    put = scenario.client().LockingQueue("/locking")
     for number in range(ITEMS):
         put.put(b"%d" % number)
-    client = scene.client()
+    client = scenario.client()
     done: set[bytes] = set()
 
     def work() -> None:
-        line = client.LockingQueue("/locking")
+        items = client.LockingQueue("/locking")
         found: list[bytes | None] = []
-        stubbornly(lambda: found.append(line.get(timeout=1)))
+        retry(lambda: found.append(items.get(timeout=1)))
         if found[0] is None:
             return
         done.add(found[0])
         try:
-            stubbornly(line.consume)
+            retry(items.consume)
         except NoNodeError:
-            """It was consumed, and only the answer was lost."""
+            """The item was consumed, and only the response was lost."""
         time.sleep(0.01)
 
-    scene.until_after(work)
+    scenario.repeat_across_failover(work)
     client.stop()
-    client = scene.client()
+    client = scenario.client()
     while len(done) < ITEMS:
         work()
 
 
-def barrier(scene: Scene) -> None:
-    """Waiting in turns ends when the barrier is removed."""
-    keeper, waiting = scene.client().Barrier("/barrier"), scene.client().Barrier("/barrier")
+def barrier(scenario: Scenario) -> None:
+    """Repeated waits end once the barrier is removed."""
+    keeper, waiting = scenario.client().Barrier("/barrier"), scenario.client().Barrier("/barrier")
     keeper.create()
-    scene.ready.release()
-    assert scene.lost.wait(PATIENCE)
+    scenario.ready.release()
+    assert scenario.lost.wait(TIMEOUT)
     assert keeper.remove()
     over: list[bool] = []
     while not any(over):
-        stubbornly(lambda: over.append(waiting.wait(0.5)))
+        retry(lambda: over.append(waiting.wait(0.5)))
 
 
 RECIPES = (lock, election, party, counter, queue, locking_queue, barrier)
-UNDER_WAY = 3 + 2 + 5
-"""How often ``ready`` is released by all of them."""
+WORKERS = 3 + 2 + 5
+"""The total number of times that the recipes release ``ready``."""
 
 
 @pytest.fixture
-def scene(zookeeper: ZooKeeper) -> Iterator[Scene]:
-    scene = Scene(zookeeper.hosts)
-    yield scene
-    for client in scene.clients:
+def scenario(zookeeper: ZooKeeper) -> Iterator[Scenario]:
+    scenario = Scenario(zookeeper.hosts)
+    yield scenario
+    for client in scenario.clients:
         client.stop()
         client.close()
 
 
 @pytest.mark.parametrize("how", ["killed", "cut off"])
-def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeper, scene: Scene) -> None:
+def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeper, scenario: Scenario) -> None:
     leader = zookeeper.leader
     with ThreadPoolExecutor(len(RECIPES)) as pool:
-        running = {recipe.__name__: pool.submit(recipe, scene) for recipe in RECIPES}
+        running = {recipe.__name__: pool.submit(recipe, scenario) for recipe in RECIPES}
         try:
-            for _ in range(UNDER_WAY):
-                assert scene.ready.acquire(timeout=PATIENCE)
+            for _ in range(WORKERS):
+                assert scenario.ready.acquire(timeout=TIMEOUT)
             if how == "killed":
                 leader.kill()
             else:
                 zookeeper.cut(leader, clients=True)
             assert zookeeper.leader != leader
         finally:
-            scene.lost.set()
-        failures = {name: future.exception(PATIENCE) for name, future in running.items()}
+            scenario.lost.set()
+        failures = {name: future.exception(TIMEOUT) for name, future in running.items()}
     assert not {name: failure for name, failure in failures.items() if failure}

@@ -1,4 +1,4 @@
-"""The metrics that dashboards for ZooKeeper read: they move when what they name happens, on members that really serve."""
+"""The metrics that ZooKeeper dashboards read change with the events that they measure, on real members."""
 
 import json
 import re
@@ -60,7 +60,7 @@ FOLLOWER = (
 
 
 class Served:
-    """An ensemble that has done some of everything; ``seconds`` is how long all of it took, its start included."""
+    """An ensemble that has served a mixed workload. ``seconds`` is the total duration, including startup."""
 
     def __init__(self, ensemble: Ensemble, admin_ports: dict[int, int], seconds: float) -> None:
         self.ensemble = ensemble
@@ -70,8 +70,8 @@ class Served:
         self.seconds = seconds
 
     def fetch(self, member: Member, path: str) -> bytes:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.admin_ports[member.sid]}{path}") as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.admin_ports[member.sid]}{path}") as response:
+            return bytes(response.read())
 
 
 @pytest.fixture(scope="module")
@@ -93,17 +93,17 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
             work(member)
         ensemble.wait_converged()
         leader = ensemble.leader()
-        wait_until(lambda: metrics(leader)["stale_sessions_expired"] != "0", 30, "the sessions left behind expire")
+        wait_until(lambda: metrics(leader)["stale_sessions_expired"] != "0", 30, "the abandoned sessions expire")
         wait_until(
             lambda: all(metrics(member)["cnt_jvm_pause_time_ms"] != "0" for member in ensemble.members),
             30,
-            "each loop's lateness was measured",
+            "each member measured its event loop lag",
         )
         yield Served(ensemble, ports, time.monotonic() - began)
 
 
 def work(member: Member) -> None:
-    """Writes with a read behind each, a watch that fires, a session that ends and one that is left to expire."""
+    """Send writes each followed by a read, trigger a watch, close one session and leave another to expire."""
     path = f"/{member.sid}"
     with RawClient(member.host, member.client_port) as client:
         assert client.call(Op.CREATE, create_body(path))[-1].err == 0
@@ -118,19 +118,19 @@ def work(member: Member) -> None:
     left.close()
 
 
-def test_what_happens_is_measured(served: Served) -> None:
+def test_workload_updates_metrics(served: Served) -> None:
     for member in served.ensemble.members:
         shown = metrics(member)
         expected = EVERYWHERE + (LEADER if member is served.leader else FOLLOWER)
         assert [name for name in expected if float(shown[name]) <= 0] == [], f"member {member.sid}"
-        assert int(shown["cnt_propagation_latency"]) >= 3 * WRITES, "of every transaction, whichever member it came by"
+        assert int(shown["cnt_propagation_latency"]) >= 3 * WRITES, "counts the transactions of all members"
         assert int(shown["request_commit_queued"]) >= 3 * WRITES
         assert int(shown["max_client_response_size"]) >= 16 + 4 + 100 + 68, "header, data and stat"
         assert int(shown["max_client_response_size"]) < 1000
 
 
 def test_times_are_milliseconds(served: Served) -> None:
-    """No step can have taken longer than the whole, and what goes to the disk takes more than nothing."""
+    """No step can take longer than the whole run, and disk operations take more than zero time."""
     for member in served.ensemble.members:
         shown = metrics(member)
         for name in ("commit_process_time", "dbinittime", "fsynctime", "sync_process_time", "unavailable_time"):
@@ -145,18 +145,18 @@ def test_slow_syncs_are_counted_as_they_are_logged(served: Served) -> None:
     assert int(metrics(member)["fsync_threshold_exceed_count"]) >= logged
 
 
-def test_all_three_ways_show_the_same(served: Served) -> None:
+def test_mntr_admin_server_and_prometheus_agree(served: Served) -> None:
     for member in (served.leader, served.followers[0]):
-        words = metrics(member)
+        mntr = metrics(member)
         admin = json.loads(served.fetch(member, "/commands/monitor"))
-        assert set(words) == set(admin) - {"command", "error"}
+        assert set(mntr) == set(admin) - {"command", "error"}
         families = text_string_to_metric_families(served.fetch(member, "/metrics").decode())
         scraped = {sample.name: sample.value for family in families for sample in family.samples if not sample.labels}
-        summaries = {name.removeprefix("cnt_") for name in words if name.startswith("cnt_")}
+        summaries = {name.removeprefix("cnt_") for name in mntr if name.startswith("cnt_")}
         assert {name for name in summaries if f"{name}_count" not in scraped or f"{name}_sum" not in scraped} == set()
         parts = {f"{part}_{name}" for name in summaries for part in ("avg", "min", "max", "cnt", "sum")}
-        plain = {name for name in words if name not in parts and not re.match(r"p\d+_", name)}
+        plain = {name for name in mntr if name not in parts and not re.match(r"p\d+_", name)}
         assert plain - set(scraped) == {"version", "server_state", "peer_state"}
         for name in ("proposal_count", "commit_count", "diff_count", "znode_count", "cnt_updatelatency"):
             other = f"{name.removeprefix('cnt_')}_count" if name.startswith("cnt_") else name
-            assert float(words[name]) == admin[name] == scraped[other], name
+            assert float(mntr[name]) == admin[name] == scraped[other], name

@@ -1,4 +1,4 @@
-"""Options of zoo.cfg have their effect in real processes. ``make coverage`` lists the options that no test sets."""
+"""Options of zoo.cfg take effect in real processes. ``make coverage`` lists the options that no test sets."""
 
 import json
 import socket
@@ -33,7 +33,7 @@ PRIVATE = [make_acl("ip", "192.0.2.1", all=True)]
 
 
 class Stores:
-    """Key and trust stores whose file names do not tell their type. The certificate names a foreign host."""
+    """Key and trust stores whose file names do not reveal their type. The certificate is for another host."""
 
     def __init__(self, folder: Path) -> None:
         authority = trustme.CA()
@@ -166,18 +166,18 @@ class TestStandalone:
         with tls_client(stores.ca, stores.holder).wrap_socket(plain) as idle:
             assert is_closed_by_peer(idle, 25), "the default is 30 s"
 
-    @pytest.mark.parametrize(("asked", "granted"), [(5_000, 21_000), (22_000, 22_000), (39_000, 23_000)])
-    def test_session_timeouts_are_bounded(self, member: Member, asked: int, granted: int) -> None:
-        with RawClient(member.host, member.client_port, timeout_ms=asked) as client:
+    @pytest.mark.parametrize(("requested", "granted"), [(5_000, 21_000), (22_000, 22_000), (39_000, 23_000)])
+    def test_session_timeouts_are_bounded(self, member: Member, requested: int, granted: int) -> None:
+        with RawClient(member.host, member.client_port, timeout_ms=requested) as client:
             assert client.handshake.timeout == granted
 
-    def test_a_request_beyond_the_buffer_ends_its_connection(self, member: Member) -> None:
+    def test_oversized_request_closes_connection(self, member: Member) -> None:
         with RawClient(member.host, member.client_port) as client:
             assert client.call(Op.CREATE, create_body("/fits", bytes(16_000)))[-1].err == 0
             with pytest.raises(ServerClosedError):
                 client.call(Op.CREATE, create_body("/large", bytes(0x4000)))
 
-    def test_clients_wait_beyond_the_outstanding_limit(self, member: Member) -> None:
+    def test_clients_are_throttled_above_outstanding_limit(self, member: Member) -> None:
         before = metric(member, "request_throttle_wait_count")
         pipeline(member, "/throttled", 200)
         assert metric(member, "request_throttle_wait_count") > before
@@ -193,7 +193,7 @@ class TestStandalone:
                 assert client.call(Op.CREATE, create_body(path, data))[-1].err == 0
             assert client.call(Op.CREATE, create_body("/limited/child"))[-1].err == Code.QUOTA_EXCEEDED
 
-    def test_super_users_are_above_access_lists(self, member: Member) -> None:
+    def test_super_users_bypass_acls(self, member: Member) -> None:
         def sasl(user: str, password: str) -> dict[str, Any]:
             return {"sasl_options": {"mechanism": "DIGEST-MD5", "username": user, "password": password}}
 
@@ -223,7 +223,7 @@ class TestStandalone:
         assert metric(member, "fsync_threshold_exceed_count") > 0
 
 
-def test_a_server_without_its_safeguards(tmp_path: Path, stores: Stores) -> None:
+def test_server_with_safety_checks_disabled(tmp_path: Path, stores: Stores) -> None:
     [secure] = free_ports(1)
     settings = {
         "skipACL": "yes",
@@ -244,7 +244,7 @@ def test_a_server_without_its_safeguards(tmp_path: Path, stores: Stores) -> None
             client.create("/private", b"the last field", acl=PRIVATE)
         assert metric(member, "fsync_threshold_exceed_count") == 0, "nothing is synced"
         member.stop()
-        # a transaction ends with its create flags and the parent's version, the digest (if any), and "B"
+        # A transaction ends with its create flags, the parent's cversion, the digest (if any) and "B".
         after_acl = (member.folder / "version-2" / "log.1").read_bytes().partition(b"192.0.2.1")[2]
         assert after_acl[5:6] == b"B"
         for snapshot in member.folder.glob("version-2/snapshot.*"):
@@ -267,7 +267,7 @@ def test_a_single_member_elects_itself_from_a_dynamic_file(tmp_path: Path) -> No
 
 
 class TestEnsemble:
-    """Two voters and an observer, with TLS and logins between them."""
+    """Two voters and an observer, with TLS and SASL between them."""
 
     @pytest.fixture(scope="class")
     @classmethod
@@ -294,7 +294,7 @@ class TestEnsemble:
         with Ensemble([OURS] * 3, folder, settings, observers=[3]) as ensemble:
             yield ensemble
 
-    def test_members_meet_with_foreign_host_names_and_the_named_jaas_sections(self, ensemble: Ensemble) -> None:
+    def test_members_connect_with_mismatched_host_names_and_custom_jaas_sections(self, ensemble: Ensemble) -> None:
         assert sorted(member.mode for member in ensemble.members) == ["follower", "leader", "observer"]
         assert "version=1b" in four_letter_word("127.0.0.1", ensemble.leader().client_port, "conf", TIMEOUT_S)
 
@@ -303,7 +303,7 @@ class TestEnsemble:
     ) -> None:
         assert negotiated(ensemble.leader().election_port, tls_client(stores.ca)) == ("TLSv1.2", SUITE)
 
-    def test_a_longer_commit_log_spares_a_snapshot_transfer(self, ensemble: Ensemble) -> None:
+    def test_longer_commit_log_avoids_snapshot_transfer(self, ensemble: Ensemble) -> None:
         leader, observer = ensemble.leader(), ensemble.member(3)
         pipeline(leader, "/before", 1)
         ensemble.wait_converged()
@@ -315,7 +315,7 @@ class TestEnsemble:
         assert metric(leader, "diff_count") > before[1]
 
 
-def test_a_member_with_port_unification_accepts_calls_with_and_without_tls(tmp_path: Path, stores: Stores) -> None:
+def test_port_unification_accepts_members_with_and_without_tls(tmp_path: Path, stores: Stores) -> None:
     settings = {"portUnification": "true", **stores.settings("ssl.quorum."), "ssl.quorum.hostnameVerification": "false"}
     with Ensemble([OURS] * 2, tmp_path, settings) as ensemble:
         assert negotiated(ensemble.leader().election_port, tls_client(stores.ca, stores.holder)) is not None
@@ -325,7 +325,7 @@ def test_a_learner_gives_up_on_a_leader_that_it_cannot_reach(tmp_path: Path) -> 
     settings = {"tickTime": "100", "initLimit": "100000", "connectToLearnerMasterLimit": "1"}
     ensemble = Ensemble([OURS] * 2, tmp_path, settings)
     learner, leader = ensemble.members
-    # the election works, but the learner has a wrong address for the leader's quorum port
+    # The election works, but the learner has a wrong address for the leader's quorum port.
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
         wrong = learner.config.read_text().replace(f":{leader.quorum_port}:", f":{full.getsockname()[1]}:")
         learner.config.write_text(wrong)

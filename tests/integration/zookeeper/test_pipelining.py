@@ -1,5 +1,7 @@
-"""Writes, syncs and reads of one session that are all under way at once: each is answered, in order, on whichever member the session is; and so are
-syncs after one that was somebody's who should not have asked."""
+"""Pipelined writes, syncs and reads of one session get their responses in order, on every member.
+
+Syncs also keep working after a sync from a connection whose session has moved.
+"""
 
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +15,7 @@ ROUNDS = 150
 
 
 @pytest.mark.parametrize("kinds", [[OURS], [OURS] * 3, [OURS, OURS, THEIRS]], ids=["alone", "ours", "mixed"])
-def test_syncs_between_writes_are_answered(kinds: list[str], tmp_path: Path) -> None:
+def test_pipelined_syncs_between_writes_complete(kinds: list[str], tmp_path: Path) -> None:
     with Ensemble(kinds, tmp_path) as ensemble:
         for member in ensemble.members:
             client = KazooClient(member.address)
@@ -21,20 +23,20 @@ def test_syncs_between_writes_are_answered(kinds: list[str], tmp_path: Path) -> 
             try:
                 path = f"/at-{member.sid}"
                 client.create(path)
-                asked = []
+                pending = []
                 for number in range(ROUNDS):
-                    asked += [client.set_async(path, b"%d" % number), client.sync_async(path), client.get_async(path)]
-                answers = [one.get(timeout=30) for one in asked]
-                assert [stat.version for stat in answers[::3]] == list(range(1, ROUNDS + 1))
-                # a read sees what was written before it, and what the one after it writes may be done by then
-                assert all(int(value) >= number for number, (value, _) in enumerate(answers[2::3]))
+                    pending += [client.set_async(path, b"%d" % number), client.sync_async(path), client.get_async(path)]
+                responses = [one.get(timeout=30) for one in pending]
+                assert [stat.version for stat in responses[::3]] == list(range(1, ROUNDS + 1))
+                # A read sees the preceding write, and possibly later ones.
+                assert all(int(value) >= number for number, (value, _) in enumerate(responses[2::3]))
             finally:
                 client.stop()
                 client.close()
 
 
 def test_a_sync_over_the_old_connection_of_a_session_that_moved(tmp_path: Path) -> None:
-    """Whatever comes of it, it takes nobody else's answer."""
+    """Whatever its outcome, that sync must not consume the response to another client's sync."""
     with Ensemble([OURS] * 3, tmp_path) as ensemble:
         leader = ensemble.leader()
         follower = next(member for member in ensemble.members if member is not leader)

@@ -1,4 +1,4 @@
-"""Logins by SASL (DIGEST-MD5): kazoo and Apache's Java client, at members of ours and at Apache's server, with the same results."""
+"""SASL (DIGEST-MD5) logins by kazoo and Apache's Java client, with the same results on Quorate and Apache servers."""
 
 import asyncio
 import struct
@@ -26,9 +26,9 @@ from quorate.transactions.drivers.zookeeper import OwnConnection
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
 from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 USERS = {"bob": 'bob\'s "secret"', "eve": "eve-secret", "root": "root-secret", "jaasuser": "jaas_password"}
-"""By name, their passwords. kazoo's own tests log in as the last one."""
+"""Passwords by user name. kazoo's own tests log in as the last user."""
 PROVIDER = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
 MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 NULL = b"\xff" * 4
@@ -39,7 +39,7 @@ def quoted(text: str) -> str:
 
 
 def logins(kind: str, folder: Path, settings: dict[str, str], members: int = 1) -> Ensemble:
-    """Servers with USERS, and ``settings`` besides."""
+    """Return an ensemble with USERS and the additional ``settings``."""
     users = "\n".join([f"    user_{name}={quoted(password)}" for name, password in USERS.items()])
     jaas = folder / "jaas.conf"
     jaas.write_text(f"Server {{\n    {MODULE} required\n{users};\n}};\n")
@@ -64,14 +64,14 @@ Connect = Callable[..., KazooClient]
 
 @pytest.fixture
 def connect(ensemble: Ensemble) -> Iterator[Connect]:
-    """Makes started kazoo clients: of ``user``, with its password or another one; without a user, one that does not log in."""
+    """A factory of started kazoo clients. The password defaults to the user's. Without a user there is no login."""
     clients: list[KazooClient] = []
 
     def make(user: str = "", password: str = "") -> KazooClient:
         options = {"mechanism": "DIGEST-MD5", "username": user, "password": password or USERS.get(user)}
         client = KazooClient(ensemble.addresses, sasl_options=options if user else None)
         clients.append(client)
-        client.start(timeout=PATIENCE)
+        client.start(timeout=TIMEOUT)
         return client
 
     yield make
@@ -80,12 +80,12 @@ def connect(ensemble: Ensemble) -> Iterator[Connect]:
         client.close()
 
 
-def test_kazoo_s_users_own_their_nodes(connect: Connect) -> None:
-    bob, eve, root, nobody = connect("bob"), connect("eve"), connect("root"), connect()
+def test_kazoo_users_own_their_nodes(connect: Connect) -> None:
+    bob, eve, root, anonymous = connect("bob"), connect("eve"), connect("root"), connect()
     bob.create("/mine", b"1", acl=[ACL(31, Id("auth", ""))])
     assert bob.get_acls("/mine")[0] == [ACL(31, Id("sasl", "bob"))]
-    for other in (eve, nobody):
-        other.sync("/mine")  # each client may be at another member
+    for other in (eve, anonymous):
+        other.sync("/mine")  # each client may be connected to a different member
         with pytest.raises(NoAuthError):
             other.get("/mine")
     bob.set_acls("/mine", [make_acl("sasl", "bob", all=True), make_acl("sasl", "eve", read=True)])
@@ -93,19 +93,19 @@ def test_kazoo_s_users_own_their_nodes(connect: Connect) -> None:
     assert eve.get("/mine")[0] == b"1"
     with pytest.raises(NoAuthError):
         eve.set("/mine", b"2")
-    # no list binds the superuser
+    # The superuser bypasses ACLs.
     root.set("/mine", b"3")
     bob.sync("/mine")
     assert bob.get("/mine")[0] == b"3"
 
 
-def test_kazoo_is_refused_with_another_password(connect: Connect) -> None:
-    # the latter where the refusal comes before the thread that waits for a connection has seen one
+def test_kazoo_is_rejected_with_wrong_password(connect: Connect) -> None:
+    # kazoo reports a timeout if the rejection arrives before the waiting thread has seen the connection.
     with pytest.raises((AuthFailedError, KazooTimeoutError)):
         connect("bob", "nobody's password").exists("/")
 
 
-def test_apache_s_java_client_logs_in(ensemble: Ensemble, connect: Connect, tmp_path: Path) -> None:
+def test_apache_java_client_logs_in(ensemble: Ensemble, connect: Connect, tmp_path: Path) -> None:
     jaas = tmp_path / "client.conf"
     jaas.write_text(f"Client {{ {MODULE} required username=bob password={quoted(USERS['bob'])}; }};")
     login = {"java.security.auth.login.config": str(jaas)}
@@ -114,18 +114,18 @@ def test_apache_s_java_client_logs_in(ensemble: Ensemble, connect: Connect, tmp_
         java.wait_for("^one$")
         java.wait_for("^sasl: bob")
         java.quit()
-    nobody = connect()
-    nobody.sync("/java")
+    anonymous = connect()
+    anonymous.sync("/java")
     with pytest.raises(NoAuthError):
-        nobody.get("/java")
+        anonymous.get("/java")
 
 
-def test_our_own_client_logs_in(ensemble: Ensemble, connect: Connect) -> None:
+def test_quorate_client_logs_in(ensemble: Ensemble, connect: Connect) -> None:
     connect("bob").create("/ours", b"1", acl=[make_acl("sasl", "bob", all=True)])
     servers = [(member.host, member.client_port) for member in ensemble.members]
 
     async def run(password: str) -> list[object]:
-        """The first event, and what the client reads if it is connected."""
+        """Return the first event and, if the client is connected, the data that it reads."""
         loop = asyncio.get_running_loop()
         events: asyncio.Queue[WatchedEvent] = asyncio.Queue()
         login = ("sasl", f"bob:{password}".encode())
@@ -133,10 +133,10 @@ def test_our_own_client_logs_in(ensemble: Ensemble, connect: Connect) -> None:
         client.start()
         found: list[object] = [(await events.get()).state]
         if client.ready:
-            answer: asyncio.Future[Reply] = loop.create_future()
+            response: asyncio.Future[Reply] = loop.create_future()
             client.send(requests.sync("/ours"), lambda reply: None)
-            client.send(requests.get_data("/ours"), answer.set_result)
-            found.append((await answer).value[0])
+            client.send(requests.get_data("/ours"), response.set_result)
+            found.append((await response).value[0])
         client.stop()
         while (await events.get()).state != KeeperState.CLOSED:
             pass
@@ -146,16 +146,16 @@ def test_our_own_client_logs_in(ensemble: Ensemble, connect: Connect) -> None:
     assert asyncio.run(run("nobody's password")) == [KeeperState.AUTH_FAILED]
 
 
-def test_our_commands_and_libraries_log_in(tmp_path: Path) -> None:
-    """At a member that asks every client for a login."""
+def test_quorate_commands_and_libraries_log_in(tmp_path: Path) -> None:
+    """The member requires every client to authenticate."""
     with logins(OURS, tmp_path, {"sessionRequireClientSASLAuth": "true"}) as server:
         (member,) = server.members
         assert "jaas.conf holds passwords and can be read by everybody" in member.process.output()
         assert main(["backup", "zookeeper", str(member.config), str(tmp_path / "backup")]) == 0
-        # where transactions keep their decisions
+        # The connection that the transaction coordinator uses for its decision log.
         address = OwnConnection(f"zookeeper://bob:{quote(USERS['bob'], safe='')}@{member.address}")
         try:
-            (reply,) = address.request([create("/decisions", b"")], PATIENCE)
+            (reply,) = address.request([create("/decisions", b"")], TIMEOUT)
             assert reply.code == 0
         finally:
             address.close()
@@ -169,10 +169,10 @@ def test_our_commands_and_libraries_log_in(tmp_path: Path) -> None:
             await opened.wait()
             ensemble.client.stop()
 
-        asyncio.run(asyncio.wait_for(registry(), PATIENCE))
+        asyncio.run(asyncio.wait_for(registry(), TIMEOUT))
 
 
-# What a server answers to each login, and whether the client stays
+# The server's response to each login, and whether it keeps the connection
 
 
 def login(
@@ -182,16 +182,16 @@ def login(
     service: str = "zookeeper",
     change: Callable[[bytes], bytes] = lambda token: token,
 ) -> tuple[int, bytes]:
-    """Error and token of the answer to the last message."""
-    (asked,) = client.call(Op.SASL, pack_buffer(b""))
+    """Log in and return the error code and token of the last response."""
+    (challenge,) = client.call(Op.SASL, pack_buffer(b""))
     mechanism = SASLClient("zk-sasl-md5", service, "DIGEST-MD5", username=user, password=password or USERS["bob"])
-    token = change(mechanism.process(Reader(asked.body).buffer()))
-    (answer,) = client.call(Op.SASL, pack_buffer(token))
-    return answer.err, answer.body
+    token = change(mechanism.process(Reader(challenge.body).buffer()))
+    (response,) = client.call(Op.SASL, pack_buffer(token))
+    return response.err, response.body
 
 
-def stays(client: RawClient) -> bool:
-    """Whether the client may go on to ask."""
+def is_usable(client: RawClient) -> bool:
+    """Return whether the connection still serves requests."""
     try:
         return client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
     except ServerClosedError:
@@ -214,10 +214,10 @@ REFUSED: dict[str, Callable[[RawClient], tuple[int, bytes]]] = {
 def test_a_login_is_refused(ensemble: Ensemble, name: str) -> None:
     with RawClient("127.0.0.1", ensemble.members[0].client_port) as client:
         assert REFUSED[name](client) == (Code.AUTH_FAILED, NULL)
-        assert not stays(client)
+        assert not is_usable(client)
 
 
-def test_a_token_is_good_for_one_login(ensemble: Ensemble) -> None:
+def test_token_cannot_be_replayed(ensemble: Ensemble) -> None:
     port = ensemble.members[0].client_port
     tokens: list[bytes] = []
 
@@ -227,14 +227,14 @@ def test_a_token_is_good_for_one_login(ensemble: Ensemble) -> None:
 
     with RawClient("127.0.0.1", port) as client:
         assert login(client, change=kept)[0] == 0
-        assert stays(client)
+        assert is_usable(client)
         (again,) = client.call(Op.SASL, pack_buffer(tokens[0]))
         assert again.err == Code.AUTH_FAILED
     with RawClient("127.0.0.1", port) as client:
         assert login(client, change=lambda token: tokens[0]) == (Code.AUTH_FAILED, NULL)
 
 
-# What is asked of every client
+# Required authentication
 
 DIGEST = struct.pack(">i", 0) + pack_string("digest") + pack_buffer(b"bob:x")
 MODES = {
@@ -244,8 +244,8 @@ MODES = {
 }
 
 
-def first_answers(port: int) -> dict[str, tuple[int, int, bool]]:
-    """Xid and error of the answer to a client's first request, and whether it stays."""
+def first_responses(port: int) -> dict[str, tuple[int, int, bool]]:
+    """For each kind of first request, return the response's xid and error, and whether the connection stays usable."""
     found = {}
     for name, xid, op, body in (
         ("read", 7, Op.EXISTS, path_watch_body("/")),
@@ -255,32 +255,32 @@ def first_answers(port: int) -> dict[str, tuple[int, int, bool]]:
         ("digest", AUTH_XID, Op.AUTH, DIGEST),
     ):
         with RawClient("127.0.0.1", port) as client:
-            answer = client.call(op, body, xid)[-1]
-            found[name] = (answer.xid, answer.err, stays(client))
+            response = client.call(op, body, xid)[-1]
+            found[name] = (response.xid, response.err, is_usable(client))
     for name, password in (("login", ""), ("failed login", "x")):
         with RawClient("127.0.0.1", port) as client:
-            found[name] = (0, login(client, password=password)[0], stays(client))
+            found[name] = (0, login(client, password=password)[0], is_usable(client))
     return found
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_who_must_log_in_is_told_as_by_apache(mode: str, tmp_path: Path) -> None:
-    answers = []
+def test_required_authentication_matches_apache(mode: str, tmp_path: Path) -> None:
+    responses = []
     for kind in (OURS, THEIRS):
         (tmp_path / kind).mkdir()
         with logins(kind, tmp_path / kind, MODES[mode]) as server:
-            answers.append(first_answers(server.members[0].client_port))
-    ours, theirs = answers
+            responses.append(first_responses(server.members[0].client_port))
+    ours, theirs = responses
     assert ours == theirs
     assert ours["login"] == (0, 0, True)
     assert ours["read"] == ((7, 0, True) if mode == "nothing" else (7, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, False))
 
 
-def test_a_client_s_session_moves_to_its_new_connection_with_the_login(tmp_path: Path) -> None:
+def test_session_moves_to_new_connection_only_after_login(tmp_path: Path) -> None:
     login = bytes(4) + pack_string("digest") + pack_string("bob:secret")
     with logins(OURS, tmp_path, {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}, 3) as servers:
         for member in servers.members:
-            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, timeout=PATIENCE)
+            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, timeout=TIMEOUT)
             with connect() as old:
                 old.call(Op.AUTH, login, AUTH_XID)
                 with connect(session=old.handshake.session, password=old.handshake.password) as new:

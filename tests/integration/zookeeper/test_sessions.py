@@ -1,4 +1,4 @@
-"""Sessions of a real client (kazoo) when the member it is on, the leader, or every member goes away."""
+"""Sessions of a real client (kazoo) when its member, the leader or every member fails."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -13,7 +13,7 @@ from tests.support.zookeeper_wire import RawClient
 
 from quorate.zookeeper.protocol.constants import Op
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 
 Connect = Callable[..., KazooClient]
@@ -21,26 +21,26 @@ Connect = Callable[..., KazooClient]
 
 @pytest.fixture
 def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
-    """Members of this test's own: it ends some."""
+    """A separate ensemble for each test, because the tests kill members."""
     with Ensemble([os.environ.get("QUORATE_TEST_KIND", OURS)] * 3, tmp_path, settings=SETTINGS) as members:
         yield members
 
 
 def member_of(ensemble: Ensemble, client: KazooClient) -> Member:
-    """The member that ``client`` is connected to."""
+    """Return the member that ``client`` is connected to."""
     port = client._connection._socket.getpeername()[1]
     return next(member for member in ensemble.members if member.client_port == port)
 
 
-def wait_answered(client: KazooClient, path: str) -> None:
-    def look() -> bool:
+def wait_readable(client: KazooClient, path: str) -> None:
+    def poll() -> bool:
         return client.connected and client.retry(client.exists, path) is not None
 
-    wait_until(look, PATIENCE, f"{path} is read")
+    wait_until(poll, TIMEOUT, f"{path} is read")
 
 
 def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> None:
-    """It moves, with its ephemeral and its watch, and tells of the loss of connection, not of the session."""
+    """The session moves with its ephemeral node and its watch. kazoo reports a lost connection, not a lost session."""
     client, other = connect(), connect()
     states: list[str] = []
     client.add_listener(states.append)
@@ -48,18 +48,18 @@ def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> 
     client.create("/watched", b"before")
     client.create("/mine", b"", ephemeral=True)
     seen: list[bytes] = []
-    client.DataWatch("/watched", lambda data, stat: seen.append(data))  # watches anew after each connection
+    client.DataWatch("/watched", lambda data, stat: seen.append(data))  # sets the watch again after each reconnect
 
     member = member_of(ensemble, client)
     member.kill()
-    wait_until(lambda: states[-2:] == [KazooState.SUSPENDED, KazooState.CONNECTED], PATIENCE, "reconnected")
-    wait_answered(client, "/mine")
+    wait_until(lambda: states[-2:] == [KazooState.SUSPENDED, KazooState.CONNECTED], TIMEOUT, "reconnected")
+    wait_readable(client, "/mine")
     assert member_of(ensemble, client) is not member
     assert client.client_id == session
     assert client.exists("/mine").owner_session_id == session[0]
 
     other.retry(other.set, "/watched", b"after")
-    wait_until(lambda: seen[-1:] == [b"after"], PATIENCE, "the change is seen")
+    wait_until(lambda: seen[-1:] == [b"after"], TIMEOUT, "the change is seen")
     assert seen == [b"before", b"after"]
     assert KazooState.LOST not in states
 
@@ -72,14 +72,14 @@ def test_sessions_outlive_the_leader(ensemble: Ensemble, connect: Connect) -> No
     leader = ensemble.leader()
     leader.kill()
     for number, client in enumerate(clients):
-        wait_answered(client, f"/e{number}")
+        wait_readable(client, f"/e{number}")
     assert [client.client_id for client in clients] == sessions
     clients[0].retry(clients[0].sync, "/")
     owners = [clients[0].retry(clients[0].exists, f"/e{number}").owner_session_id for number in range(len(clients))]
     assert owners == [session[0] for session in sessions]
 
 
-def test_sessions_and_data_outlive_a_restart_of_everything(ensemble: Ensemble, connect: Connect) -> None:
+def test_sessions_and_data_survive_full_restart(ensemble: Ensemble, connect: Connect) -> None:
     client = connect()
     session = client.client_id
     for number in range(50):
@@ -89,13 +89,13 @@ def test_sessions_and_data_outlive_a_restart_of_everything(ensemble: Ensemble, c
     for member in ensemble.members:
         member.kill()
     ensemble.start()
-    wait_answered(client, "/mine")
+    wait_readable(client, "/mine")
     assert client.client_id == session
     assert {name: client.get(f"/{name}") for name in client.get_children("/") if name != "zookeeper"} == before
 
 
-def test_a_client_whose_session_was_ended_is_told(ensemble: Ensemble, connect: Connect) -> None:
-    """Somebody closes its session from another member: it is refused, says LOST, and gets a new session."""
+def test_client_is_notified_when_its_session_is_closed(ensemble: Ensemble, connect: Connect) -> None:
+    """Another client closes the session at another member. kazoo is rejected, reports LOST and gets a new session."""
     client = connect()
     states: list[str] = []
     client.add_listener(states.append)
@@ -105,19 +105,19 @@ def test_a_client_whose_session_was_ended_is_told(ensemble: Ensemble, connect: C
     with RawClient(member.host, member.client_port, session=session, password=password) as thief:
         assert thief.handshake.session == session
         thief.call(Op.CLOSE_SESSION)
-    wait_until(lambda: states[-2:] == [KazooState.LOST, KazooState.CONNECTED], PATIENCE, "lost, then connected anew")
+    wait_until(lambda: states[-2:] == [KazooState.LOST, KazooState.CONNECTED], TIMEOUT, "lost, then reconnected")
     assert client.client_id[0] != session
     assert client.exists("/mine") is None
 
 
-def test_what_is_read_after_a_sync_is_newest(ensemble: Ensemble, connect: Connect) -> None:
-    """On every member, a sync catches up with what was acknowledged on any other before."""
+def test_read_after_sync_sees_latest_write(ensemble: Ensemble, connect: Connect) -> None:
+    """On every member, a sync catches up with all writes that any member acknowledged earlier."""
     writer = connect()
     writer.create("/newest", b"")
     readers = [KazooClient(hosts=member.address) for member in ensemble.members]
     try:
         for reader in readers:
-            reader.start(timeout=PATIENCE)
+            reader.start(timeout=TIMEOUT)
         for number in range(30):
             writer.set("/newest", b"%d" % number)
             for reader in readers:

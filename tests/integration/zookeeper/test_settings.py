@@ -1,4 +1,4 @@
-"""Settings of zoo.cfg that a client can see."""
+"""Settings of zoo.cfg whose effect is visible to clients."""
 
 import socket
 import struct
@@ -12,7 +12,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
 
-def test_a_leader_may_be_kept_free_of_clients(tmp_path: Path) -> None:
+def test_leader_serves_no_rejects_clients_at_leader(tmp_path: Path) -> None:
     with Ensemble([OURS] * 3, tmp_path, settings={"leaderServes": "no"}) as ensemble:
         leader = ensemble.leader()
         with pytest.raises(ServerClosedError):
@@ -52,7 +52,7 @@ def test_connections_per_address_are_bounded(tmp_path: Path) -> None:
         where = (member.host, member.client_port)
         with RawClient(*where), RawClient(*where), pytest.raises(ServerClosedError):
             RawClient(*where)
-        wait_until(lambda: bool(member.mode), 60, "there is room again")
+        wait_until(lambda: bool(member.mode), 60, "a connection is accepted again")
 
 
 def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
@@ -65,8 +65,8 @@ def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
                 assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
 
 
-def test_a_missing_log_folder_is_not_made_without_autocreate(tmp_path: Path) -> None:
-    """It may be a volume that is not mounted. A member without its log would vote as if it had lost nothing."""
+def test_missing_log_directory_is_not_created_without_autocreate(tmp_path: Path) -> None:
+    """The directory may be an unmounted volume. A member without its log would vote as if it had lost nothing."""
     folder = tmp_path / "volume"
     ensemble = Ensemble([OURS], tmp_path, {"dataLogDir": str(folder), "datadir.autocreate": "false"})
     (member,) = ensemble.members

@@ -1,4 +1,4 @@
-"""The secure client port: kazoo and Apache's Java client by TLS, at members of ours and at Apache's server, with the same results."""
+"""The secure client port with kazoo and Apache's Java client, with the same results on Quorate and Apache servers."""
 
 import contextlib
 import json
@@ -19,14 +19,14 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
 from tests.support.stores import PASSWORD, Holder, replaced, trust_store
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SESSION_SECONDS = 40.0
-"""Longer than a server takes to start again on a busy machine."""
+"""Longer than a server restart on a busy machine."""
 NAME = "CN=client,OU=[^,]+,O=Tests\\\\, and more"
 
 
 class Secured:
-    """Three members of ours, or one of Apache's: both ports, the plain one for TLS as well."""
+    """Three Quorate members or one Apache server, each with a secure port and a plain port that also accepts TLS."""
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind = kind
@@ -60,7 +60,7 @@ class Secured:
             members,
             settings=settings,
             properties={"zookeeper.admin.enableServer": "true"},
-            # Debian's Jetty misses a class at its start unless Java verifies what it loads
+            # Debian's Jetty fails to find a class at startup unless bytecode verification is on.
             java_options=(*SMALL_JAVA, "-XX:+BytecodeVerificationRemote"),
         )
         self.ports: dict[int, int] = {}
@@ -81,16 +81,16 @@ class Secured:
         return context
 
     def command(self, member: Member, name: str, scheme: str = "https") -> dict[str, object]:
-        """Of the admin server, which takes both schemes."""
+        """Run a command on the admin server, which accepts both HTTP and HTTPS."""
         address = f"{scheme}://127.0.0.1:{self.admin[member.sid]}/commands/{name}"
         context = self.context(None) if scheme == "https" else None
-        with urllib.request.urlopen(address, timeout=PATIENCE, context=context) as answer:
-            found: dict[str, object] = json.load(answer)
+        with urllib.request.urlopen(address, timeout=TIMEOUT, context=context) as response:
+            found: dict[str, object] = json.load(response)
             return found
 
 
 def name_of(holder: Holder) -> str:
-    """As Java writes it; in a file of properties, a backslash is written twice."""
+    """Return the subject as Java formats it, with backslashes doubled for a properties file."""
     from cryptography.x509 import load_pem_x509_certificate
 
     subject = load_pem_x509_certificate(holder.pem.read_bytes()).subject.rfc4514_string()
@@ -104,14 +104,14 @@ def secured(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         yield found
 
 
-OF_OURS = pytest.mark.parametrize("secured", [OURS], indirect=True)
+QUORATE_ONLY = pytest.mark.parametrize("secured", [OURS], indirect=True)
 
 Connect = Callable[..., KazooClient]
 
 
 @pytest.fixture
 def connect(secured: Secured) -> Iterator[Connect]:
-    """Makes started kazoo clients: of ``holder``, by TLS; without one, in plain text."""
+    """A factory of started kazoo clients, which use TLS with the certificate of ``holder``, or else plain text."""
     clients: list[KazooClient] = []
 
     def make(holder: Holder | None = None, hosts: str = "") -> KazooClient:
@@ -126,7 +126,7 @@ def connect(secured: Secured) -> Iterator[Connect]:
         hosts = hosts or (secured.ensemble.addresses if holder is None else secured.addresses)
         client = KazooClient(hosts, timeout=SESSION_SECONDS, **tls)
         clients.append(client)
-        client.start(timeout=PATIENCE)
+        client.start(timeout=TIMEOUT)
         return client
 
     yield make
@@ -135,35 +135,35 @@ def connect(secured: Secured) -> Iterator[Connect]:
         client.close()
 
 
-def lose_member(secured: Secured, came_back: Callable[[], bool]) -> None:
-    """Kill the member that holds the only secure connection. Where there are others, the client goes to one of them."""
+def lose_member(secured: Secured, reconnected: Callable[[], bool]) -> None:
+    """Kill and restart the member with the only secure connection. The client moves to another member if any exists."""
     (member,) = [
         member for member in secured.ensemble.members if secured.command(member, "connections")["secure_connections"]
     ]
     member.kill()
     if secured.kind == OURS:
-        wait_until(came_back, PATIENCE, "the client is connected again")
+        wait_until(reconnected, TIMEOUT, "the client is connected again")
     member.start()
     member.wait_serving()
-    wait_until(came_back, PATIENCE, "the client is connected again")
+    wait_until(reconnected, TIMEOUT, "the client is connected again")
 
 
-def test_kazoo_writes_reads_watches_and_comes_back(secured: Secured, connect: Connect) -> None:
+def test_kazoo_writes_reads_watches_and_reconnects(secured: Secured, connect: Connect) -> None:
     client, other = connect(secured.client), connect()
     client.create("/kazoo", b"x" * 300_000)
     seen: list[int] = []
     client.DataWatch("/kazoo", lambda data, stat: seen.append(len(data or b"")))
     other.set("/kazoo", b"two")
-    wait_until(lambda: seen == [300_000, 3], PATIENCE, "the watch fires")
+    wait_until(lambda: seen == [300_000, 3], TIMEOUT, "the watch fires")
     session = client.client_id
     lose_member(secured, lambda: client.connected and client.retry(client.exists, "/kazoo") is not None)
     other.retry(other.set, "/kazoo", b"after")
     assert client.retry(client.get, "/kazoo")[0] in (b"two", b"after")
-    wait_until(lambda: seen[-1] == 5, PATIENCE, "the watch came along")
+    wait_until(lambda: seen[-1] == 5, TIMEOUT, "the watch is restored")
     assert client.client_id == session
 
 
-def test_apache_s_java_client_does_so_too(secured: Secured, connect: Connect, tmp_path: Path) -> None:
+def test_java_client_writes_reads_watches_and_reconnects(secured: Secured, connect: Connect, tmp_path: Path) -> None:
     client = {
         "zookeeper.clientCnxnSocket": "org.apache.zookeeper.ClientCnxnSocketNetty",
         "zookeeper.client.secure": "true",
@@ -185,13 +185,13 @@ def test_apache_s_java_client_does_so_too(secured: Secured, connect: Connect, tm
         java.quit()
 
 
-def test_a_certificate_s_owner_is_an_identity(secured: Secured, connect: Connect) -> None:
+def test_certificate_subject_is_an_identity(secured: Secured, connect: Connect) -> None:
     client, plain, root = connect(secured.client), connect(), connect(secured.root)
     client.create("/mine", b"", acl=[ACL(31, Id("auth", ""))])
     (entry,) = client.get_acls("/mine")[0]
     assert entry.id.scheme == "x509"
     assert re.fullmatch(NAME, entry.id.id)
-    # each client may be at another member
+    # Each client may be connected to a different member.
     plain.sync("/mine")
     with pytest.raises(NoAuthError):
         plain.get("/mine")
@@ -200,14 +200,14 @@ def test_a_certificate_s_owner_is_an_identity(secured: Secured, connect: Connect
     assert client.get("/granted")[0] == b""
     with pytest.raises(NoAuthError):
         client.set("/granted", b"")
-    # the superuser is above all lists
+    # The superuser bypasses ACLs.
     root.set("/granted", b"root")
     client.sync("/granted")
     assert client.get("/granted")[0] == b"root"
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_every_client_may_be_asked_for_a_certificate(kind: str, tmp_path: Path) -> None:
+def test_x509_authentication_can_be_enforced(kind: str, tmp_path: Path) -> None:
     found = Secured(kind, tmp_path)
     del found.ensemble.members[1:]
     (member,) = found.ensemble.members
@@ -219,7 +219,7 @@ def test_every_client_may_be_asked_for_a_certificate(kind: str, tmp_path: Path) 
         unknown = KazooClient(member.address)
         try:
             for client in (known, unknown):
-                client.start(PATIENCE)
+                client.start(TIMEOUT)
             assert known.exists("/")
             with pytest.raises(SessionClosedRequireSaslError):
                 unknown.exists("/")
@@ -229,53 +229,53 @@ def test_every_client_may_be_asked_for_a_certificate(kind: str, tmp_path: Path) 
                 client.close()
 
 
-def answer(port: int, context: ssl.SSLContext | None, word: bytes = b"ruok\n") -> bytes:
-    """To a four-letter word; empty if the connection is refused."""
+def send_word(port: int, context: ssl.SSLContext | None, word: bytes = b"ruok\n") -> bytes:
+    """Return the response to a four-letter word, which is empty if the connection is rejected."""
     found = b""
-    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), PATIENCE) as plain:
-        speaking = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
-        speaking.sendall(word)
-        while part := speaking.recv(65536):
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), TIMEOUT) as plain:
+        connection = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
+        connection.sendall(word)
+        while part := connection.recv(65536):
             found += part
-    return found if found[:1] != b"\x15" else b""  # an alert of TLS is no answer
+    return found if found[:1] != b"\x15" else b""  # a TLS alert is not a response
 
 
-def test_only_certificates_of_the_authority_are_let_in(secured: Secured, tmp_path: Path) -> None:
-    stranger = Holder(trustme.CA(), tmp_path, "stranger")
+def test_only_certificates_of_trusted_ca_are_accepted(secured: Secured, tmp_path: Path) -> None:
+    untrusted = Holder(trustme.CA(), tmp_path, "stranger")
     member = secured.ensemble.members[0]
 
-    def refused() -> int:
+    def failed_handshakes() -> int:
         return int(
             re.findall(r"zk_unsuccessful_handshake\t(\d+)", four_letter_word("127.0.0.1", member.client_port, "mntr"))[
                 0
             ]
         )
 
-    before = refused()
+    before = failed_handshakes()
     port = secured.ports[member.sid]
-    assert answer(port, secured.context(secured.client)) == b"imok"
-    assert answer(port, secured.context(None)) == b""
-    assert answer(port, secured.context(stranger)) == b""
-    assert answer(port, None) == b""
-    assert refused() >= before + 2
-    # the plain port takes both kinds, and is as strict with certificates
-    assert answer(member.client_port, None) == b"imok"
-    assert answer(member.client_port, secured.context(secured.client)) == b"imok"
-    assert answer(member.client_port, secured.context(stranger)) == b""
+    assert send_word(port, secured.context(secured.client)) == b"imok"
+    assert send_word(port, secured.context(None)) == b""
+    assert send_word(port, secured.context(untrusted)) == b""
+    assert send_word(port, None) == b""
+    assert failed_handshakes() >= before + 2
+    # The plain port accepts both plain text and TLS, and checks certificates just as strictly.
+    assert send_word(member.client_port, None) == b"imok"
+    assert send_word(member.client_port, secured.context(secured.client)) == b"imok"
+    assert send_word(member.client_port, secured.context(untrusted)) == b""
 
 
-def test_half_a_handshake_holds_up_nobody(secured: Secured, connect: Connect) -> None:
+def test_incomplete_handshakes_do_not_block_other_clients(secured: Secured, connect: Connect) -> None:
     (member, *_) = secured.ensemble.members
     with contextlib.ExitStack() as waiting:
         for port in (secured.ports[member.sid], member.client_port) * 20:
-            half = waiting.enter_context(socket.create_connection(("127.0.0.1", port), PATIENCE))
-            half.sendall(b"\x16\x03\x01\x02\x00\x01")  # the beginning of a greeting
+            half = waiting.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT))
+            half.sendall(b"\x16\x03\x01\x02\x00\x01")  # the start of a ClientHello
         client = connect(secured.client, f"127.0.0.1:{secured.ports[member.sid]}")
         assert client.exists("/")
-        assert answer(member.client_port, None) == b"imok"
+        assert send_word(member.client_port, None) == b"imok"
 
 
-def test_reports_tell_the_ports_apart(secured: Secured, connect: Connect) -> None:
+def test_reports_distinguish_plain_and_secure_connections(secured: Secured, connect: Connect) -> None:
     (member, *_) = secured.ensemble.members
     port = secured.ports[member.sid]
     secure = connect(secured.client, f"127.0.0.1:{port}")
@@ -286,9 +286,9 @@ def test_reports_tell_the_ports_apart(secured: Secured, connect: Connect) -> Non
         return [session in lines.decode() for session in sessions]
 
     context = secured.context(secured.client)
-    assert f"secureClientPort={port}\n".encode() in answer(port, context, b"conf")
-    assert listed(answer(member.client_port, None, b"cons")) == [True, False]
-    assert listed(answer(port, context, b"cons")) == [False, True]
+    assert f"secureClientPort={port}\n".encode() in send_word(port, context, b"conf")
+    assert listed(send_word(member.client_port, None, b"cons")) == [True, False]
+    assert listed(send_word(port, context, b"cons")) == [False, True]
     connections = secured.command(member, "connections")
     assert secured.command(member, "connections", "http").keys() == connections.keys()
     for kind, client in (("connections", plain), ("secure_connections", secure)):
@@ -297,16 +297,16 @@ def test_reports_tell_the_ports_apart(secured: Secured, connect: Connect) -> Non
         assert client.client_id[0] in [info["session_id"] for info in infos]
 
 
-@OF_OURS  # Apache ZooKeeper 3.8.0 reads them once
-def test_new_stores_are_taken_up_without_a_restart(secured: Secured, connect: Connect) -> None:
+@QUORATE_ONLY  # Apache ZooKeeper 3.8.0 does not reload the stores
+def test_changed_stores_are_reloaded_without_restart(secured: Secured, connect: Connect) -> None:
     port = secured.ports[1]
 
     def serial() -> str:
         with (
-            socket.create_connection(("127.0.0.1", port), PATIENCE) as plain,
-            secured.context(secured.client).wrap_socket(plain, server_hostname="127.0.0.1") as speaking,
+            socket.create_connection(("127.0.0.1", port), TIMEOUT) as plain,
+            secured.context(secured.client).wrap_socket(plain, server_hostname="127.0.0.1") as connection,
         ):
-            shown = speaking.getpeercert()
+            shown = connection.getpeercert()
             assert shown is not None
             return str(shown["serialNumber"]).lstrip("0")
 
@@ -315,26 +315,26 @@ def test_new_stores_are_taken_up_without_a_restart(secured: Secured, connect: Co
     kept = secured.server.p12.read_bytes()
     replaced(secured.server.p12, b"half a file")
     wait_until(
-        lambda: "certificates changed but could not be reloaded" in log(), PATIENCE, "the member sees the bad store"
+        lambda: "certificates changed but could not be reloaded" in log(), TIMEOUT, "the member sees the bad store"
     )
     assert serial() == secured.server.serial
     replaced(secured.server.p12, kept)
     renewed = Holder(secured.authority, secured.folder, "server")
-    wait_until(lambda: serial() == renewed.serial, PATIENCE, "the new certificate is shown")
+    wait_until(lambda: serial() == renewed.serial, TIMEOUT, "the new certificate is shown")
     assert client.exists("/")
-    # an authority that is no longer there is no longer believed
+    # A CA that was removed from the trust store is no longer trusted.
     trust_store(trustme.CA(), secured.folder / "other.jks", "JKS")
     trusted = (secured.folder / "trust.jks").read_bytes()
     replaced(secured.folder / "trust.jks", (secured.folder / "other.jks").read_bytes())
-    wait_until(lambda: not answer(port, secured.context(secured.client)), PATIENCE, "the old authority is forgotten")
+    wait_until(lambda: not send_word(port, secured.context(secured.client)), TIMEOUT, "the old CA is rejected")
     replaced(secured.folder / "trust.jks", trusted)
-    wait_until(lambda: bool(answer(port, secured.context(secured.client))), PATIENCE, "it is believed again")
+    wait_until(lambda: bool(send_word(port, secured.context(secured.client))), TIMEOUT, "the CA is trusted again")
 
 
-@OF_OURS  # Apache ZooKeeper 3.8.0 shows them
+@QUORATE_ONLY  # Apache ZooKeeper 3.8.0 shows the passwords
 def test_no_password_is_shown(secured: Secured) -> None:
     (member, *_) = secured.ensemble.members
     for command in ("system_properties", "initial_configuration"):
-        told = json.dumps(secured.command(member, command))
-        assert "ssl.keyStore.password" in told
-        assert PASSWORD not in told
+        output = json.dumps(secured.command(member, command))
+        assert "ssl.keyStore.password" in output
+        assert PASSWORD not in output

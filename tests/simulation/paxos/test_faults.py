@@ -1,4 +1,4 @@
-"""Paxos groups under faults, from seeds: nothing chosen is ever lost or changed, reads are fresh, and work goes on when faults end."""
+"""Seeded Paxos groups under faults: chosen entries never change, reads are fresh, and progress resumes afterwards."""
 
 import pytest
 from tests.unit.consensus.paxos.group import Group
@@ -8,8 +8,8 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 SEEDS = 60
 
 
-def strike(group: Group, stream: RandomStream) -> None:
-    """One fault, or the end of one."""
+def inject_fault(group: Group, stream: RandomStream) -> None:
+    """Inject or heal one random fault."""
     kind = stream.choice(
         (
             "crash",
@@ -78,15 +78,15 @@ def load(group: Group, stream: RandomStream, number: int) -> None:
             member.leave()
 
 
-def exercise(group: Group, strikes: int) -> None:
+def exercise(group: Group, faults: int) -> None:
     stream = RandomStream(group.seed, "nemesis")
     number = 0
-    for _ in range(strikes):
+    for _ in range(faults):
         for _ in range(stream.between(1, 8)):
             number += 1
             load(group, stream, number)
             group.run(stream.around(8 * MILLISECOND))
-        strike(group, stream)
+        inject_fault(group, stream)
     heal(group)
     for sid in group.sids:
         group.start(sid)
@@ -94,7 +94,7 @@ def exercise(group: Group, strikes: int) -> None:
     healed = group.scheduler.now
     done = len(group.chosen_log)
     while len(group.chosen_log) < done + 5:
-        assert group.scheduler.now < healed + 3 * SECOND, "no progress when all is well again"
+        assert group.scheduler.now < healed + 3 * SECOND, "no progress after healing"
         number += 1
         load(group, stream, number)
         group.run(5 * MILLISECOND)
@@ -114,17 +114,19 @@ def exercise(group: Group, strikes: int) -> None:
         (4, 2, 0, 0),
     ],
 )
-def test_what_is_chosen_stays_and_reads_are_fresh(size: int, accept_quorum: int, lease: int, drift_ppm: int) -> None:
-    answered = chosen = ballots = 0
+def test_chosen_entries_are_stable_and_reads_are_fresh(
+    size: int, accept_quorum: int, lease: int, drift_ppm: int
+) -> None:
+    completed_reads = chosen = ballots = 0
     for seed in range(SEEDS):
         group = Group(seed, size, accept_quorum=accept_quorum, lease=lease * MILLISECOND, drift_ppm=drift_ppm)
         try:
             exercise(group, 40)
         except AssertionError as error:
             raise AssertionError(f"seed {seed}: {error}") from error
-        answered += group.answered
+        completed_reads += group.completed_reads
         chosen += len(group.chosen_log)
         ballots += len(group.leaders)
-    assert answered > SEEDS * 5
+    assert completed_reads > SEEDS * 5
     assert chosen > SEEDS * 50
     assert ballots > SEEDS * 2

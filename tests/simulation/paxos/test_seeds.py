@@ -1,4 +1,4 @@
-"""Paxos groups with the key-value store on them under faults. See ``support.simulating``."""
+"""The key-value store on Paxos groups under faults. See ``support.simulating``."""
 
 import os
 import subprocess
@@ -26,10 +26,10 @@ PROBES = (
     "lease lost",
     *[f"fault: {fault}" for fault in SIMULATION.faults],
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""The probes that a batch of seeds must hit to be meaningful."""
 
 
-def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
     totals = passed("paxos", range(1, FIXED + 1))
     assert totals.seeds == FIXED
     assert [name for name in PROBES if name not in totals.probes] == []
@@ -37,16 +37,16 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
     assert totals.commits > 20 * FIXED
 
 
-def test_runs_that_found_a_bug() -> None:
+def test_regression_seeds() -> None:
     found_again("paxos")
 
 
-def test_eager_groups_keep_every_promise() -> None:
+def test_eager_groups_keep_invariants() -> None:
     for seed in range(1, EAGER + 1):
         assert not SIMULATION.run(seed, {"eager": True}).failure, f"seed {seed}"
 
 
-def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
+def test_trace_is_independent_of_hash_seed() -> None:
     program = (
         "from quorate.simulation.paxos.run import SIMULATION\n"
         "from zlib import crc32\n"
@@ -54,7 +54,7 @@ def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
         "    traced = SIMULATION.run(seed, None, True)\n"
         "    assert traced.digest == SIMULATION.run(seed).digest, 'a trace changes the run'\n"
         "    repeated = SIMULATION.run(seed, traced.options)\n"
-        "    assert not repeated.failure, 'its own faults, given, are another run'\n"
+        "    assert not repeated.failure, 'replaying the recorded options fails'\n"
         "    print(traced.digest, crc32(repr(traced.trace).encode()), traced.events)\n"
     )
     outputs = []

@@ -1,5 +1,6 @@
-"""How long an ensemble is without a leader after its leader is killed, in virtual time: what the protocol itself costs with a
-network of 0.1 ms and a disk of 1 ms. No wall clock is involved.
+"""Failover time after the leader is killed, measured in virtual time.
+
+This is the cost of the protocol itself, with 0.1 ms of network delay and 1 ms of disk latency.
 """
 
 from random import Random
@@ -15,7 +16,7 @@ from quorate.simulation.zookeeper.world import World
 from quorate.verification.history import History, Operation
 
 RECOVERY_MAX = 150 * MILLISECOND
-"""Half of it is measured; an election that waits for its repetitions or for finalize_wait takes over 200 ms."""
+"""Twice the measured time. An election that waits for a resend or for finalize_wait takes over 200 ms."""
 ROUNDS = 5
 
 
@@ -39,11 +40,11 @@ def quiet(seed: int, members: int) -> World:
 
 
 def ignore(operation: Operation) -> None:
-    """Nobody counts these."""
+    """Discard a completed operation."""
 
 
 def clients(world: World) -> list[ZooKeeperClient]:
-    """One at every member, which it never leaves."""
+    """Start one client per member, each pinned to its member."""
     found = []
     for number, sid in enumerate(world.members, 1):
         env = world.client_machine(number).start(Random(f"{world.seed} {number}"))
@@ -56,13 +57,13 @@ def clients(world: World) -> list[ZooKeeperClient]:
 
 
 @pytest.mark.parametrize("members", [3, 5])
-def test_a_killed_leader_is_replaced_at_once(members: int) -> None:
+def test_killed_leader_is_replaced_quickly(members: int) -> None:
     times = []
     for seed in range(10):
         world = quiet(seed, members)
         for sid in world.members:
             world.start(sid)
-        everybody = clients(world)
+        all_clients = clients(world)
         for _ in range(ROUNDS):
             settled = world.scheduler.now + SECOND
             while world.scheduler.now < settled or not world.leader():
@@ -70,10 +71,10 @@ def test_a_killed_leader_is_replaced_at_once(members: int) -> None:
             leader = world.leader()
             killed = world.scheduler.now
             world.kill(leader, powered=True)
-            survivors = [client for sid, client in zip(world.members, everybody, strict=True) if sid != leader]
+            survivors = [client for sid, client in zip(world.members, all_clients, strict=True) if sid != leader]
             workload = ZooKeeperWorkload(world.scheduler, RandomStream(seed, f"killed at {killed}"), survivors, SECOND)
             written = workload.one_write()
-            # the connections that the leader's death closed must be seen as closed first
+            # Clients must first notice the connections that the leader's death closed.
             while not world.leader() or not written():
                 assert world.scheduler.now < killed + 60 * SECOND
                 assert world.scheduler.step()

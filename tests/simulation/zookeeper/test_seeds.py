@@ -28,10 +28,10 @@ PROBES = (
     "looking: too few voters are connected",
     *[f"fault: {fault}" for fault in SIMULATION.faults],
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""The probes that a batch of seeds must hit to be meaningful."""
 
 
-def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
     totals = passed("zab", range(1, FIXED + 1))
     assert totals.seeds == FIXED
     assert [name for name in PROBES if name not in totals.probes] == []
@@ -39,11 +39,11 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
     assert totals.commits > 20 * FIXED
 
 
-def test_runs_that_found_a_bug() -> None:
+def test_regression_seeds() -> None:
     found_again("zab")
 
 
-def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
+def test_trace_is_independent_of_hash_seed() -> None:
     program = (
         "from quorate.simulation.zookeeper.run import SIMULATION\n"
         "from zlib import crc32\n"

@@ -1,4 +1,4 @@
-"""Whose a session is, when members hear late of what its client did: whole members on a virtual network."""
+"""Session ownership when a member's messages are delayed, with complete members on a virtual network."""
 
 from collections.abc import Callable
 from random import Random
@@ -13,7 +13,7 @@ from quorate.verification.history import NEVER, History
 
 
 class Ensemble:
-    """Three members that serve, and clients that know one of them each."""
+    """Three serving members, with clients that each know one of them."""
 
     def __init__(self, seed: int) -> None:
         self.world = quiet(seed, 3)
@@ -39,8 +39,8 @@ class Ensemble:
 
 
 @pytest.mark.parametrize("at_leader", [False, True])
-def test_a_client_that_gave_a_member_up_is_left_alone_when_that_hears_of_it_late(at_leader: bool) -> None:
-    """The slow member asks the leader for the session when the client has long been at another one."""
+def test_late_claim_of_abandoned_member_does_not_move_session(at_leader: bool) -> None:
+    """The slow member claims the session at the leader long after the client has moved to another member."""
     ensemble = Ensemble(1)
     world = ensemble.world
     leader = world.leader()
@@ -48,11 +48,11 @@ def test_a_client_that_gave_a_member_up_is_left_alone_when_that_hears_of_it_late
     client = ensemble.at(leader if at_leader else other)
     client.start()
     ensemble.until(lambda: client.ready)
-    # what the slow member says reaches the leader after this
+    # Delay the slow member's messages to the leader.
     world.network.block(world.machines[slow], world.machines[leader])
-    given_up = ensemble.at(slow)
-    given_up.session.id, given_up.session.password = client.session.id, client.session.password
-    given_up.start()
+    abandoned = ensemble.at(slow)
+    abandoned.session.id, abandoned.session.password = client.session.id, client.session.password
+    abandoned.start()
     member = world.member(slow)
     assert member is not None
     ensemble.until(lambda: client.session.id in member.server.by_session)

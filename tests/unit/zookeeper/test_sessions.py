@@ -1,4 +1,4 @@
-"""Session tracking: when sessions expire, who owns them, what learners report."""
+"""Session tracking: expiry, ownership, and the session activity that learners report."""
 
 import pytest
 from hypothesis import given, settings
@@ -18,7 +18,7 @@ def test_an_expiry_is_rounded_up_to_the_next_tick() -> None:
     tracker = SessionTracker(TICK)
     assert tracker.next_expiry() == NEVER
     tracker.add(1, 4000, 0)
-    # exactly on a tick still goes to the next one, as ExpiryQueue.roundToNextInterval does
+    # A time exactly on a tick is also rounded up, as in ExpiryQueue.roundToNextInterval.
     assert tracker.next_expiry() == 6000 * MS
     assert tracker.expired(6000 * MS - 1) == []
     assert tracker.expired(6000 * MS) == [1]
@@ -38,7 +38,7 @@ def test_sessions_expire_in_the_order_of_their_ids_and_once() -> None:
     assert len(tracker) == 6, "expired sessions are known until they are removed"
 
 
-def test_a_touch_prolongs() -> None:
+def test_touch_extends_session() -> None:
     tracker = SessionTracker(TICK)
     tracker.add(1, 4000, 0)
     assert tracker.touch(1, 4000, 3000 * MS)
@@ -81,7 +81,7 @@ def test_the_first_origin_owns_a_session_until_another_attaches_it() -> None:
     assert tracker.check(1, 7) == Code.SESSION_MOVED
 
 
-def test_requests_of_sessions_that_are_gone_or_going_are_refused() -> None:
+def test_requests_of_unknown_or_expired_sessions_are_rejected() -> None:
     tracker = SessionTracker(TICK)
     assert tracker.check(1, 0) == Code.SESSION_EXPIRED
     assert tracker.set_owner(1, 0) == Code.SESSION_EXPIRED
@@ -99,12 +99,12 @@ def test_expiries_are_sorted_for_reports() -> None:
 
 
 class Model:
-    """The same, without buckets: every session with the tick at which it expires."""
+    """A reference model without buckets, which maps each session to its expiry tick."""
 
     def __init__(self) -> None:
         self.sessions: dict[int, int] = {}
         self.closing: set[int] = set()
-        self.told: set[int] = set()
+        self.reported: set[int] = set()
 
 
 OPS = st.lists(
@@ -120,7 +120,7 @@ OPS = st.lists(
 
 @given(OPS)
 @settings(max_examples=300)
-def test_any_sequence_of_calls_expires_what_a_plain_table_would(ops: list[tuple[str, int, int, int]]) -> None:
+def test_tracker_matches_reference_model(ops: list[tuple[str, int, int, int]]) -> None:
     tracker = SessionTracker(TICK)
     model = Model()
     now = 0
@@ -144,19 +144,19 @@ def test_any_sequence_of_calls_expires_what_a_plain_table_would(ops: list[tuple[
             tracker.remove(session)
             model.sessions.pop(session, None)
             model.closing.discard(session)
-            model.told.discard(session)
+            model.reported.discard(session)
         else:
-            due = sorted(s for s, when in model.sessions.items() if when <= now and s not in model.told)
+            due = sorted(s for s, when in model.sessions.items() if when <= now and s not in model.reported)
             assert tracker.expired(now) == due
-            model.told.update(due)
+            model.reported.update(due)
             model.closing.update(due)
-        waiting = [when for s, when in model.sessions.items() if s not in model.told]
+        waiting = [when for s, when in model.sessions.items() if s not in model.reported]
         if waiting:
-            # the deadline may be early (a bucket that has emptied), never late
+            # The deadline may be early because a bucket has emptied, but never late.
             assert NEVER != tracker.next_expiry() <= min(waiting)
 
 
-def test_a_learner_reports_each_session_once_and_starts_afresh() -> None:
+def test_learner_reports_each_session_once_and_resets() -> None:
     sessions = LearnerSessions()
     assert sessions.take() == b""
     sessions.touch(-2, 4000)
@@ -171,7 +171,7 @@ def test_a_learner_reports_each_session_once_and_starts_afresh() -> None:
     assert sessions.take() == b""
 
 
-def test_ping_data_that_is_no_table_is_refused() -> None:
+def test_malformed_ping_data_is_rejected() -> None:
     assert parse_touches(b"") == []
     with pytest.raises(RemoteProtocolError, match="ping data of 13 bytes, expected a multiple of 12"):
         parse_touches(bytes(13))
@@ -182,18 +182,18 @@ def test_ping_data_that_is_no_table_is_refused() -> None:
 def test_ids_start_from_the_server_and_the_time() -> None:
     ids = SessionIds(1, 0x1B3ABA)
     assert [ids.next(), ids.next()] == [0x100001B3ABA0000, 0x100001B3ABA0001]
-    # only 40 bits of the time fit
+    # Only 40 bits of the time fit.
     assert SessionIds(2, 1 << 40 | 0xABC).next() == 2 << 56 | 0xABC << 16
 
 
 def test_ids_of_high_servers_are_negative_and_special_ones_are_skipped() -> None:
     assert SessionIds(0xFE, 1).next() == (0xFE << 56 | 1 << 16) - (1 << 64)
-    # a container's ephemeralOwner is 0x8000000000000000, and 0 asks for a new session
+    # 0x8000000000000000 is the ephemeralOwner of containers, and 0 requests a new session.
     assert SessionIds(0x80, 0).next() == -(1 << 63) + 1
     assert SessionIds(0, 0).next() == 1
 
 
-def test_a_server_that_restarts_gives_out_other_ids() -> None:
+def test_restarted_server_generates_different_ids() -> None:
     before = SessionIds(3, 1795430512829)
     given_out = {before.next() for _ in range(1000)}
     after = SessionIds(3, 1795430512830)
@@ -201,7 +201,7 @@ def test_a_server_that_restarts_gives_out_other_ids() -> None:
 
 
 def test_every_link_can_own_a_session() -> None:
-    """Links are numbered -1, -2, ...: the first one is an owner like any other."""
+    """Links are numbered -1, -2, ..., so -1 must be a valid owner too."""
     for owner, other in ((-1, -2), (-2, -1), (0, -1), (-1, 0)):
         tracker = SessionTracker(2000)
         tracker.add(7, 4000, 0)

@@ -1,4 +1,4 @@
-"""Snapshots: the bytes, fuzziness, and what a reader does with pieces, damage and malice."""
+"""Snapshots: the format, fuzzy snapshots, and parsing of fragmented, corrupt and malicious input."""
 
 import gzip
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.quota import stats_path
 
 
-def whole(tree: DataTree) -> bytes:
+def serialize(tree: DataTree) -> bytes:
     return b"".join(snapshot_stream(tree))
 
 
@@ -68,7 +68,7 @@ HEAD = INT.pack(0) + INT.pack(0)
 END = pack_string("/")
 
 
-# ---- the stream
+# ---- Stream
 
 
 def test_bytes_of_a_small_stream() -> None:
@@ -78,7 +78,7 @@ def test_bytes_of_a_small_stream() -> None:
     history.ephemeral("/a/b")
     sealed: Acl = (AclEntry(0, "world", "anyone"),)
     zeros = pack(">qqqqiii", 0, 0, 0, 0, 0, 0, 0) + LONG.pack(0)
-    assert whole(history.tree) == b"".join(
+    assert serialize(history.tree) == b"".join(
         [
             INT.pack(1),
             pack(">qi", SESSION, 30000),
@@ -104,7 +104,7 @@ def test_bytes_of_a_small_stream() -> None:
 @settings(max_examples=40)
 def test_round_trip_in_any_pieces(seed: int, chance: st.DataObject) -> None:
     tree = populated(seed, 40).tree
-    stream = whole(tree)
+    stream = serialize(tree)
     cuts = sorted(chance.draw(st.lists(st.integers(0, len(stream)), max_size=30)))
     again = parse(stream, *cuts)
     assert again.last_zxid == 0
@@ -115,25 +115,25 @@ def test_round_trip_in_any_pieces(seed: int, chance: st.DataObject) -> None:
     }
     assert again.limited == tree.limited
     check(again)
-    assert len(whole(again)) == len(stream)
+    assert len(serialize(again)) == len(stream)
 
 
 def test_round_trip_byte_by_byte() -> None:
-    stream = whole(populated().tree)
+    stream = serialize(populated().tree)
     check(parse(stream, *range(1, len(stream))))
 
 
-def test_pieces_are_of_about_the_size_asked_for() -> None:
+def test_chunks_have_about_the_requested_size() -> None:
     tree = populated().tree
     for size in (1, 100, 1000, 1 << 20):
         pieces = list(snapshot_stream(tree, size))
-        assert b"".join(pieces) == whole(tree)
+        assert b"".join(pieces) == serialize(tree)
         assert all(size <= len(piece) < size + 600 for piece in pieces[1:-1])
     assert len(list(snapshot_stream(tree, 1))) > len(tree.nodes)
 
 
-def test_what_follows_the_stream_is_left_over() -> None:
-    stream = whole(DataTree()) + b"BenWas"
+def test_bytes_after_stream_are_left_over() -> None:
+    stream = serialize(DataTree()) + b"BenWas"
     for cut in range(len(stream)):
         parser = SnapshotParser()
         parser.feed(stream[:cut])
@@ -150,43 +150,43 @@ def test_large_records_in_small_pieces() -> None:
     history.create("/a", data)
     many = tuple([AclEntry(31, "digest", f"user{number}:hash") for number in range(5000)])
     history.create("/b", acl=many)
-    stream = whole(history.tree)
+    stream = serialize(history.tree)
     tree = parse(stream, *range(0, len(stream), 1000))
     assert tree.nodes["/a"].data == data
     assert tree.nodes["/b"].acl == many
     check(tree)
 
 
-def test_equal_access_lists_are_shared() -> None:
+def test_equal_acls_are_shared() -> None:
     history = History()
     history.create("/a", acl=USER_ACL)
     history.create("/b", acl=OPEN_ACL)
-    tree = parse(whole(history.tree))
+    tree = parse(serialize(history.tree))
     assert tree.nodes["/a"].acl is intern_acl(USER_ACL)
     assert tree.nodes["/b"].acl is OPEN_ACL
-    # Apache gives the open list a number like any other
+    # Apache numbers the open ACL like any other.
     tree = parse(INT.pack(0) + INT.pack(1) + LONG.pack(5) + PACKED_OPEN_ACL + node("", key=5) + END)
     assert tree.nodes["/"].acl is OPEN_ACL
     assert tree.acls == {}
 
 
-# ---- fuzziness
+# ---- Fuzzy snapshots
 
 
-def test_a_stream_is_of_the_moment_it_was_asked_for() -> None:
+def test_stream_contains_nodes_that_existed_at_its_start() -> None:
     history = populated()
     zxid, before = history.tree.last_zxid, set(history.tree.nodes)
     stream = snapshot_stream(history.tree, 200)
     history.create("/later", b"x", acl=IP_ACL)
     tree = parse(b"".join(stream))
     assert set(tree.nodes) == before
-    # what that transaction did to the parent is in the snapshot, or not: replay settles it
+    # The snapshot may or may not include that transaction's change to the parent. Replay makes it exact.
     tree.last_zxid = zxid
     tree.apply(history.txns[-1])
     assert everything(tree) == everything(history.tree)
 
 
-def test_a_list_set_while_the_snapshot_is_written_lets_nobody_in_until_replay() -> None:
+def test_acl_set_during_snapshot_denies_access_until_replay() -> None:
     history = History()
     history.create("/a")
     stream = snapshot_stream(history.tree, 1)
@@ -230,8 +230,8 @@ def test_replay_over_a_fuzzy_snapshot_is_exact(random: Random, chunk: int) -> No
     assert statistics[0] == statistics[1]
 
 
-def test_node_that_goes_and_comes_back_while_the_snapshot_is_written() -> None:
-    """The new one's parts must not be in the snapshot without it: readers would miss the parent."""
+def test_node_recreated_during_snapshot() -> None:
+    """The new node's children must not be in the snapshot without it, or readers would not find their parent."""
     history = History()
     history.create("/a")
     history.create("/a/old")
@@ -249,14 +249,14 @@ def test_node_that_goes_and_comes_back_while_the_snapshot_is_written() -> None:
     assert everything(tree) == everything(history.tree)
 
 
-def test_apaches_fuzzy_snapshot_may_hold_a_child_of_the_next_life() -> None:
-    """Depth first, Apache may write /a and /a/b after both were made anew, under a zxid before /a was deleted."""
+def test_apache_fuzzy_snapshot_may_hold_child_of_recreated_node() -> None:
+    """Apache writes depth first, so it may write the recreated /a and /a/b under a zxid from before the deletion."""
     history = History()
     history.create("/a")
     history.apply(Delete(Op.DELETE, "/a"))
     history.create("/a")
     history.create("/a/b")
-    tree = parse(whole(history.tree))
+    tree = parse(serialize(history.tree))
     tree.last_zxid = 1
     for txn in history.txns[1:]:
         tree.apply(txn)
@@ -265,7 +265,7 @@ def test_apaches_fuzzy_snapshot_may_hold_a_child_of_the_next_life() -> None:
     assert everything(tree) == everything(history.tree)
 
 
-# ---- the file
+# ---- File
 
 
 def file_of(tree: DataTree) -> bytes:
@@ -280,7 +280,7 @@ def test_bytes_of_a_file() -> None:
     history = populated()
     tree = history.tree
     zxid = tree.last_zxid
-    expected = b"ZKSN" + pack(">iq", 2, -1) + whole(tree)
+    expected = b"ZKSN" + pack(">iq", 2, -1) + serialize(tree)
     expected += LONG.pack(adler32(expected)) + pack_string("/")
     expected += pack(">qiQ", zxid, 2, tree.digest)
     expected += LONG.pack(adler32(expected)) + pack_string("/")
@@ -301,9 +301,9 @@ def test_file_in_pieces(piece: int) -> None:
 
 
 def test_files_of_other_versions() -> None:
-    """3.5 and before have no digest, 3.8 has no last zxid; digests can be switched off."""
+    """ZooKeeper 3.5 and earlier write no digest, 3.8 writes no last zxid, and digests can be disabled."""
     tree = populated().tree
-    data = b"ZKSN" + pack(">iq", 2, -1) + whole(tree)
+    data = b"ZKSN" + pack(">iq", 2, -1) + serialize(tree)
 
     def seal(data: bytes) -> bytes:
         return data + LONG.pack(adler32(data)) + pack_string("/")
@@ -318,9 +318,9 @@ def test_files_of_other_versions() -> None:
         assert loaded.snapshot_digest == digest
 
 
-def test_digest_of_before_the_snapshot_says_nothing() -> None:
+def test_digest_older_than_snapshot_is_ignored() -> None:
     tree = populated().tree
-    without_last_zxid = file_of(tree)[:-21]  # as Apache 3.6 to 3.8 write it
+    without_last_zxid = file_of(tree)[:-21]  # the format of Apache ZooKeeper 3.6 to 3.8
     assert load(without_last_zxid, f"snapshot.{tree.last_zxid + 1:x}").snapshot_digest is None
     with pytest.raises(CorruptionError, match=f"it holds the state as of zxid {tree.last_zxid:#x}, but its name says"):
         load(file_of(tree), f"snapshot.{tree.last_zxid + 1:x}")
@@ -339,7 +339,7 @@ def test_compressed_file() -> None:
         load(file_of(tree)[:100] * 2, "snapshot.1.gz")
 
 
-def test_a_bomb_is_unpacked_a_piece_at_a_time() -> None:
+def test_gzip_bomb_is_decompressed_incrementally() -> None:
     bomb = gzip.compress(b"ZKSN" + pack(">iq", 2, -1) + HEAD + node("") + INT.pack(2) + b"/a" + bytes(100 << 20))
     with pytest.raises(CorruptionError):
         load(bomb, "snapshot.1.gz")
@@ -348,7 +348,7 @@ def test_a_bomb_is_unpacked_a_piece_at_a_time() -> None:
 @pytest.mark.parametrize(
     "name", ["snapshot", "snapshot.", "snapshot.xyz", "log.1", "snapshot.1.zip", "snapshot.11112222333344445"]
 )
-def test_names_that_are_none(name: str) -> None:
+def test_invalid_file_names(name: str) -> None:
     with pytest.raises(CorruptionError, match="the name of a snapshot is"):
         load(file_of(DataTree()), name)
 
@@ -365,7 +365,7 @@ def test_snappy_in_pieces_of_any_size() -> None:
         assert load_snapshot_file(pieces, "snapshot.1.snappy").digest == tree.digest
 
 
-def test_snappy_that_is_damaged() -> None:
+def test_corrupt_snappy_file() -> None:
     packed = snappy(file_of(populated().tree))
     length = packed[16:20]
     for damaged, problem in (
@@ -373,7 +373,7 @@ def test_snappy_that_is_damaged() -> None:
         (packed[:-1], "truncated"),
         (b"ZKSN" + packed, "not a Snappy file"),
         (packed[:16] + b"\x7f" + packed[17:], "a block of 2130"),
-        # a block that claims to be a gigabyte
+        # A block that claims to hold a gigabyte.
         (packed[:20] + b"\xff\xff\xff\xff\x03" + packed[25:], "a block of more than"),
         (packed[:16] + length + bytes(len(packed) - 20), "not a Snappy block|header"),
     ):
@@ -381,7 +381,7 @@ def test_snappy_that_is_damaged() -> None:
             load(damaged, "snapshot.1.snappy")
 
 
-def test_every_damaged_byte_is_found() -> None:
+def test_every_corrupt_byte_is_detected() -> None:
     history = History()
     history.create("/a", b"data", acl=USER_ACL)
     data = file_of(history.tree)
@@ -389,21 +389,21 @@ def test_every_damaged_byte_is_found() -> None:
         damaged = bytearray(data)
         damaged[offset] ^= 0x04
         if 8 <= offset < 16:
-            # the database's id has a seal too, though nobody reads it
-            pass_through = "the seal says"
+            # The database id is unused, but the checksum covers it.
+            expected = "the seal says"
         else:
-            pass_through = "snapshot.1: offset"
-        with pytest.raises(CorruptionError, match=pass_through) as failure:
+            expected = "snapshot.1: offset"
+        with pytest.raises(CorruptionError, match=expected) as failure:
             load(bytes(damaged), "snapshot.1")
         assert failure.value.file == "snapshot.1"
         assert 0 <= failure.value.offset <= len(data)
 
 
-def test_every_cut_is_found() -> None:
+def test_every_truncation_is_detected() -> None:
     data = file_of(DataTree())
-    whole_ones = {len(data), len(data) - 21, len(data) - 54}
+    valid_sizes = {len(data), len(data) - 21, len(data) - 54}
     for size in range(len(data)):
-        if size not in whole_ones:
+        if size not in valid_sizes:
             with pytest.raises(CorruptionError):
                 load(data[:size])
     with pytest.raises(CorruptionError, match="bytes after the tree are not valid seals"):
@@ -424,12 +424,12 @@ def test_offsets_count_from_the_start_of_the_file() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"ZKSN", b"ZKLG" + pack(">iq", 2, -1), b"ZKSN" + pack(">iq", 3, -1)])
-def test_headers_that_are_none(data: bytes) -> None:
+def test_invalid_headers(data: bytes) -> None:
     with pytest.raises(CorruptionError):
         load(data)
 
 
-# ---- malice
+# ---- Malicious input
 
 
 @pytest.mark.parametrize(
@@ -481,14 +481,14 @@ def test_record_limit() -> None:
         parser.feed(stream)
 
 
-def test_node_without_its_access_list_lets_nobody_in() -> None:
-    """Apache's fuzzy snapshots can have such nodes."""
+def test_node_with_missing_acl_denies_access() -> None:
+    """Apache's fuzzy snapshots can contain such nodes."""
     tree = parse(HEAD + node("") + node("/a", key=17) + END)
     assert tree.nodes["/a"].acl == (AclEntry(0, "world", "anyone"),)
     check(tree)
 
 
-def test_what_is_kept_beside_the_nodes_is_made_from_them() -> None:
+def test_indexes_are_rebuilt_from_nodes() -> None:
     stream = (
         HEAD + node("") + node("/c", owner=CONTAINER_OWNER) + node("/t", owner=-(1 << 56) | 99) + node("/e", owner=9)
     )
@@ -500,7 +500,7 @@ def test_what_is_kept_beside_the_nodes_is_made_from_them() -> None:
     check(tree)
 
 
-def test_quota_statistics_are_counted_afresh() -> None:
+def test_quota_statistics_are_recomputed() -> None:
     stream = HEAD + node("") + node("/zookeeper") + node("/zookeeper/quota") + node("/zookeeper/quota/a")
     stream += node("/zookeeper/quota/a/zookeeper_limits", b"count=1,bytes=1")
     stream += node("/zookeeper/quota/a/zookeeper_stats", b"count=77,bytes=77")
@@ -518,8 +518,8 @@ def test_sessions_are_read() -> None:
 
 @given(st.integers(0, 20), st.data())
 @settings(max_examples=200)
-def test_damaged_streams_are_refused_or_read_whole(seed: int, chance: st.DataObject) -> None:
-    stream = bytearray(whole(populated(seed, 15).tree))
+def test_corrupt_stream_is_rejected_or_yields_consistent_tree(seed: int, chance: st.DataObject) -> None:
+    stream = bytearray(serialize(populated(seed, 15).tree))
     for _ in range(chance.draw(st.integers(1, 4))):
         stream[chance.draw(st.integers(0, len(stream) - 1))] = chance.draw(st.integers(0, 255))
     parser = SnapshotParser()
@@ -530,7 +530,7 @@ def test_damaged_streams_are_refused_or_read_whole(seed: int, chance: st.DataObj
     except MalformedSnapshotError:
         return
     if parser.done:
-        # what was read is a tree like any other, if not the one that was written
+        # The parsed tree is consistent, even if it differs from the one that was written.
         tree = parser.tree
         tree.apply(Txn(1, 1, 1 << 40, 1, SetData("/", b"", 1)))
         check(tree)

@@ -1,4 +1,4 @@
-"""Counters and histograms: exact where they promise to be, within the stated error elsewhere."""
+"""Counters and histograms, which are either exact or within their documented error."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -37,7 +37,7 @@ def test_merged_histograms_hold_the_events_of_both(ours: list[int], theirs: list
 
 
 @given(st.lists(st.integers(0, (1 << 63) - 1), min_size=1))
-def test_single_events_count_like_several(values: list[int]) -> None:
+def test_recording_with_count_equals_repeated_recording(values: list[int]) -> None:
     one_by_one, together = Histogram(), Histogram()
     for value in values:
         one_by_one.record(value)
@@ -74,7 +74,7 @@ def test_small_values_have_exact_quantiles() -> None:
     assert [histogram.quantile((value + 1) / 8) for value in range(8)] == list(range(8))
 
 
-def test_a_histogram_that_is_reset_forgets() -> None:
+def test_reset_clears_histogram() -> None:
     histogram = Histogram()
     histogram.record(77, 3)
     histogram.reset()
@@ -83,7 +83,7 @@ def test_a_histogram_that_is_reset_forgets() -> None:
     assert sum(histogram.buckets) == 1
 
 
-def test_sizes_are_minus_one_before_the_first() -> None:
+def test_sizes_are_minus_one_before_first_sample() -> None:
     sizes = BufferStats()
     assert str(sizes) == "-1/-1/-1"
     for size in (48, 0, 91, 50):
@@ -118,8 +118,8 @@ def test_every_name_is_an_attribute_and_reset_clears_it() -> None:
     assert [counters[name] for name in COUNTERS] == [5] * len(COUNTERS)
     assert (counters["prep_processor_request_queued"], counters["sync_processor_request_queued"]) == (5, 3)
     counts = {summary.name: summary.histogram.count for summary in stats.summaries()}
-    assert counts.pop("readlatency") == 2, "those that waited and those that did not"
-    assert counts.pop("propagation_latency") == 2, "while it led and while it followed"
+    assert counts.pop("readlatency") == 2, "queued and immediate reads"
+    assert counts.pop("propagation_latency") == 2, "as leader and as follower"
     assert {name for name, count in counts.items() if count != 1} == set(UNUSED_SUMMARIES)
 
     stats.reset()
@@ -129,7 +129,7 @@ def test_every_name_is_an_attribute_and_reset_clears_it() -> None:
     assert (stats.auth_failed_count, stats.fsync_threshold_exceed_count) == (0, 0)
     assert (str(stats.proposal_size), str(stats.client_response_size)) == ("-1/-1/-1", "-1/-1/-1")
     assert dict(stats.op_counts())["op_count_total"] == 0
-    assert stats.ops is ops, "the server may hold on to the table"
+    assert stats.ops is ops, "the server may keep a reference to the table"
 
 
 def test_requests_are_counted_by_type_positive_or_negative() -> None:
@@ -143,7 +143,7 @@ def test_requests_are_counted_by_type_positive_or_negative() -> None:
     }
 
 
-def test_a_connection_remembers_its_last_real_request() -> None:
+def test_ping_does_not_replace_last_cxid() -> None:
     stats = ConnectionStats()
     stats.record(Op.GET_DATA, 7, 100, 5 * MS, 2 * MS, count=4)
     stats.record(Op.PING, -2, 101, 9 * MS, 1 * MS)

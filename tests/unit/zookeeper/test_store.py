@@ -1,4 +1,4 @@
-"""A member's durable state over the real disk: what it stores, in which order, and what recovery makes of a crash."""
+"""A member's durable state on the real disk: what is stored, in which order, and how it recovers from a crash."""
 
 import gzip
 import shutil
@@ -39,7 +39,7 @@ def snapshot(session: Session, tree: DataTree) -> None:
 
 
 def watch_syncs(disk: FileDisk, synced: list[str]) -> None:
-    """Note the paths that were synced when the disk reports it."""
+    """Append each synced path to ``synced`` when the disk reports completion."""
     submit = disk.submit
 
     def watched(operations: Sequence[Operation], done: Done) -> None:
@@ -49,7 +49,7 @@ def watch_syncs(disk: FileDisk, synced: list[str]) -> None:
 
         submit(operations, finished)
 
-    disk.submit = watched  # type: ignore[method-assign]  # the real disk goes on working behind it
+    disk.submit = watched  # type: ignore[method-assign]  # wraps the real disk
 
 
 def names(tree: DataTree) -> list[str]:
@@ -57,7 +57,7 @@ def names(tree: DataTree) -> list[str]:
 
 
 class TestStart:
-    def test_a_new_folder(self, tmp_path: Path) -> None:
+    def test_new_data_directory(self, tmp_path: Path) -> None:
         with Session(tmp_path / "made" / "on the way") as session:
             found = session.recover()
             session.append(*entries(1, 3))
@@ -65,8 +65,8 @@ class TestStart:
         assert (found.tree.last_zxid, found.snapshot_zxid, found.tail) == (0, 0, [])
         assert (found.accepted_epoch, found.current_epoch) == (0, 0)
 
-    def test_what_was_found_is_synced_before_the_store_is_settled(self, tmp_path: Path) -> None:
-        """A process that was killed may have left it in the system's cache; the next log file's syncs do not cover it."""
+    def test_recovered_files_are_synced_before_store_is_settled(self, tmp_path: Path) -> None:
+        """A killed process may have left data in the page cache, and syncs of the next log file do not cover it."""
         write_log(tmp_path, *entries(1, 3))
         with Session(tmp_path) as session:
             session.recover()
@@ -88,7 +88,7 @@ class TestStart:
             session.do(settle)
         assert {f"{FOLDER}/log.1", f"{FOLDER}/log.4", FOLDER} <= at_settling
 
-    def test_what_was_stored_is_found(self, tmp_path: Path) -> None:
+    def test_stored_state_is_recovered(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             session.recover()
             store = session.store
@@ -105,7 +105,7 @@ class TestStart:
         assert (found.accepted_epoch, found.current_epoch) == (3, 2)
         assert (tmp_path / FOLDER / "currentEpoch").read_bytes() == b"2"
 
-    def test_missing_epochs_are_those_of_the_last_zxid(self, tmp_path: Path) -> None:
+    def test_missing_epochs_default_to_epoch_of_last_zxid(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(7 * EPOCH + 1, 7 * EPOCH + 2))
         for name in ("acceptedEpoch", "currentEpoch"):
             (tmp_path / FOLDER / name).unlink()
@@ -123,8 +123,8 @@ class TestStart:
             ("", "4", None, "expected an epoch"),
             ("9" * 30, "4", None, "expected an epoch"),
             ("6", "6", None, "older than the last zxid 0x700000002"),
-            ("7", "6", None, 6),  # the history was stored, the epoch not yet
-            ("7", "6", "7", 7),  # its file was written, but not renamed
+            ("7", "6", None, 6),  # the history was stored, but not yet the epoch
+            ("7", "6", "7", 7),  # the epoch file was written, but not renamed
             ("7", "6", "9", 6),
             ("7", "6", "7x", 6),
             ("12", "10", None, 10),
@@ -155,12 +155,12 @@ class TestStart:
         with Session(tmp_path, StoreSettings(trust_empty_snapshot=True)) as session:
             assert zxids(session.recover().tail) == [1, 2, 3]
 
-    def test_a_gap_behind_the_snapshot(self, tmp_path: Path) -> None:
+    def test_gap_after_snapshot_is_corruption(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(3, 5))
         with pytest.raises(CorruptionError, match=r"log\.3: offset 16: transactions between 0x0 and 0x3 are missing"):
             recover(tmp_path)
 
-    def test_two_folders(self, tmp_path: Path) -> None:
+    def test_separate_log_directory(self, tmp_path: Path) -> None:
         with Session(tmp_path / "data") as session:
             log = FileDisk(str(tmp_path / "log"), session.loop)
             session.disks.append(log)
@@ -183,7 +183,7 @@ class TestStart:
 
 
 class TestSnapshots:
-    def test_recovery_starts_from_the_newest(self, tmp_path: Path) -> None:
+    def test_recovery_starts_from_newest_snapshot(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = session.recover().tree
             session.append(*entries(1, 10))
@@ -198,8 +198,8 @@ class TestSnapshots:
         assert names(found.tree) == names(tree)
         assert found.tail == entries(11, 12)
 
-    def test_serving_goes_on(self, tmp_path: Path) -> None:
-        """Transactions are logged and applied while the snapshot is written; replay makes the tree exact."""
+    def test_writes_continue_during_snapshot(self, tmp_path: Path) -> None:
+        """Transactions are logged and applied while the snapshot is written. Replay makes the tree exact."""
         with Session(tmp_path) as session:
             tree = session.recover().tree
             first = [create(zxid, b"v" * 2000) for zxid in range(1, 1501)]
@@ -226,7 +226,7 @@ class TestSnapshots:
             path: node.data for path, node in tree.nodes.items()
         }
 
-    def test_a_compressed_one(self, tmp_path: Path) -> None:
+    def test_compressed_snapshot_is_loaded(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = apply(session.recover().tree, entries(1, 10))
             session.append(*entries(1, 10))
@@ -236,7 +236,7 @@ class TestSnapshots:
         plain.unlink()
         assert recover(tmp_path).snapshot_zxid == 10
 
-    def test_an_unreadable_one_is_passed_over_if_the_log_makes_up_for_it(
+    def test_unreadable_snapshot_is_skipped_if_log_covers_it(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         with Session(tmp_path) as session:
@@ -251,12 +251,12 @@ class TestSnapshots:
         assert found.tail == entries(1, 12)
         assert "snapshot skipped" in caplog.text
         assert "snapshot.a" in caplog.text
-        # without the older log nothing makes up for it
+        # Without the older log, the transactions cannot be recovered.
         (tmp_path / FOLDER / "log.1").unlink()
         with pytest.raises(CorruptionError, match="transactions between 0x0 and 0xb are missing"):
             recover(tmp_path)
 
-    def test_an_unreadable_one_beyond_the_log(self, tmp_path: Path) -> None:
+    def test_unreadable_snapshot_beyond_log_is_corruption(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             session.recover()
             session.append(*entries(1, 5))
@@ -266,8 +266,8 @@ class TestSnapshots:
         with pytest.raises(CorruptionError, match=r"snapshot\.9: offset 0: .* the log ends at 0x5 before it"):
             recover(tmp_path)
 
-    def test_an_unreadable_one_that_a_leader_sent(self, tmp_path: Path) -> None:
-        """The log goes on in a new epoch, which looks as if it followed any older snapshot as well."""
+    def test_unreadable_snapshot_from_leader_is_corruption(self, tmp_path: Path) -> None:
+        """The log continues in a new epoch, so it would also appear to follow any older snapshot."""
         with Session(tmp_path) as session:
             session.recover()
             session.do(partial(session.store.install, apply(DataTree(), entries(EPOCH + 1, EPOCH + 9)), EPOCH + 9, []))
@@ -277,7 +277,7 @@ class TestSnapshots:
         with pytest.raises(CorruptionError, match="lacks the snapshot's last transaction; transactions would be lost"):
             recover(tmp_path)
 
-    def test_none_is_readable(self, tmp_path: Path) -> None:
+    def test_no_readable_snapshot_is_corruption(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 3))
         only = tmp_path / FOLDER / "snapshot.0"
         only.write_bytes(b"ZKSM" + only.read_bytes()[4:])
@@ -285,17 +285,17 @@ class TestSnapshots:
             recover(tmp_path)
 
     @pytest.mark.parametrize("left", ["nothing", "a part", "zeros"])
-    def test_what_a_killed_apache_was_writing(
+    def test_partial_snapshot_of_killed_apache_is_skipped(
         self, left: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
-        """Its leader's state, for example, which the log does not make up for: it was promised to nobody yet."""
+        """The file may be a leader's snapshot that the log cannot replace, but it was not yet acknowledged."""
         write_log(tmp_path, *entries(1, 3))
         whole = (tmp_path / FOLDER / "snapshot.0").read_bytes()
         contents = {"nothing": b"", "a part": whole[:100], "zeros": bytes(1000)}[left]
         (tmp_path / FOLDER / "snapshot.ff").write_bytes(contents)
         assert zxids(recover(tmp_path).tail) == [1, 2, 3]
         assert "a server was stopped while it wrote it" in caplog.text
-        # the same, where there is no other snapshot
+        # The same, without any other snapshot.
         (tmp_path / FOLDER / "snapshot.0").write_bytes(contents)
         with pytest.raises(StorageError, match="no snapshot that they continue from"):
             recover(tmp_path)
@@ -304,14 +304,14 @@ class TestSnapshots:
         (tmp_path / FOLDER / "currentEpoch").unlink()
         assert recover(tmp_path).tail == []
 
-    def test_what_a_crash_left_half_written_goes(self, tmp_path: Path) -> None:
+    def test_temporary_snapshot_is_removed(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 3))
         left = tmp_path / FOLDER / "tmp.snapshot.3"
         left.write_bytes(b"ZKSN")
         assert zxids(recover(tmp_path).tail) == [1, 2, 3]
         assert not left.exists()
 
-    def test_when_one_is_due(self, tmp_path: Path) -> None:
+    def test_snapshot_is_due_after_randomized_count(self, tmp_path: Path) -> None:
         due: list[int] = []
         for seed in range(12):
             with Session(tmp_path / str(seed), small(snap_count=100)) as session:
@@ -333,14 +333,14 @@ class TestSnapshots:
                 assert not session.store.should_snapshot(tree.last_zxid)
         assert len(set(due)) > 3
 
-    def test_what_is_found_in_the_log_counts(self, tmp_path: Path) -> None:
+    def test_recovered_transactions_count_toward_snapshot(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 101))
         with Session(tmp_path, small(snap_count=100)) as session:
             session.recover()
             session.do(session.store.settle)
             assert session.store.should_snapshot(101)
 
-    def test_due_by_size(self, tmp_path: Path) -> None:
+    def test_snapshot_is_due_by_log_size(self, tmp_path: Path) -> None:
         settings = StoreSettings(preallocate=0, snap_count=100_000, snap_size=100_000)
         with Session(tmp_path, settings) as session:
             session.recover()
@@ -350,8 +350,10 @@ class TestSnapshots:
                 session.append(create(zxid, b"d" * 9_900))
             assert 5 <= zxid <= 10
 
-    def test_due_at_once(self, tmp_path: Path) -> None:
-        """As at the start of a leader: only if there is something new, and also while an older one is being written."""
+    def test_forced_snapshot(self, tmp_path: Path) -> None:
+        """A new leader forces a snapshot. It is due only if there are new transactions, even during another
+        snapshot.
+        """
         with Session(tmp_path) as session:
             store = session.store
             tree = session.recover().tree
@@ -374,34 +376,34 @@ class TestSnapshots:
             assert store.snapshot_zxid == 502
             assert not store.should_snapshot(502)
 
-    def test_none_that_would_fill_the_disk(self, tmp_path: Path) -> None:
-        """A full disk stops a member, and it can do without a new snapshot."""
+    def test_snapshot_is_skipped_if_disk_would_fill(self, tmp_path: Path) -> None:
+        """A full disk stops a member, whereas a skipped snapshot is harmless."""
         with Session(tmp_path) as session:
             tree = session.recover().tree
             session.append(*entries(1, 100))
             apply(tree, entries(1, 100))
-            session.data_disk.free_bytes = lambda: 15_000  # type: ignore[method-assign]  # the real disk has more
+            session.data_disk.free_bytes = lambda: 15_000  # type: ignore[method-assign]  # simulates a nearly full disk
             (error,) = session.wait(partial(session.store.take_snapshot, tree))
             assert "no snapshot is written: it takes 8" in str(error)
             assert "the disk has 15000 left, expected 1" in str(error)
             session.do(partial(session.store.store_accepted_epoch, 3))
-            session.data_disk.free_bytes = lambda: 25_000  # type: ignore[method-assign]  # as before
+            session.data_disk.free_bytes = lambda: 25_000  # type: ignore[method-assign]  # simulates more free space
             snapshot(session, tree)
             assert session.store.snapshot_zxid == 100
 
-    def test_one_at_a_time(self, tmp_path: Path) -> None:
+    def test_concurrent_requests_write_one_snapshot(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = apply(session.recover().tree, entries(1, 500))
             session.append(*entries(1, 500))
             session.do(partial(session.store.take_snapshot, tree), partial(session.store.take_snapshot, tree))
             assert session.store.snapshots_taken == 1
-            snapshot(session, tree)  # nothing new
+            snapshot(session, tree)  # no new transactions
             assert session.store.snapshots_taken == 1
 
 
 class TestTruncate:
     @pytest.mark.parametrize("zxid", [1, 4, 5, 6, 9])
-    def test_what_follows_is_gone_for_good(self, tmp_path: Path, zxid: int) -> None:
+    def test_later_entries_are_removed_durably(self, tmp_path: Path, zxid: int) -> None:
         write_log(tmp_path, *entries(1, 5))
         with Session(tmp_path) as session:
             session.recover()
@@ -414,21 +416,21 @@ class TestTruncate:
         found = recover(tmp_path)
         assert found.tail == [*entries(1, zxid), create(zxid + 1, b"another")]
 
-    def test_a_snapshot_is_due_then(self, tmp_path: Path) -> None:
+    def test_snapshot_is_due_after_truncation(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             session.recover()
             session.append(*entries(1, 9))
             session.do(partial(session.store.truncate, 6))
             assert session.store.should_snapshot(6)
 
-    def test_back_to_the_snapshot(self, tmp_path: Path) -> None:
+    def test_truncation_to_snapshot_zxid(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 5))
         with Session(tmp_path) as session:
             session.recover()
             session.do(partial(session.store.truncate, 0), partial(session.store.append, [create(1, b"another")]))
         assert recover(tmp_path).tail == [create(1, b"another")]
 
-    def test_to_what_is_not_there(self, tmp_path: Path) -> None:
+    def test_truncation_to_missing_zxid_fails(self, tmp_path: Path) -> None:
         write_log(tmp_path, *entries(1, 5), create(EPOCH + 1))
         for name in ("acceptedEpoch", "currentEpoch"):
             (tmp_path / FOLDER / name).write_text("1")
@@ -438,10 +440,10 @@ class TestTruncate:
                 partial(session.store.truncate, 7), partial(session.store.append, [create(EPOCH + 2)])
             )
             assert "cannot be truncated after 0x7, which it does not hold; before that it has 0x5" in str(first)
-            assert second is first  # whoever could not cut must not go on
+            assert second is first  # no write may follow a failed truncation
         assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4, 5, EPOCH + 1]
 
-    def test_below_a_snapshot(self, tmp_path: Path) -> None:
+    def test_truncation_below_snapshot_fails(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = apply(session.recover().tree, entries(1, 8))
             session.append(*entries(1, 8))
@@ -449,7 +451,7 @@ class TestTruncate:
             (error,) = session.wait(partial(session.store.truncate, 6))
             assert "cannot be truncated to 0x6, because snapshot.8 already holds later transactions" in str(error)
 
-    def test_a_snapshot_under_way_is_given_up(self, tmp_path: Path) -> None:
+    def test_snapshot_in_progress_is_aborted(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = apply(session.recover().tree, entries(1, 900))
             session.append(*entries(1, 905))
@@ -462,7 +464,7 @@ class TestTruncate:
 
 
 class TestInstall:
-    def test_recovery_starts_from_it(self, tmp_path: Path) -> None:
+    def test_recovery_starts_from_installed_snapshot(self, tmp_path: Path) -> None:
         theirs = apply(DataTree(), entries(1, 40))
         write_log(tmp_path, *entries(1, 5))
         with Session(tmp_path) as session:
@@ -479,8 +481,8 @@ class TestInstall:
         assert names(found.tree) == names(theirs)
         assert found.tail == entries(41, 42)
 
-    def test_a_log_that_went_another_way_goes(self, tmp_path: Path) -> None:
-        """Ours: five of epoch 0, then two of epoch 1, which nobody else has. Theirs: thirty of epoch 0."""
+    def test_diverged_log_is_discarded(self, tmp_path: Path) -> None:
+        """The member has 5 entries of epoch 0 and 2 uncommitted ones of epoch 1. The leader has 30 of epoch 0."""
         write_log(tmp_path, *entries(1, 5), create(EPOCH + 1), create(EPOCH + 2))
         for name in ("acceptedEpoch", "currentEpoch"):
             (tmp_path / FOLDER / name).write_text("1")
@@ -492,7 +494,7 @@ class TestInstall:
         found = recover(tmp_path)
         assert (found.snapshot_zxid, found.tail) == (30, [])
 
-    def test_newer_snapshots_go(self, tmp_path: Path) -> None:
+    def test_newer_snapshots_are_removed(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             tree = apply(session.recover().tree, entries(1, 8))
             session.append(*entries(1, 8))
@@ -504,7 +506,7 @@ class TestInstall:
 
 
 class TestFailure:
-    def test_after_the_first_error_nothing_goes_on(self, tmp_path: Path) -> None:
+    def test_all_writes_fail_after_first_error(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             session.recover()
             session.append(*entries(1, 2))
@@ -521,7 +523,7 @@ class TestFailure:
 
 
 State = tuple[int, tuple[ZabEntry, ...], int, int]
-"""Snapshot's zxid, tail, accepted and current epoch."""
+"""The snapshot's zxid, the log tail, the accepted epoch and the current epoch."""
 
 
 def state(found: Recovered) -> State:
@@ -529,7 +531,7 @@ def state(found: Recovered) -> State:
 
 
 class TestPowerCuts:
-    """The power goes after every single operation. What is found is always what a prefix of the calls left."""
+    """The power fails after each operation in turn. Recovery must always yield the result of a prefix of the calls."""
 
     def cut_everywhere(
         self,
@@ -537,7 +539,7 @@ class TestPowerCuts:
         prepare: Callable[[Session], None],
         work: Callable[[Store, Callable[[str], Done]], None],
     ) -> dict[int, tuple[State, list[str]]]:
-        """For each number of operations: the state recovered, and which calls had been reported done."""
+        """Map each number of completed operations to the recovered state and the calls that were acknowledged."""
         one_each = StoreSettings(preallocate=0, log_size=1)
         with Session(tmp_path / "start", one_each) as session:
             session.recover()
@@ -548,28 +550,28 @@ class TestPowerCuts:
             path = tmp_path / str(operations)
             shutil.copytree(tmp_path / "start", path)
             power = Power()
-            told: list[str] = []
+            acknowledged: list[str] = []
             with Session(path, power=power) as session:
                 session.recover()
                 session.settle()
                 power.left = operations
 
-                def done(what: str, told: list[str] = told) -> Done:
+                def done(what: str, acknowledged: list[str] = acknowledged) -> Done:
                     def end(error: StorageError | None) -> None:
                         assert error is None, error
-                        told.append(what)
+                        acknowledged.append(what)
 
                     return end
 
                 work(session.store, done)
                 session.settle()
                 left = power.left
-            found[operations] = state(recover(path)), told
+            found[operations] = state(recover(path)), acknowledged
             if left > 0:
                 return found
             operations += 1
 
-    def test_a_synchronisation(self, tmp_path: Path) -> None:
+    def test_synchronization_with_leader(self, tmp_path: Path) -> None:
         def prepare(session: Session) -> None:
             for entry in entries(1, 6):
                 session.append(entry)
@@ -595,7 +597,7 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
-    def test_a_snapshot_from_the_leader_over_another_history(self, tmp_path: Path) -> None:
+    def test_leader_snapshot_replaces_diverged_history(self, tmp_path: Path) -> None:
         def prepare(session: Session) -> None:
             tree = apply(session.store.recover().tree, entries(1, 3))
             session.append(*entries(1, 3))
@@ -613,7 +615,7 @@ class TestPowerCuts:
             store.store_current_epoch(2, done("current"))
 
         prefixes: list[tuple[str, set[State]]] = [
-            # all of the old history, which may be committed, or all of the new one
+            # Recovery yields either the whole old history, which may be committed, or the whole new one.
             ("", {(3, (create(4), create(5), create(EPOCH + 1)), 2, 1)}),
             ("installed", {(30, (), 2, 1)}),
             ("appended", {(30, (create(31),), 2, 1)}),
@@ -621,8 +623,8 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
-    def test_a_snapshot_and_a_log_from_the_leader_over_another_history(self, tmp_path: Path) -> None:
-        """A leader that is still being established sends an old state and the log after it."""
+    def test_leader_snapshot_and_log_replace_diverged_history(self, tmp_path: Path) -> None:
+        """A leader that is not yet established sends an old snapshot and the log that follows it."""
 
         def prepare(session: Session) -> None:
             tree = apply(session.store.recover().tree, entries(1, 3))
@@ -647,7 +649,7 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
-    def test_a_snapshot_of_our_own(self, tmp_path: Path) -> None:
+    def test_local_snapshot(self, tmp_path: Path) -> None:
         tree = apply(DataTree(), entries(1, 5))
 
         def prepare(session: Session) -> None:
@@ -658,21 +660,21 @@ class TestPowerCuts:
             store.append([create(7)], done("appended"))
 
         found = self.cut_everywhere(tmp_path, prepare, work)
-        for operations, (seen, told) in found.items():
-            assert seen[0] in ((5,) if "snapshot" in told else (0, 5)), operations
+        for operations, (seen, acknowledged) in found.items():
+            assert seen[0] in ((5,) if "snapshot" in acknowledged else (0, 5)), operations
             expected = tuple(entries(seen[0] + 1, 6))
             assert seen[1] in ((*expected, create(7)), expected), operations
-            assert seen[1][-1].zxid == 7 or "appended" not in told, operations
+            assert seen[1][-1].zxid == 7 or "appended" not in acknowledged, operations
         assert found[max(found)][0][0] == 5
 
     def check(self, found: dict[int, tuple[State, list[str]]], prefixes: list[tuple[str, set[State]]]) -> None:
         order = [name for name, _ in prefixes]
         reached = 0
-        for operations, (seen, told) in found.items():
-            assert told == order[1 : len(told) + 1], operations
-            # no less than what was promised, and never less than with fewer operations
-            reached = max(reached, len(told))
+        for operations, (seen, acknowledged) in found.items():
+            assert acknowledged == order[1 : len(acknowledged) + 1], operations
+            # The state includes all acknowledged calls, and never less than it did after fewer operations.
+            reached = max(reached, len(acknowledged))
             possible = [index for index in range(reached, len(prefixes)) if seen in prefixes[index][1]]
-            assert possible, (operations, told, seen)
+            assert possible, (operations, acknowledged, seen)
             reached = possible[0]
         assert reached == len(prefixes) - 1

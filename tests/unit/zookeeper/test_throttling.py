@@ -1,4 +1,4 @@
-"""A client whose requests wait behind a write that is not committed."""
+"""Throttling of a client whose requests are queued behind an uncommitted write."""
 
 import struct
 from types import SimpleNamespace
@@ -20,7 +20,7 @@ def request(op: int, body: bytes) -> bytes:
 
 
 def connected() -> tuple[Clock, Server, ClientConnection, Line]:
-    """A client of a follower that commits nothing."""
+    """Connect a client to a follower that never commits."""
     clock = Clock()
     server = Server(clock, 1, RequestSettings(), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None)
     server.follow(cast(Replication, SimpleNamespace(following=False)))
@@ -36,25 +36,25 @@ def login(name: str) -> bytes:
     return request(Op.AUTH, bytes(4) + pack_string("digest") + pack_string(f"{name}:secret"))
 
 
-def test_a_connection_waits_once_for_however_many_reasons() -> None:
-    """Each place in the queue has it looked at again: two places became four, and so on."""
+def test_throttled_connection_is_queued_only_once() -> None:
+    """Each queue entry polls the connection again, so duplicate entries used to double on every round."""
     clock, server, client, line = connected()
     reads = request(Op.EXISTS, path_watch_body("/")) * PENDING_MAX
     scan = request(Op.GET_ALL_CHILDREN_NUMBER, pack_string("/"))
     client.received(request(Op.SET_DATA, set_body("/", b"")) + reads + scan)
-    for looks in range(1, 6):
-        assert (server.stats.request_throttle_wait_count, line.is_reading()) == (looks, False)
+    for polls in range(1, 6):
+        assert (server.stats.request_throttle_wait_count, line.is_reading()) == (polls, False)
         server.finished(0)
         clock.go()
 
 
-def test_a_client_with_a_long_name_is_throttled_at_the_limit() -> None:
+def test_client_with_long_identity_is_throttled_at_limit() -> None:
     _, server, client, line = connected()
     client.received(login("a" * 300) + request(Op.SYNC, pack_string("/")) * 1100)
     assert (server.outstanding, line.is_reading()) == (1001, False)
 
 
-def test_the_names_of_a_client_are_bounded_together() -> None:
+def test_total_size_of_client_identities_is_bounded() -> None:
     clock, _, client, line = connected()
     for name in "abcdef":
         assert line.is_open()

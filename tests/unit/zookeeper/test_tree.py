@@ -1,4 +1,4 @@
-"""The tree: what each transaction does, what applying it again does, and that everything kept beside the nodes agrees."""
+"""The data tree: the effect of each transaction, idempotent replay, and the consistency of derived state."""
 
 from random import Random
 
@@ -35,21 +35,21 @@ IP_ACL: Acl = intern_acl((AclEntry(31, "ip", "10.0.0.1"), AclEntry(1, "world", "
 
 
 class Events:
-    """A watcher that notes what it is told."""
+    """A watcher that records its events."""
 
     def __init__(self) -> None:
         self.session = 1
         self.identities: tuple[Id, ...] = ()
-        self.told: list[tuple[int, str]] = []
+        self.received: list[tuple[int, str]] = []
         self.zxids: list[int] = []
 
     def notify(self, frame: bytes) -> None:
         self.zxids.append(int.from_bytes(frame[8:16], "big", signed=True))
-        self.told.append((int.from_bytes(frame[20:24], "big"), frame[32:].decode()))
+        self.received.append((int.from_bytes(frame[20:24], "big"), frame[32:].decode()))
 
 
 class History:
-    """A tree and the transactions that made it. Times are zxids, for easy reading."""
+    """A tree and the transactions that built it. Times are derived from zxids for readability."""
 
     def __init__(self) -> None:
         self.tree = DataTree()
@@ -82,7 +82,7 @@ class History:
 
 
 def check(tree: DataTree) -> None:
-    """Everything the tree keeps beside the nodes agrees with them."""
+    """Assert that the tree's indexes and counters are consistent with its nodes."""
     ephemerals: dict[int, set[str]] = {}
     containers, ttl_nodes, seen = set(), set(), set()
     children: dict[str, set[str]] = {}
@@ -101,9 +101,9 @@ def check(tree: DataTree) -> None:
             acls[node.acl] = acls.get(node.acl, 0) + 1
         packed = node.packed_stat
         node.packed_stat = None
-        assert packed is None or packed == node.stat(), f"the packed stat of {path} is of another time"
+        assert packed is None or packed == node.stat(), f"the packed stat of {path} is stale"
         if path == "/":
-            # whatever a snapshot says, nobody owns it
+            # The root has no owner, even if a snapshot says otherwise.
             continue
         if node.owner == CONTAINER_OWNER:
             containers.add(path)
@@ -123,7 +123,7 @@ def check(tree: DataTree) -> None:
 
 
 def everything(tree: DataTree) -> tuple[object, ...]:
-    """All that replicas of a tree must agree on."""
+    """Return all state on which replicas of a tree must agree."""
     fields = [name for name in fields_of(DataNode) if name not in ("packed_stat", "children")]
     nodes = {
         path: (sorted(node.children or ()), [getattr(node, name) for name in fields])
@@ -141,10 +141,10 @@ def everything(tree: DataTree) -> tuple[object, ...]:
     )
 
 
-# ---- one by one
+# ---- Single transactions
 
 
-def test_fresh_tree_is_apaches() -> None:
+def test_fresh_tree_matches_apache() -> None:
     tree = DataTree()
     assert list(tree.nodes) == ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"]
     for path, node in tree.nodes.items():
@@ -176,7 +176,7 @@ def test_create() -> None:
 
 
 @pytest.mark.parametrize("op", [Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL])
-def test_newer_creates_answer_with_the_stat(op: Op) -> None:
+def test_newer_create_types_return_stat(op: Op) -> None:
     history = History()
     result = history.create("/a", b"data", op, ttl=5000)
     assert result.stat == history["/a"].stat()
@@ -189,7 +189,7 @@ def test_owners() -> None:
     history.create("/container", op=Op.CREATE_CONTAINER)
     history.create("/ttl", op=Op.CREATE_TTL, ttl=5000)
     history.ephemeral("/ephemeral")
-    # a session of server 255 looks like a TTL node's mark at first sight
+    # A session id of server 255 has the same first byte as the owner of a TTL node.
     strange = -(1 << 56) | 0x18000000000 << 16
     history.ephemeral("/strange", strange)
     assert history["/container"].owner == CONTAINER_OWNER
@@ -223,7 +223,7 @@ def test_set_data() -> None:
     check(history.tree)
 
 
-def test_stat_is_packed_only_if_asked_for() -> None:
+def test_stat_is_packed_only_for_replies() -> None:
     tree = DataTree()
     txns = [
         Txn(1, 1, 1, 1, Create(Op.CREATE2, "/a", b"", OPEN_ACL, False, 1)),
@@ -274,7 +274,7 @@ def test_delete() -> None:
 
 
 @pytest.mark.parametrize("record", [SetData("/x", b"", 1), SetAcl("/x", OPEN_ACL, 1), Delete(Op.DELETE, "/x/y")])
-def test_changes_of_what_is_not_there(record: Record) -> None:
+def test_changes_to_missing_nodes(record: Record) -> None:
     history = History()
     before = everything(history.tree)[0]
     result = history.apply(record)
@@ -285,7 +285,7 @@ def test_changes_of_what_is_not_there(record: Record) -> None:
 
 
 @pytest.mark.parametrize("path", ["", "x", "zookeeper"])
-def test_paths_that_are_none(path: str) -> None:
+def test_invalid_paths(path: str) -> None:
     history = History()
     for record in (
         Create(Op.CREATE, path, b"", OPEN_ACL, False, 1),
@@ -310,8 +310,8 @@ def test_error_and_check_change_nothing() -> None:
 
 
 @pytest.mark.parametrize(("stored", "shown"), [(0x7FFFFFFF, -2), (-0x80000000 + 5, 10), (-0x40000000, -0x80000000)])
-def test_a_shown_cversion_wraps_around(stored: int, shown: int) -> None:
-    """A snapshot that others wrote may hold any number."""
+def test_reported_cversion_wraps_around(stored: int, shown: int) -> None:
+    """A snapshot from another implementation may contain any number."""
     node = DataNode(b"", OPEN_ACL, 0, 1, 1)
     node.cversion = stored
     assert STAT.unpack(node.stat())[5] == shown
@@ -321,7 +321,7 @@ def test_parent_version_stays_a_java_int() -> None:
     history = History()
     history.create("/a")
     history["/a"].cversion = 0x7FFFFFFF
-    # the leader's next number has wrapped, and is no progress
+    # The leader's next cversion has wrapped around, so it does not advance the stored one.
     history.apply(Create(Op.CREATE, "/a/b", b"", OPEN_ACL, False, -0x80000000))
     history.apply(Create(Op.CREATE, "/a/c", b"", OPEN_ACL, False, -1))
     assert history["/a"].cversion == 0x7FFFFFFF
@@ -331,7 +331,7 @@ def test_parent_version_stays_a_java_int() -> None:
     history["/a"].stat()
 
 
-# ---- sessions
+# ---- Sessions
 
 
 def test_sessions() -> None:
@@ -350,7 +350,7 @@ def test_sessions() -> None:
 
 @pytest.mark.parametrize("paths", [None, [], ["/b"], ["/b", "/missing", "/c", "/a"]])
 def test_close_session_leaves_no_ephemeral(paths: list[str] | None) -> None:
-    """Those that the transaction names go first, in its order, then the rest in the order of their paths."""
+    """The paths in the transaction are deleted first, in its order. The rest follow in path order."""
     history, events = History(), Events()
     for path in ("/c", "/a", "/b"):
         history.ephemeral(path)
@@ -359,7 +359,7 @@ def test_close_session_leaves_no_ephemeral(paths: list[str] | None) -> None:
     assert history.tree.ephemerals == {}
     named = [path for path in paths or [] if path != "/missing"]
     rest = [path for path in ("/a", "/b", "/c") if path not in named]
-    assert events.told == [(Event.DELETED, path) for path in named + rest]
+    assert events.received == [(Event.DELETED, path) for path in named + rest]
     assert set(events.zxids) == {4}
     check(history.tree)
 
@@ -373,7 +373,7 @@ def test_close_of_an_unknown_session_is_harmless() -> None:
     assert everything(history.tree)[:7] == before
 
 
-# ---- multi
+# ---- Multi
 
 
 def test_multi() -> None:
@@ -410,7 +410,7 @@ def test_failed_multi_changes_nothing_and_has_code_0() -> None:
     assert result.code == 0
     assert result.parts is not None
     assert [part.code for part in result.parts] == [0, Code.NO_NODE, Code.RUNTIME_INCONSISTENCY]
-    # the parts of an old log may still be what was asked for
+    # In old logs, the operations of a failed multi may still be the requested ones.
     create = Create(Op.CREATE, "/a", b"", OPEN_ACL, False, 1)
     result = history.apply(Multi([create, Error(Code.NO_NODE), create]))
     assert result.parts is not None
@@ -419,7 +419,7 @@ def test_failed_multi_changes_nothing_and_has_code_0() -> None:
     assert history.tree.last_zxid == 2
 
 
-# ---- watches
+# ---- Watches
 
 
 def test_watches_fire_in_the_order_of_the_changes() -> None:
@@ -434,7 +434,7 @@ def test_watches_fire_in_the_order_of_the_changes() -> None:
     history.apply(SetAcl("/a/b", READ_ACL, 1))
     history.apply(Delete(Op.DELETE, "/a/b"))
     history.apply(Delete(Op.DELETE, "/a"))
-    assert events.told == [
+    assert events.received == [
         (Event.CREATED, "/a/b"),
         (Event.CHILDREN_CHANGED, "/a"),
         (Event.DATA_CHANGED, "/a/b"),
@@ -446,7 +446,7 @@ def test_watches_fire_in_the_order_of_the_changes() -> None:
     assert events.zxids == [2, 2, 3, 5, 5, 6, 6]
 
 
-def test_watches_of_a_multi_fire_part_by_part() -> None:
+def test_watches_of_multi_fire_per_operation() -> None:
     history, events = History(), Events()
     history.create("/a")
     history.tree.watches.add_persistent("/a", events)
@@ -454,7 +454,7 @@ def test_watches_of_a_multi_fire_part_by_part() -> None:
     history.apply(
         Multi([Create(Op.CREATE, "/a/b", b"", OPEN_ACL, False, 1), SetData("/a", b"", 1), Delete(Op.DELETE, "/a/b")])
     )
-    assert events.told == [
+    assert events.received == [
         (Event.CREATED, "/a/b"),
         (Event.CHILDREN_CHANGED, "/a"),
         (Event.DATA_CHANGED, "/a"),
@@ -469,15 +469,15 @@ def test_one_time_watches_for_each_kind_of_change() -> None:
     missing, data, child = Events(), Events(), Events()
     watches.add_data("/a", missing)
     history.create("/a")
-    assert missing.told == [(Event.CREATED, "/a")]
+    assert missing.received == [(Event.CREATED, "/a")]
     watches.add_data("/a", data)
     watches.add_child("/a", child)
     history.apply(Delete(Op.DELETE, "/a"))
-    assert data.told == child.told == [(Event.DELETED, "/a")]
+    assert data.received == child.received == [(Event.DELETED, "/a")]
     assert watches.count() == 0
 
 
-def test_events_are_checked_against_the_list_of_the_node_they_name() -> None:
+def test_events_are_checked_against_acl_of_their_node() -> None:
     history, events = History(), Events()
     history.create("/secret", acl=USER_ACL)
     history.tree.watches.add_recursive("/", events)
@@ -487,7 +487,7 @@ def test_events_are_checked_against_the_list_of_the_node_they_name() -> None:
     history.apply(SetData("/secret/closed", b"", 1))
     history.apply(Delete(Op.DELETE, "/secret/closed"))
     history.apply(SetData("/secret", b"", 1))
-    assert events.told == [(Event.CREATED, "/secret/open")]
+    assert events.received == [(Event.CREATED, "/secret/open")]
 
 
 def test_a_change_that_fails_fires_nothing() -> None:
@@ -499,14 +499,14 @@ def test_a_change_that_fails_fires_nothing() -> None:
     history.apply(Delete(Op.DELETE, "/b"))
     history.apply(SetData("/b", b"", 1))
     history.apply(Error(Code.NO_NODE))
-    assert events.told == []
+    assert events.received == []
 
 
-# ---- over a fuzzy snapshot
+# ---- Replay over a fuzzy snapshot
 
 
 @pytest.mark.parametrize("op", [Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER])
-def test_create_of_what_is_there_lifts_the_parent(op: Op) -> None:
+def test_create_of_existing_node_advances_parent(op: Op) -> None:
     history = History()
     history.create("/a")
     history.create("/a/b", b"kept")
@@ -522,7 +522,7 @@ def test_create_of_what_is_there_lifts_the_parent(op: Op) -> None:
     check(history.tree)
 
 
-def test_delete_of_what_is_gone_lifts_the_parents_pzxid() -> None:
+def test_delete_of_missing_node_advances_parent_pzxid() -> None:
     history = History()
     history.create("/a")
     result = history.apply(Delete(Op.DELETE, "/a/b"))
@@ -535,7 +535,7 @@ def test_delete_of_what_is_gone_lifts_the_parents_pzxid() -> None:
     check(history.tree)
 
 
-def test_create_after_a_later_change_of_the_parent_takes_nothing_back() -> None:
+def test_create_does_not_roll_back_newer_parent() -> None:
     history = History()
     history.create("/a")
     history["/a"].cversion = 9
@@ -560,7 +560,7 @@ def test_descendants() -> None:
     assert [history.tree.descendant_count(path) for path in ("/", "/a", "/a/b", "/a/b/c", "/none")] == [7, 2, 1, 0, 0]
 
 
-# ---- at random
+# ---- Random histories
 
 
 DATA = [b"", None, b"x", b"some data", b"z" * 300]
@@ -569,7 +569,7 @@ SESSIONS = [SESSION, OTHER, SESSION + 7, -5]
 
 
 def random_record(history: History, random: Random, session: int) -> Record:
-    """A record that a leader could have decided on, going by the tree as it is."""
+    """Return a random record that a leader could propose for the current tree."""
     tree = history.tree
     own = [path for path in tree.nodes if not path.startswith("/zookeeper") and path != "/"]
     pick = random.choice(own) if own else "/"
@@ -577,7 +577,7 @@ def random_record(history: History, random: Random, session: int) -> Record:
     if kind < 5:
         parents = [path for path in [*own, "/"] if tree.nodes[path].owner in (0, CONTAINER_OWNER)]
         parent = random.choice(parents)
-        # few names, so that nodes are made again after they went
+        # Few names are used, so that deleted nodes are often recreated.
         path = parent.rstrip("/") + "/" + random.choice(["a", "b", "ü", "name"])
         if path not in tree.nodes and path.count("/") < 5:
             op = random.choice([Op.CREATE, Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL])
@@ -602,7 +602,7 @@ def random_record(history: History, random: Random, session: int) -> Record:
 def random_step(history: History, random: Random) -> None:
     session = random.choice(SESSIONS)
     if random.random() < 0.1:
-        # the parts of a multi are decided one upon the other; a scratch history stands in for the leader's foresight
+        # Each operation of a multi sees the previous ones. A scratch history models the leader's outstanding changes.
         scratch = History()
         for txn in history.txns:
             scratch.tree.apply(txn)
@@ -625,7 +625,7 @@ def add_quota(history: History, path: str) -> None:
 
 @given(st.randoms(use_true_random=False))
 @settings(max_examples=50)
-def test_everything_agrees_after_any_history(random: Random) -> None:
+def test_tree_is_consistent_after_any_history(random: Random) -> None:
     history, again = History(), DataTree()
     add_quota(history, "/a")
     for _ in range(60):
@@ -643,7 +643,7 @@ def test_everything_agrees_after_any_history(random: Random) -> None:
 @given(st.randoms(use_true_random=False), st.integers(0, 40))
 @settings(max_examples=50)
 def test_replay_over_a_tree_that_is_ahead_changes_nothing(random: Random, from_: int) -> None:
-    """The whole end of a history once more, over the tree that has it already."""
+    """Replay a suffix of the history over the tree that already contains it."""
     history = History()
     for _ in range(40):
         random_step(history, random)

@@ -1,4 +1,4 @@
-"""The transaction log: its bytes, its growth, and what is made of every kind of damage."""
+"""The transaction log: its format, its growth, and recovery from each kind of damage."""
 
 import asyncio
 import shutil
@@ -36,7 +36,7 @@ def record(entry: ZabEntry) -> bytes:
 
 
 def offsets(entries: Sequence[ZabEntry]) -> list[int]:
-    """Where each record begins, and where the last one ends."""
+    """Return the start offset of each record, followed by the end offset of the last one."""
     found = [16]
     for entry in entries:
         found.append(found[-1] + len(record(entry)))
@@ -53,7 +53,7 @@ def read(path: Path) -> tuple[list[int], LogReader]:
 
 
 class TestFormat:
-    def test_bytes_are_apaches(self, tmp_path: Path) -> None:
+    def test_format_matches_apache(self, tmp_path: Path) -> None:
         entries = [create(1), create(2, b""), create(3, b"z" * 5000)]
         log = write_log(tmp_path, *entries)
         data = log.read_bytes()
@@ -62,7 +62,7 @@ class TestFormat:
         assert len(data) == 64 << 10
         assert not data[len(expected) :].strip(b"\0")
 
-    def test_what_was_written_is_read(self, tmp_path: Path) -> None:
+    def test_round_trip(self, tmp_path: Path) -> None:
         entries = [create(zxid, bytes([zxid % 251]) * (zxid * 37)) for zxid in range(1, 400)]
         log = write_log(tmp_path, *entries[:7])
         assert recover(tmp_path).tail == entries[:7]
@@ -73,12 +73,12 @@ class TestFormat:
         assert recover(tmp_path).tail == entries
         assert read(log)[0] == zxids(entries[:7])
 
-    def test_a_record_longer_than_any_window(self, tmp_path: Path) -> None:
+    def test_record_larger_than_read_buffer(self, tmp_path: Path) -> None:
         entries = [create(1), create(2, b"y" * (3 << 20)), create(3)]
         write_log(tmp_path, *entries)
         assert recover(tmp_path).tail == entries
 
-    def test_zxids_may_not_go_back(self, tmp_path: Path) -> None:
+    def test_zxids_must_increase(self, tmp_path: Path) -> None:
         with Session(tmp_path) as session:
             session.recover()
             session.append(create(1), create(2))
@@ -88,7 +88,7 @@ class TestFormat:
     @pytest.mark.parametrize(
         ("end", "allocated", "step", "size"),
         [
-            (200, 16, 0, 16),  # off
+            (200, 16, 0, 16),  # preallocation is disabled
             (200, 16, 65536, 65536),
             (61000, 65536, 65536, 65536),
             (61440, 65536, 65536, 131072),  # 4 KiB before the end
@@ -115,7 +115,7 @@ class TestFormat:
         ):
             assert zxid_of(name, "log") == -1, name
 
-    def test_histories(self) -> None:
+    def test_zxid_succession(self) -> None:
         assert follows(5, 6)
         assert follows(0, 1)
         assert follows(EPOCH + 7, 2 * EPOCH + 1)
@@ -134,29 +134,29 @@ class TestFormat:
 
 
 class _Recorder(FileDisk):
-    """The real disk, and what was asked of it."""
+    """A real disk that records its operations."""
 
     def __init__(self, path: Path, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(str(path), loop)
-        self.under_way = 0
-        self.most = 0
+        self.in_flight = 0
+        self.peak = 0
         self.operations: list[Operation] = []
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
         size = sum(sum(map(len, op.data)) for op in operations if isinstance(op, Write))
-        self.under_way += size
-        self.most = max(self.most, self.under_way)
+        self.in_flight += size
+        self.peak = max(self.peak, self.in_flight)
         self.operations += operations
 
         def reported(error: StorageError | None) -> None:
-            self.under_way -= size
+            self.in_flight -= size
             done(error)
 
         super().submit(operations, reported)
 
 
 class TestGrowth:
-    def test_no_more_than_the_limit_is_ever_unsynced(self, tmp_path: Path) -> None:
+    def test_unsynced_bytes_are_bounded(self, tmp_path: Path) -> None:
         loop = asyncio.new_event_loop()
         disk = _Recorder(tmp_path, loop)
         disk.make_folder(FOLDER)
@@ -170,12 +170,12 @@ class TestGrowth:
         log.flush(end.set_result)
         loop.run_until_complete(asyncio.wait_for(end, 60))
         assert order == ["fifty None"] + ["one None"] * 10
-        assert UNSYNCED_LIMIT // 2 < disk.most <= UNSYNCED_LIMIT + (2 << 20)
+        assert UNSYNCED_LIMIT // 2 < disk.peak <= UNSYNCED_LIMIT + (2 << 20)
         assert zxids(read_tail(disk, 0).entries) == zxids(entries)
         disk.close()
         loop.close()
 
-    def test_files_grow_ahead_and_roll(self, tmp_path: Path) -> None:
+    def test_files_are_preallocated_and_rolled(self, tmp_path: Path) -> None:
         loop = asyncio.new_event_loop()
         disk = _Recorder(tmp_path, loop)
         disk.make_folder(FOLDER)
@@ -194,10 +194,10 @@ class TestGrowth:
 
 
 class TestCrash:
-    """Damage that a crash explains: recovery goes on with the last whole record."""
+    """Damage that a crash can cause. Recovery continues from the last complete record."""
 
     @pytest.mark.parametrize("filled", [True, False], ids=["zeros behind", "file ends"])
-    def test_cut_at_every_byte(self, tmp_path: Path, filled: bool) -> None:
+    def test_truncation_at_every_byte(self, tmp_path: Path, filled: bool) -> None:
         entries = [create(zxid) for zxid in range(1, 7)]
         log = write_log(tmp_path / "whole", *entries)
         data = log.read_bytes()
@@ -209,10 +209,10 @@ class TestCrash:
             seen, reader = read(log)
             assert seen == list(range(1, whole + 1)), cut
             assert reader.end == starts[whole], cut
-            # the checksum's upper half is zero: nothing of a record is there before its fifth byte
+            # The upper half of the checksum is zero, so the first four bytes of a record look like padding.
             assert bool(reader.torn) == bool(kept[starts[whole] :].strip(b"\0")) or not filled, cut
 
-    def test_a_torn_tail_is_cut_for_good(self, tmp_path: Path) -> None:
+    def test_torn_tail_is_truncated_durably(self, tmp_path: Path) -> None:
         entries = [create(zxid) for zxid in range(1, 7)]
         log = write_log(tmp_path, *entries)
         end = offsets(entries)[5]
@@ -230,8 +230,8 @@ class TestCrash:
         assert tail[5] == create(6, b"other")
 
     @pytest.mark.parametrize("bit", range(8))
-    def test_any_flip_in_the_last_record_is_no_tear(self, tmp_path: Path, bit: int) -> None:
-        """It was written to its end and acknowledged; to cut it would be to lose it silently."""
+    def test_bit_flip_in_last_record_is_corruption(self, tmp_path: Path, bit: int) -> None:
+        """The record was complete and acknowledged, so truncating it would silently lose data."""
         entries = [create(zxid) for zxid in range(1, 5)]
         log = write_log(tmp_path, *entries)
         good = log.read_bytes()
@@ -245,7 +245,7 @@ class TestCrash:
 
     @pytest.mark.parametrize("lost", range(1, 8))
     def test_a_lost_sector_among_unsynced_ones(self, tmp_path: Path, lost: int) -> None:
-        """Sectors of one unsynced write may be lost in any order; data behind the hole proves nothing."""
+        """Sectors of one unsynced write may be lost in any order, so data after the hole does not prove corruption."""
         entries = [create(zxid, bytes([97 + zxid % 20]) * 300) for zxid in range(1, 12)]
         log = write_log(tmp_path, *entries)
         data = bytearray(log.read_bytes())
@@ -266,8 +266,8 @@ class TestCrash:
             assert recover(tmp_path).tail == [], content
             assert not log.exists(), content
 
-    def test_a_tear_in_an_older_file_that_the_next_goes_on_from(self, tmp_path: Path) -> None:
-        """Apache cuts nothing: it begins a new file behind a torn one."""
+    def test_torn_older_file_is_accepted_if_next_file_continues_it(self, tmp_path: Path) -> None:
+        """Apache does not truncate a torn file. It starts a new one."""
         entries = [create(1), create(2), create(3)]
         log = write_log(tmp_path, *entries)
         end = offsets(entries)[2]
@@ -282,9 +282,9 @@ class TestCrash:
 
 
 class TestCorruption:
-    """Damage that no crash explains."""
+    """Damage that a crash cannot cause."""
 
-    def test_any_flip_before_the_tail(self, tmp_path: Path) -> None:
+    def test_bit_flip_before_last_record(self, tmp_path: Path) -> None:
         entries = [create(zxid) for zxid in range(1, 5)]
         log = write_log(tmp_path, *entries)
         good = log.read_bytes()
@@ -309,7 +309,7 @@ class TestCorruption:
             recover(tmp_path)
         assert log.read_bytes() == data
 
-    def test_zeros_that_are_no_sector(self, tmp_path: Path) -> None:
+    def test_zeros_not_aligned_to_sector(self, tmp_path: Path) -> None:
         entries = [create(zxid, b"k" * 300) for zxid in range(1, 9)]
         log = write_log(tmp_path, *entries)
         data = bytearray(log.read_bytes())
@@ -318,7 +318,7 @@ class TestCorruption:
         with pytest.raises(CorruptionError):
             read(log)
 
-    def test_a_hole_further_from_the_end_than_anything_unsynced(self, tmp_path: Path) -> None:
+    def test_hole_outside_unsynced_window(self, tmp_path: Path) -> None:
         entries = [create(zxid, b"k" * (1 << 20)) for zxid in range(1, 19)]
         log = write_log(tmp_path, *entries)
         data = bytearray(log.read_bytes())
@@ -327,7 +327,7 @@ class TestCorruption:
         with pytest.raises(CorruptionError, match="offset 16: "):
             read(log)
 
-    def test_a_tear_that_the_next_file_does_not_go_on_from(self, tmp_path: Path) -> None:
+    def test_torn_file_followed_by_gap(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2), create(3))
         write_log(tmp_path / "other", create(4))
         shutil.copy(tmp_path / "other" / FOLDER / "log.4", log.parent)
@@ -339,7 +339,7 @@ class TestCorruption:
         with pytest.raises(CorruptionError, match="transactions between 0x2 and 0x4 are missing"):
             recover(tmp_path)
 
-    def test_a_rotten_last_record_before_a_new_epoch(self, tmp_path: Path) -> None:
+    def test_corrupt_last_record_before_new_epoch(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2), create(3))
         write_log(tmp_path / "other", create(EPOCH + 1))
         shutil.copy(tmp_path / "other" / FOLDER / f"log.{EPOCH + 1:x}", log.parent)
@@ -347,18 +347,18 @@ class TestCorruption:
             (log.parent / name).write_text("1")
         good = log.read_bytes()
         last = offsets([create(1), create(2)])[2]
-        # whole but wrong: it was acknowledged once
+        # The record is complete but invalid, so it was once acknowledged.
         log.write_bytes(good[: last + 20] + b"\xff" + good[last + 21 :])
         with pytest.raises(CorruptionError, match="wrong checksum"):
             recover(tmp_path)
-        # not whole: a crash
+        # The record is incomplete, which a crash explains.
         log.write_bytes(good[: last + 20] + bytes(5000))
         assert zxids(recover(tmp_path).tail) == [1, 2, EPOCH + 1]
 
     @pytest.mark.parametrize("size", range(8))
     @pytest.mark.parametrize("zeros", [0, 1, 16, 5000])
     def test_a_header_that_is_torn_anywhere(self, tmp_path: Path, size: int, zeros: int) -> None:
-        """The first write to a new file, torn, in a file that is as long as it would have been, or longer."""
+        """The first write to a new file is torn. The file has the intended length or is longer."""
         write_log(tmp_path, create(1), create(2))
         (tmp_path / FOLDER / "log.3").write_bytes(b"ZKLG\0\0\0\2"[:size] + bytes(zeros))
         assert zxids(recover(tmp_path).tail) == [1, 2]
@@ -371,7 +371,7 @@ class TestCorruption:
         with pytest.raises(UsageError, match=r"log\.1 is not a ZooKeeper transaction log"):
             recover(tmp_path)
 
-    def test_another_format(self, tmp_path: Path) -> None:
+    def test_unsupported_format_version(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1))
         log.write_bytes(b"ZKLG\0\0\0\3" + bytes(8))
         with pytest.raises(UsageError, match="format 3"):
@@ -386,13 +386,13 @@ class TestCorruption:
 
 
 class TestSeveralFiles:
-    def test_repeated_transactions_are_taken_once(self, tmp_path: Path) -> None:
+    def test_duplicate_transactions_are_read_once(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2), create(3))
         write_log(tmp_path / "other", create(2), create(3), create(4))
         shutil.copy(tmp_path / "other" / FOLDER / "log.2", log.parent)
         assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4]
 
-    def test_repeated_zxids_of_other_transactions_are_not(self, tmp_path: Path) -> None:
+    def test_duplicate_zxid_with_different_content_is_corruption(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2), create(3))
         write_log(tmp_path / "other", create(2), create(3, b"different"))
         shutil.copy(tmp_path / "other" / FOLDER / "log.2", log.parent)
@@ -400,7 +400,7 @@ class TestSeveralFiles:
             recover(tmp_path)
 
     @pytest.mark.parametrize("zxid", range(10))
-    def test_cutting(self, tmp_path: Path, zxid: int) -> None:
+    def test_truncation(self, tmp_path: Path, zxid: int) -> None:
         with Session(tmp_path) as session:
             session.recover()
             session.append(create(1), create(2), create(3))
@@ -413,8 +413,9 @@ class TestSeveralFiles:
             groups, last = cut_after(session.log_disk, zxid)
             assert last == (min(zxid, 7) if zxid else -1)
             for group in groups:
-                session.do(lambda done, group=group: session.log_disk.submit(group, done))  # type: ignore[misc]  # default
+                # lambda default
+                session.do(lambda done, group=group: session.log_disk.submit(group, done))  # type: ignore[misc]
         assert zxids(recover(tmp_path).tail) == list(range(1, min(zxid, 7) + 1))
-        if 0 < zxid < 7:  # the zeros written ahead went with the cut, and nothing behind it can come back
+        if 0 < zxid < 7:  # truncation also removes the preallocated space, so no later record can reappear
             newest = max((tmp_path / FOLDER).glob("log.*"))
             assert newest.read_bytes().endswith(create(zxid).payload + b"B")

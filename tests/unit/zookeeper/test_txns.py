@@ -1,4 +1,4 @@
-"""Transactions to bytes and back, and bytes that are none."""
+"""Transaction encoding and decoding, including malformed input."""
 
 from unittest.mock import patch
 
@@ -55,7 +55,7 @@ txns = st.builds(Txn, longs, ints, longs, longs, records, st.none() | digests)
 
 
 def fields(record: object) -> object:
-    """What a record says, comparable."""
+    """Return a record's fields in a comparable form."""
     if isinstance(record, list):
         return [fields(part) for part in record]
     if isinstance(record, Record | Txn):
@@ -67,14 +67,14 @@ def fields(record: object) -> object:
 @given(txns)
 def test_round_trip(txn: Txn) -> None:
     if isinstance(txn.record, CloseSession) and txn.record.paths is None:
-        # that is how old logs have it, and they have no digest
+        # Only old logs omit the paths, and they have no digest.
         txn.digest = None
     assert fields(unpack_txn(txn.pack())) == fields(txn)
 
 
 @given(txns, st.data())
-def test_damaged_bytes_are_refused_or_read(txn: Txn, chance: st.DataObject) -> None:
-    """Whatever arrives, there is a transaction or one clear error."""
+def test_corrupt_bytes_decode_or_raise_protocol_error(txn: Txn, chance: st.DataObject) -> None:
+    """Any input yields either a transaction or a RemoteProtocolError."""
     raw = bytearray(txn.pack())
     for _ in range(chance.draw(st.integers(1, 3))):
         raw[chance.draw(st.integers(0, len(raw) - 1))] = chance.draw(st.integers(0, 255))
@@ -109,21 +109,19 @@ def read_as(raw: bytes) -> object:
 
 
 @given(common_txns, st.none() | st.tuples(st.integers(0), st.integers(0, 255)), st.integers(0, 20))
-def test_common_transactions_are_read_the_same_way_as_all_others(
-    txn: Txn, damage: tuple[int, int] | None, cut: int
-) -> None:
+def test_fast_path_matches_general_decoder(txn: Txn, damage: tuple[int, int] | None, cut: int) -> None:
     raw = bytearray(txn.pack())
     if damage is not None:
         raw[damage[0] % len(raw)] = damage[1]
     if cut < len(raw):
         del raw[len(raw) - cut :]
-    quickly = read_as(bytes(raw))
+    fast_result = read_as(bytes(raw))
     with patch.object(txns_module, "_USUAL", frozenset()):
-        assert read_as(bytes(raw)) == quickly
+        assert read_as(bytes(raw)) == fast_result
 
 
 def test_bytes_of_a_create() -> None:
-    """Written by hand from zookeeper.jute: header, path, data, list, ephemeral, parent's version, digest."""
+    """Encoded by hand from zookeeper.jute: header, path, data, ACL, ephemeral flag, parent cversion, digest."""
     raw = bytes.fromhex(
         "0100004134fe000000000001000000000000000200000180000000000000000100000002"
         "2f6100000001780000000100"
@@ -153,7 +151,7 @@ def test_digest_of_another_version_is_ignored() -> None:
     assert unpack_txn(raw[:-12] + INT.pack(2) + LONG.pack(77)).digest == 77
 
 
-def test_equal_access_lists_are_one_object() -> None:
+def test_equal_acls_are_interned() -> None:
     acl: Acl = intern_acl((AclEntry(1, "digest", "user:hash"),))
     record = unpack_txn(Txn(1, 2, 3, 4, SetAcl("/a", acl, 5)).pack()).record
     assert isinstance(record, SetAcl)

@@ -1,4 +1,4 @@
-"""Watches: who is told what, how often, and in which bytes."""
+"""Watches: which watchers receive which events, how often, and in which encoding."""
 
 from dataclasses import dataclass
 
@@ -14,7 +14,7 @@ from quorate.zookeeper.tree.watches import WatchManager, event_frame
 
 
 class Client:
-    """Remembers the events it was told of, decoded."""
+    """A watcher that records and decodes its events."""
 
     def __init__(self, session: int = 1, *identities: Id) -> None:
         self.session = session
@@ -31,7 +31,7 @@ class Client:
 
 
 @dataclass(frozen=True)
-class Told:
+class WatchEvent:
     xid: int
     zxid: int
     error: int
@@ -40,16 +40,16 @@ class Told:
     path: str
 
 
-def decode(frame: bytes) -> Told:
+def decode(frame: bytes) -> WatchEvent:
     assert INT.unpack_from(frame)[0] == len(frame) - 4
     reader = Reader(frame, 4)
-    told = Told(reader.int32(), reader.int64(), reader.int32(), reader.int32(), reader.int32(), reader.text())
+    event = WatchEvent(reader.int32(), reader.int64(), reader.int32(), reader.int32(), reader.int32(), reader.text())
     assert reader.remaining() == 0
-    return told
+    return event
 
 
 def test_frame() -> None:
-    assert decode(event_frame("/ä", Event.CREATED, 0x500000007)) == Told(-1, 0x500000007, 0, 1, 3, "/ä")
+    assert decode(event_frame("/ä", Event.CREATED, 0x500000007)) == WatchEvent(-1, 0x500000007, 0, 1, 3, "/ä")
 
 
 def test_data_watch_fires_once() -> None:
@@ -75,7 +75,7 @@ def test_child_watch_fires_once_and_not_for_data() -> None:
     assert client.take() == [(Event.CHILDREN_CHANGED, "/a")]
 
 
-def test_deletion_is_told_once_to_a_watcher_of_data_and_children() -> None:
+def test_deletion_is_sent_once_to_watcher_of_data_and_children() -> None:
     watches, both, child = WatchManager(), Client(), Client()
     watches.add_child("/a", child)
     watches.add_child("/a", both)
@@ -108,7 +108,7 @@ def test_recursive_watch_sees_all_below_but_no_changes_of_children() -> None:
     assert other.take() == [(Event.DATA_CHANGED, path) for path in ("/a", "/a/b", "/a/b/c", "/ab", "/")]
 
 
-def test_modes_on_one_path_do_not_touch_each_other() -> None:
+def test_modes_on_one_path_are_independent() -> None:
     watches, client = WatchManager(), Client()
     watches.add_data("/a", client)
     watches.add_persistent("/a", client)
@@ -151,7 +151,7 @@ def test_removal_by_type(type_: int, data_left: bool, child_left: bool) -> None:
     assert not watches.contains("/b", WatcherType.ANY, client)
 
 
-def test_watchers_are_told_in_the_order_of_their_watches_with_one_frame() -> None:
+def test_watchers_share_one_frame_and_fire_in_registration_order() -> None:
     watches = WatchManager()
     order: list[int] = []
 
@@ -187,18 +187,18 @@ WRITE_ONLY: Acl = (AclEntry(2, "world", "anyone"),)
         (SECRET, (Id("super", ""),), True),
     ],
 )
-def test_event_of_a_node_that_may_not_be_read_is_kept_back(acl: Acl, identities: tuple[Id, ...], allowed: bool) -> None:
+def test_event_is_withheld_without_read_permission(acl: Acl, identities: tuple[Id, ...], allowed: bool) -> None:
     watches, client, reader = WatchManager(), Client(1, *identities), Client(2, Id("super", ""))
     watches.add_data("/a", client)
     watches.add_data("/a", reader)
     watches.trigger("/a", Event.DATA_CHANGED, 1, acl)
     assert client.take() == ([(Event.DATA_CHANGED, "/a")] if allowed else [])
     assert reader.take() == [(Event.DATA_CHANGED, "/a")]
-    # kept back or not, it was the one event
+    # The one-time watch is consumed even if the event is withheld.
     assert watches.count() == 0
 
 
-def test_a_watcher_may_vanish_while_it_is_told() -> None:
+def test_watcher_may_be_removed_during_notification() -> None:
     watches = WatchManager()
 
     class Fragile(Client):
@@ -244,8 +244,8 @@ numbers = st.integers(0, 2)
 KINDS = ["data", "child", "persistent", "recursive"]
 
 
-class WatchesAgainstAList(RuleBasedStateMachine):
-    """The same rules, written down the slow way: one set of (kind, path, client)."""
+class WatchModel(RuleBasedStateMachine):
+    """Compares WatchManager with a naive model: a set of (kind, path, client)."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -279,24 +279,24 @@ class WatchesAgainstAList(RuleBasedStateMachine):
         self.model -= gone
 
     @rule(client=numbers)
-    def vanish(self, client: int) -> None:
+    def remove_watcher(self, client: int) -> None:
         self.watches.remove_watcher(self.clients[client])
         self.model = {watch for watch in self.model if watch[2] != client}
 
     @rule(event=st.sampled_from([Event.CREATED, Event.DELETED, Event.DATA_CHANGED, Event.CHILDREN_CHANGED]), path=paths)
     def change(self, event: Event, path: str) -> None:
         kinds = {Event.DELETED: {"data", "child"}, Event.CHILDREN_CHANGED: {"child"}}.get(event, {"data"})
-        told: set[int] = set()
+        notified: set[int] = set()
         for kind, watched, client in sorted(self.model):
             if watched == path and (kind in kinds or kind == "persistent"):
-                told.add(client)
+                notified.add(client)
                 if kind != "persistent":
                     self.model.remove((kind, watched, client))
             elif kind == "recursive" and event != Event.CHILDREN_CHANGED and is_at_or_below(path, watched):
-                told.add(client)
+                notified.add(client)
         self.watches.trigger(path, event, 7, OPEN_ACL)
         for number, client_object in enumerate(self.clients):
-            assert client_object.take() == ([(event, path)] if number in told else [])
+            assert client_object.take() == ([(event, path)] if number in notified else [])
 
     @invariant()
     def counts_agree(self) -> None:
@@ -313,5 +313,5 @@ class WatchesAgainstAList(RuleBasedStateMachine):
         assert set(self.watches.child_watchers) == {path for path, _ in child}
 
 
-WatchesAgainstAList.TestCase.settings = settings(max_examples=60, stateful_step_count=30)
-TestWatchesAgainstAList = WatchesAgainstAList.TestCase
+WatchModel.TestCase.settings = settings(max_examples=60, stateful_step_count=30)
+TestWatchModel = WatchModel.TestCase

@@ -1,4 +1,4 @@
-"""Names of certificates' owners. What is expected is what Java 17 made of the same certificates and texts (X500Principal)."""
+"""Certificate subject names. The expected values come from Java 17's X500Principal for the same input."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -43,12 +43,12 @@ def certificate(*parts: list[tuple[x509.ObjectIdentifier, str]]) -> bytes:
         ),
     ],
 )
-def test_names_are_java_s(parts: list[list[tuple[x509.ObjectIdentifier, str]]], expected: str) -> None:
+def test_names_match_java(parts: list[list[tuple[x509.ObjectIdentifier, str]]], expected: str) -> None:
     assert subject(certificate(*parts)) == expected
     assert is_name(expected)
 
 
-def test_a_certificate_cut_short_is_an_error() -> None:
+def test_truncated_certificate_is_an_error() -> None:
     whole = certificate([(NameOID.COMMON_NAME, "me")])
     for end in range(len(whole)):
         with pytest.raises((ValueError, IndexError)):
@@ -57,8 +57,7 @@ def test_a_certificate_cut_short_is_an_error() -> None:
 
 NAMES = (
     "", "CN=x", "cn=x,o=y", "C=DE;O=a", "CN=a+OU=b", "1.2.3=#040141", "1.2.3=x", "OID.1.2.3=x", "emailAddress=a@b",
-    "CN = a , O = b", "CN=", 'CN="a,b"', "CN=a\\,b", "UID=1,DC=x", "CN=a=b", "CN=a\nO=b", "CN=\\41", "CN=a#b", 'CN="a" ',
-    "CN=a\\ ", "SURNAME=1,GENERATION=2,INITIALS=3,DNQUALIFIER=4,S=5",
+    "CN = a , O = b", "CN=", 'CN="a,b"', "CN=a\\,b", "UID=1,DC=x", "CN=a=b", "CN=a\nO=b", "CN=\\41", "CN=a#b",    'CN="a" ', "CN=a\\ ", "SURNAME=1,GENERATION=2,INITIALS=3,DNQUALIFIER=4,S=5",
 )  # fmt: skip
 OTHERS = (
     "foo", "foo=bar", "CN=x,", "CN=a,,O=b", "=x", "SN=1", "CN=a<b", "CN=a>b", "CN=\\zz", "CN=a\\nb", "CN=a\\", "CN=#x",
@@ -66,12 +65,12 @@ OTHERS = (
 )  # fmt: skip
 
 
-def test_what_java_takes_as_a_name() -> None:
+def test_name_validation_matches_java() -> None:
     assert [name for name in NAMES if not is_name(name)] == []
     assert [other for other in OTHERS if is_name(other)] == []
 
 
 @pytest.mark.timeout(20)
-def test_a_long_text_takes_no_longer_than_its_length() -> None:
+def test_validation_takes_linear_time() -> None:
     for text in ("CN=" + " " * 500_000 + "<", "CN=a," * 100_000 + "<", " " * 500_000 + "x", 'CN="' + "\\41" * 200_000):
         assert not is_name(text)

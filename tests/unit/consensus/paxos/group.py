@@ -193,7 +193,7 @@ class Group:
         self.chosen_log: list[PaxosEntry] = []
         self.leaders: dict[int, int] = {}
         self.reads: dict[object, int] = {}
-        self.answered = 0
+        self.completed_reads = 0
         self.failed = 0
         for sid in self.sids:
             self.start(sid)
@@ -297,7 +297,7 @@ class Group:
     def read_ended(self, member: Member, event: ReadReady | ReadFailed) -> None:
         applied_before = self.reads.pop(event.key)
         if isinstance(event, ReadReady):
-            self.answered += 1
+            self.completed_reads += 1
             assert event.index >= applied_before, (
                 f"a read of {event.index} by member {member.sid}, but {applied_before} was applied before"
             )
