@@ -227,4 +227,7 @@ def handshake(host: str, port: int, **options: Any) -> str:
         if shake.session:
             client.call(Op.CLOSE_SESSION)
         zero = shake.password == NO_PASSWORD
-        return f"timeout {shake.timeout} session {'given' if shake.session else 'refused'} password {'zero' if zero else 'set'} size {shake.size}"
+        return (
+            f"timeout {shake.timeout} session {'given' if shake.session else 'refused'} password "
+            f"{'zero' if zero else 'set'} size {shake.size}"
+        )

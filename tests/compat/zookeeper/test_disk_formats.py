@@ -19,7 +19,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 from tests.support.processes import QUICK_JAVA, free_ports
-from tests.unit.zookeeper.folders import FOLDER, Session, apply, recover, small
+from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, apply, recover, small
 
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.zookeeper.protocol.acl import OPEN_ACL

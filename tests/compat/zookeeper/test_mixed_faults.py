@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
-from tests.compat.zookeeper.test_mixed_ensemble import TRUNC, call, exists, mixed, new_output, start, write
+from tests.compat.zookeeper.mixed_ensemble import TRUNC, call, exists, mixed, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.compat.zookeeper.test_mixed_ensemble import SETTINGS, exists, new_output, start, write
+from tests.compat.zookeeper.mixed_ensemble import SETTINGS, exists, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, path_watch_body

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
-from tests.compat.zookeeper.make_old_folders import TESTDATA
+from tests.compat.zookeeper.make_old_data_dirs import TESTDATA
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.zookeeper_trees import Tree, assert_equal_trees
 

@@ -37,8 +37,10 @@ FILES = {
     "Bitnami": PORT + THREE + "tickTime=2000\nmaxClientCnxns=60\nmaxCnxns=0\n4lw.commands.whitelist=srvr, mntr, ruok\n"
     "preAllocSize=65536\nsnapCount=100000\nadmin.serverPort=8080\nadmin.enableServer=true\nreconfigEnabled=false\n"
     "quorumListenOnAllIPs=true\nmaxSessionTimeout=40000\nlistenOnAllIPs=true\n",
-    "Pravega's operator": "standaloneEnabled=false\nreconfigEnabled=true\nskipACL=yes\ninitLimit=10\ntickTime=2000\nsyncLimit=2\n"
-    "metricsProvider.className=org.apache.zookeeper.metrics.impl.DefaultMetricsProvider\nmetricsProvider.httpPort=7000\n"
+    "Pravega's operator": "standaloneEnabled=false\nreconfigEnabled=true\nskipACL=yes\ninitLimit=10\n"
+    "tickTime=2000\nsyncLimit=2\n"
+    "metricsProvider.className=org.apache.zookeeper.metrics.impl.DefaultMetricsProvider\n"
+    "metricsProvider.httpPort=7000\n"
     "metricsProvider.exportJvmInfo=true\nglobalOutstandingLimit=1000\ncommitLogCount=500\nsnapSizeLimitInKb=4194304\n"
     "maxCnxns=0\nminSessionTimeout=4000\nmaxSessionTimeout=40000\nquorumListenOnAllIPs=false\nadmin.serverPort=8080\n"
     "4lw.commands.whitelist=cons, envi, conf, crst, srvr, stat, mntr, ruok\ndynamicConfigFile={folder}/dynamic\n",
@@ -46,11 +48,13 @@ FILES = {
     "Cloudera": PORT
     + THREE
     + "tickTime=2000\nleaderServes=yes\nquorum.auth.enableSasl=false\nquorum.cnxn.threads.size=20\n"
-    "admin.enableServer=false\nadmin.serverPort=5181\nmaxClientCnxns=60\nminSessionTimeout=4000\nmaxSessionTimeout=60000\n",
+    "admin.enableServer=false\nadmin.serverPort=5181\nmaxClientCnxns=60\nminSessionTimeout=4000\n"
+    "maxSessionTimeout=60000\n",
     "ClickHouse": PORT
     + THREE
     + "tickTime=2000\ninitLimit=30000\nsyncLimit=10\nmaxClientCnxns=2000\nmaxSessionTimeout=60000000\n"
-    "autopurge.snapRetainCount=10\nautopurge.purgeInterval=1\npreAllocSize=131072\nsnapCount=3000000\nleaderServes=yes\n",
+    "autopurge.snapRetainCount=10\nautopurge.purgeInterval=1\npreAllocSize=131072\nsnapCount=3000000\n"
+    "leaderServes=yes\n",
     "Windows line ends": "tickTime=2000\r\nclientPort=2181\r\n\r\ninitLimit=5\r\n",
     # Additions that guides recommend
     "guide to SASL, without it": PORT
@@ -68,8 +72,8 @@ FILES = {
     "keys for TLS without TLS": PORT
     + "ssl.keyStore.location=/k.jks\nssl.trustStore.location=/t.jks\nssl.keyStore.password=x\n"
     "ssl.quorum.keyStore.location=/q.jks\nserverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n",
-    "TLS for clients": PORT
-    + "secureClientPort=2281\nsecureClientPortAddress=127.0.0.1\nssl.keyStore.location=/k.jks\nssl.keyStore.password=x\n"
+    "TLS for clients": PORT + "secureClientPort=2281\nsecureClientPortAddress=127.0.0.1\nssl.keyStore.location=/k.jks\n"
+    "ssl.keyStore.password=x\n"
     "ssl.trustStore.location=/t.jks\nssl.clientAuth=want\nssl.enabledProtocols=TLSv1.2,TLSv1.3\n"
     f"authProvider.x509={PROVIDERS}.X509AuthenticationProvider\n",
     "TLS for members": PORT + THREE + "sslQuorum=true\nssl.quorum.keyStore.location=/k.jks\n"
@@ -77,7 +81,8 @@ FILES = {
     "TLS only": "secureClientPort=2281\nssl.keyStore.location=/k.pem\nssl.trustStore.location=/t.pem\n",
     "a TLS port's address without a port": PORT + "secureClientPortAddress=127.0.0.1\n",
     # Properties syntax
-    "separators": "clientPort : 2181\ntickTime 1234\n  initLimit\t=\t7  \nmaxClientCnxns=\\\n    7\\\n    0\nsyncLimit=\\u0037\n",
+    "separators": "clientPort : 2181\ntickTime 1234\n  initLimit\t=\t7  \nmaxClientCnxns=\\\n    7\\\n    0\n"
+    "syncLimit=\\u0037\n",
     "escapes": PORT
     + THREE.replace("server.1=a:2888:3888", "server.1=a\\:2888\\:3888")
     + "snapCount\\=5\nquorum\\ x=y\n",
@@ -92,7 +97,8 @@ FILES = {
     "octal properties": PORT + "snapCount=010\nglobalOutstandingLimit=+0777\n",
     "hexadecimal where Java reads decimals": PORT + "preAllocSize=0x10\ncommitLogCount=0x400\n",
     "hexadecimal tickTime": PORT + "tickTime=0x7d0\n",
-    "signs and zeros": "clientPort=+02181\ntickTime=+2000\ninitLimit=0010\nmaxClientCnxns=-7\nclientPortListenBacklog=-9\n",
+    "signs and zeros": "clientPort=+02181\ntickTime=+2000\ninitLimit=0010\nmaxClientCnxns=-7\n"
+    "clientPortListenBacklog=-9\n",
     "blanks inside a number": PORT + "snapCount=100 000\n",
     "blanks inside a tickTime": PORT + "tickTime=2 000\n",
     "blanks around numbers": "clientPort= 2181 \ntickTime =\t2000\t\nsnapCount =  5000  \n",

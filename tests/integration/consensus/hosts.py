@@ -139,8 +139,8 @@ class Hosts:
         assert isinstance(service, RecordingService)
         return service
 
-    async def until(self, condition: Callable[[], bool], timeout: float = 20.0) -> None:
-        async with asyncio.timeout(timeout):
+    async def until(self, condition: Callable[[], bool], seconds: float = 20.0) -> None:
+        async with asyncio.timeout(seconds):
             while not condition():
                 assert not self.failures, self.failures
                 await asyncio.sleep(0.005)

@@ -92,7 +92,8 @@ def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
             await hosts.propose("a")
             error = await add(hosts, hosts.member(4), 300)
             assert str(error) == (
-                "member 4 did not catch up in 0.3 s: there is no connection with it; check that it is running, with the same cluster name and "
+                "member 4 did not catch up in 0.3 s: there is no connection with it; check that it is running, with "
+                "the same cluster name and "
                 f"the addresses peer 127.0.0.1:{hosts.ports[4]}"
             )
             sids = (await hosts.leader()).groups[1].peer.acceptor.log.sids

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 
 import pytest
-from tests.integration.zookeeper.test_sasl import logins
+from tests.integration.zookeeper.sasl_ensemble import logins
 from tests.support.ensembles import OURS
 
 with pytest.MonkeyPatch.context() as loading:

@@ -14,6 +14,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
 from tests.integration.zookeeper.java_cli import command_line
+from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, logins, quoted
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
@@ -27,30 +28,7 @@ from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
 from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
 TIMEOUT = 60.0
-USERS = {"bob": 'bob\'s "secret"', "eve": "eve-secret", "root": "root-secret", "jaasuser": "jaas_password"}
-"""Passwords by user name. kazoo's own tests log in as the last user."""
-PROVIDER = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
-MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 NULL = b"\xff" * 4
-
-
-def quoted(text: str) -> str:
-    return '"' + text.replace('"', '\\"') + '"'
-
-
-def logins(kind: str, folder: Path, settings: dict[str, str], members: int = 1) -> Ensemble:
-    """Return an ensemble with USERS and the additional ``settings``."""
-    users = "\n".join([f"    user_{name}={quoted(password)}" for name, password in USERS.items()])
-    jaas = folder / "jaas.conf"
-    jaas.write_text(f"Server {{\n    {MODULE} required\n{users};\n}};\n")
-    if kind == OURS:
-        settings = {**settings, "java.security.auth.login.config": str(jaas)}
-    return Ensemble(
-        [kind] * members,
-        folder / "members",
-        {"authProvider.1": PROVIDER, "superUser": "root", **settings},
-        properties={"java.security.auth.login.config": str(jaas)},
-    )
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])

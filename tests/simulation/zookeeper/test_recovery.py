@@ -6,41 +6,18 @@ This is the cost of the protocol itself, with 0.1 ms of network delay and 1 ms o
 from random import Random
 
 import pytest
+from tests.simulation.zookeeper.fault_free import ignore, quiet
 
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper import options as swarm
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.simulation.zookeeper.world import World
-from quorate.verification.history import History, Operation
+from quorate.verification.history import History
 
 RECOVERY_MAX = 150 * MILLISECOND
 """Twice the measured time. An election that waits for a resend or for finalize_wait takes over 200 ms."""
 ROUNDS = 5
-
-
-def quiet(seed: int, members: int) -> World:
-    options = swarm.complete(
-        seed,
-        {
-            "voters": members,
-            "observers": 0,
-            "tick": 2000 * MILLISECOND,
-            "delay": 100 * MICROSECOND,
-            "disk_latency": MILLISECOND,
-            "split": 0.0,
-            "batching": 0.0,
-            "drift_ppm": 0,
-            "blind": False,
-            "enabled": [],
-        },
-    )
-    return World(seed, options, keep_trace=False)
-
-
-def ignore(operation: Operation) -> None:
-    """Discard a completed operation."""
 
 
 def clients(world: World) -> list[ZooKeeperClient]:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
-from tests.simulation.zookeeper.test_recovery import ignore, quiet
+from tests.simulation.zookeeper.fault_free import ignore, quiet
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper.client import ZooKeeperClient

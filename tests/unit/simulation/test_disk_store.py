@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 from tests.unit.simulation.worlds import TwoMachines
-from tests.unit.zookeeper.folders import apply, create
+from tests.unit.zookeeper.persistence.data_dir import apply, create
 
 from quorate.common.disk import Done, Write
 from quorate.consensus.zab.messages import ZabEntry

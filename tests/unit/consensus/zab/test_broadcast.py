@@ -1,7 +1,7 @@
 """Zab's broadcast phase: proposals, acknowledgements, commits, and how leaders and learners leave the phase."""
 
 import pytest
-from tests.unit.consensus.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
+from tests.unit.consensus.zab.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import (

@@ -3,7 +3,7 @@
 from functools import partial
 from pathlib import Path
 
-from tests.unit.zookeeper.folders import FOLDER, Session, apply, create, recover, zxids
+from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, apply, create, recover, zxids
 
 from quorate.errors import StorageError
 from quorate.zookeeper.persistence.purge import Purger, is_valid_snapshot

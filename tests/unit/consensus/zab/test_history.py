@@ -1,7 +1,7 @@
 """The window of committed entries and the uncommitted tail."""
 
 import pytest
-from tests.unit.consensus.harness import entries, entry, zxid
+from tests.unit.consensus.zab.harness import entries, entry, zxid
 
 from quorate.consensus.zab.history import History, follows
 from quorate.errors import LocalProtocolError

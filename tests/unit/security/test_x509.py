@@ -57,7 +57,8 @@ def test_truncated_certificate_is_an_error() -> None:
 
 NAMES = (
     "", "CN=x", "cn=x,o=y", "C=DE;O=a", "CN=a+OU=b", "1.2.3=#040141", "1.2.3=x", "OID.1.2.3=x", "emailAddress=a@b",
-    "CN = a , O = b", "CN=", 'CN="a,b"', "CN=a\\,b", "UID=1,DC=x", "CN=a=b", "CN=a\nO=b", "CN=\\41", "CN=a#b",    'CN="a" ', "CN=a\\ ", "SURNAME=1,GENERATION=2,INITIALS=3,DNQUALIFIER=4,S=5",
+    "CN = a , O = b", "CN=", 'CN="a,b"', "CN=a\\,b", "UID=1,DC=x", "CN=a=b", "CN=a\nO=b", "CN=\\41", "CN=a#b",
+    'CN="a" ', "CN=a\\ ", "SURNAME=1,GENERATION=2,INITIALS=3,DNQUALIFIER=4,S=5",
 )  # fmt: skip
 OTHERS = (
     "foo", "foo=bar", "CN=x,", "CN=a,,O=b", "=x", "SN=1", "CN=a<b", "CN=a>b", "CN=\\zz", "CN=a\\nb", "CN=a\\", "CN=#x",

@@ -1,7 +1,7 @@
 """Zab's synchronization phase: what a leader sends, and the order of a learner's writes, acks and deliveries."""
 
 import pytest
-from tests.unit.consensus.harness import Solo, entries, zxid
+from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
 from quorate.consensus.zab.messages import (
     AckEpoch,

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 import pytest
-from tests.unit.zookeeper.member import FIRST, SECOND, WALL, Member
+from tests.unit.zookeeper.admin.fake_member import FIRST, SECOND, WALL, Member
 
 from quorate import __version__
 from quorate.net.http.message import Request, Response

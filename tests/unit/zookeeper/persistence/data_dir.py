@@ -125,7 +125,8 @@ class Session:
             for disk in self.disks:
                 future = self.loop.create_future()
                 futures.append(future)
-                disk.submit([], lambda error, future=future: future.set_result(None))  # type: ignore[misc]  # lambda default
+                # lambda default
+                disk.submit([], lambda error, future=future: future.set_result(None))  # type: ignore[misc]
             self.loop.run_until_complete(asyncio.wait_for(asyncio.gather(*futures), 30))
             self.loop.run_until_complete(asyncio.sleep(0))
             quiet = quiet + 1 if self.power.used == used and not self.store.snapshotting else 0

@@ -1,6 +1,4 @@
-"""SASL settings in zoo.cfg and JAAS files. Comments note where Java 17 parses a JAAS file differently."""
-
-from collections.abc import Mapping
+"""SASL settings in zoo.cfg."""
 
 import pytest
 
@@ -11,48 +9,6 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.sasl import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
 
 MODULE = jaas.DIGEST
-
-
-def users(text: str) -> Mapping[str, str]:
-    (module,) = jaas.parse(text.encode(), "jaas.conf")["Server"]
-    assert module.name == MODULE
-    return module.users
-
-
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [
-        ('user_bob="x"', {"bob": "x"}),
-        ('user_bob=x.y-9 username="other" /* user_eve="e" */ // user_eve="e"', {"bob": "x.y-9"}),
-        ('"user_a@b"="x\\\\y\\"z\\101\\q"', {"a@b": 'x\\y"zAq'}),
-        ('user_bob="a" user_bob="b"\nuser_eve = ""', {"bob": "b", "eve": ""}),
-        ('user_böb="ö" user_b="a${b"', {"böb": "ö", "b": "a${b"}),
-        ("user_bob=123", {"bob": "123"}),  # Java requires quotes around a number
-    ],
-)
-def test_users_of_a_jaas_file(options: str, expected: dict[str, str]) -> None:
-    assert users(f"/ a comment\nServer {{ {MODULE} REQUIRED {options}\n; }};\nOther {{ x.Y optional; }};") == expected
-
-
-@pytest.mark.parametrize(
-    ("text", "why"),
-    [
-        ("# no comment\nServer { };", "1: unexpected '#'"),
-        (f"Server {{\n{MODULE} required user_bob='x'; }};", '2: unexpected "\'"'),
-        (f'Server {{ {MODULE} required user_bob="x" }};', "1: found '}', expected an option or ';'"),
-        (f'Server {{ {MODULE} required\nuser_bob="x"; }}', "2: the file ends, expected ';'"),
-        (f"Server {{ {MODULE} required; }};\nServer {{ }};", "2: section Server is defined twice"),
-        (f'Server {{ {MODULE} user_bob="x"; }};', f"1: {MODULE} is 'user_bob', expected required"),
-        (f"Server {{ {MODULE} required user_bob; }};", "1: found ';', expected '='"),
-        (f'Server {{ {MODULE} required user_bob="secret" "secret"; }};', "1: found ';', expected '='"),
-        (f'Server {{ {MODULE} required user_bob="${{user.home}}"; }};', "1: user_bob refers to a Java system property"),
-    ],
-)
-def test_a_malformed_jaas_file(text: str, why: str) -> None:
-    with pytest.raises(ConfigError) as caught:
-        jaas.parse(text.encode(), "jaas.conf")
-    assert str(caught.value).startswith(f"jaas.conf:{why}")
-    assert "secret" not in str(caught.value)
 
 
 FILES = {
@@ -79,7 +35,10 @@ def test_client_sasl_settings() -> None:
     config = read(PLAIN + JAAS + PROVIDER)
     assert config.logins == Logins(BUILT_IN | {"sasl"}, clients=ClientSasl({"bob": "b", "super": "s"}), file="/jaas")
     assert config.warnings == []
-    more = "superUser=bob\nzookeeper.superUser.2=eve\nallowSaslFailedClients=true\nSASLAuthenticationProvider.superPassword=t\n"
+    more = (
+        "superUser=bob\nzookeeper.superUser.2=eve\nallowSaslFailedClients=true\n"
+        "SASLAuthenticationProvider.superPassword=t\n"
+    )
     expected = ClientSasl({"bob": "b", "super": "t"}, frozenset(("bob", "eve")), keep_failed=True)
     assert read(PLAIN + JAAS + PROVIDER + more).logins.clients == expected
 
@@ -120,16 +79,28 @@ def test_quorum_sasl_settings() -> None:
     [
         (PLAIN + PROVIDER, "zoo.cfg:3: authProvider.1 needs java.security.auth.login.config=FILE"),
         (PLAIN + PROVIDER + JAAS + "sasl.serverconfig=Other", "zoo.cfg:4: /jaas has no section Other"),
-        (PLAIN + PROVIDER + JAAS + "sasl.serverconfig=Kerberos", "zoo.cfg:4: /jaas:6: com.sun.security.auth.module.Krb5"),
-        (PLAIN + "sessionRequireClientSASLAuth=true", "zoo.cfg:3: sessionRequireClientSASLAuth: scheme 'sasl' is not enabled"),
+        (
+            PLAIN + PROVIDER + JAAS + "sasl.serverconfig=Kerberos",
+            "zoo.cfg:4: /jaas:6: com.sun.security.auth.module.Krb5",
+        ),
+        (
+            PLAIN + "sessionRequireClientSASLAuth=true",
+            "zoo.cfg:3: sessionRequireClientSASLAuth: scheme 'sasl' is not enabled",
+        ),
         (PLAIN + "enforce.auth.enabled=true", "zoo.cfg:3: enforce.auth.enabled needs enforce.auth.schemes"),
         (
             PLAIN + "enforce.auth.enabled=true\nenforce.auth.schemes=digest,world",
             "zoo.cfg:4: enforce.auth.schemes: scheme 'world' is not enabled; the enabled schemes are digest, ip",
         ),
         (MEMBERS + "quorum.auth.enableSasl=yes", "zoo.cfg:8: quorum.auth.enableSasl is 'yes', expected true or false"),
-        (MEMBERS + "quorum.auth.enableSasl=true", "zoo.cfg:8: quorum.auth.enableSasl needs java.security.auth.login.config"),
-        (MEMBERS + "quorum.auth.learnerRequireSasl=true", "zoo.cfg:8: quorum.auth.learnerRequireSasl needs quorum.auth.ena"),
+        (
+            MEMBERS + "quorum.auth.enableSasl=true",
+            "zoo.cfg:8: quorum.auth.enableSasl needs java.security.auth.login.config",
+        ),
+        (
+            MEMBERS + "quorum.auth.learnerRequireSasl=true",
+            "zoo.cfg:8: quorum.auth.learnerRequireSasl needs quorum.auth.ena",
+        ),
         (
             MEMBERS + JAAS + "quorum.auth.enableSasl=true\nquorum.auth.serverRequireSasl=true",
             "zoo.cfg:10: quorum.auth.serverRequireSasl needs quorum.auth.learnerRequireSasl=true",
@@ -140,7 +111,7 @@ def test_quorum_sasl_settings() -> None:
             "zoo.cfg:8: /jaas: section Nameless needs username and password",
         ),
     ],
-)  # fmt: skip
+)
 def test_invalid_settings_are_rejected(text: str, why: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read(text)

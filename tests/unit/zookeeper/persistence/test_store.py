@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.unit.zookeeper.folders import (
+from tests.unit.zookeeper.persistence.data_dir import (
     FOLDER,
     Power,
     Session,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
-from tests.unit.zookeeper.member import Member
+from tests.unit.zookeeper.admin.fake_member import Member
 
 from quorate import __version__
 from quorate.zookeeper.admin.four_letter_words import execute, java_date

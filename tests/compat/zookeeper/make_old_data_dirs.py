@@ -1,6 +1,6 @@
 """Generates ``testdata/``: data directories of an old ZooKeeper version, for the upgrade tests.
 
-    python -m tests.compat.zookeeper.make_old_folders 3.4.14
+    python -m tests.compat.zookeeper.make_old_data_dirs 3.4.14
 
 It needs Java and Maven, which downloads that version. Each ensemble has three members and runs the same short workload.
 The outputs are:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from tests.unit.zookeeper.folders import FOLDER, Session, create, recover, write_log, zxids
+from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, create, recover, write_log, zxids
 
 from quorate.common.disk import Allocate, Done, Operation, Write
 from quorate.consensus.zab.messages import ZabEntry

@@ -1,7 +1,7 @@
 """The standalone core, and an ensemble with a single voter."""
 
 import pytest
-from tests.unit.consensus.harness import Solo, entries, zxid
+from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.messages import REQUEST, Ping, Service, State, ZabEntry

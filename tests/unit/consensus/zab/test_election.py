@@ -1,7 +1,7 @@
 """The rules of fast leader election."""
 
 import pytest
-from tests.unit.consensus.harness import Ensemble, Solo, entries, zxid
+from tests.unit.consensus.zab.harness import Ensemble, Solo, entries, zxid
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, RESEND_MIN

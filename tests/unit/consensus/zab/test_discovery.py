@@ -1,7 +1,7 @@
 """Zab's discovery phase: accepting new epochs and rejecting older ones."""
 
 import pytest
-from tests.unit.consensus.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, settings, zxid
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, settings, zxid
 
 from quorate.consensus.zab.messages import (
     AckEpoch,

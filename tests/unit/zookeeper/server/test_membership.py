@@ -3,7 +3,7 @@
 from itertools import combinations
 
 import pytest
-from tests.unit.zookeeper.test_config import read
+from tests.unit.zookeeper.config_text import read
 
 from quorate.common.jute import INT, LONG, pack_buffer
 from quorate.consensus.zab.messages import Commits, Proposals, ZabEntry

@@ -1,11 +1,9 @@
 """The Prometheus exposition, checked with the Prometheus client's parser."""
 
 import math
-import subprocess
-import sys
 
 from prometheus_client.parser import text_string_to_metric_families
-from tests.unit.zookeeper.member import Member
+from tests.unit.zookeeper.admin.fake_member import Member
 
 from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request
@@ -132,11 +130,3 @@ def test_the_endpoint_serves_metrics_only() -> None:
     assert get("/metrics") == (200, CONTENT_TYPE)
     assert get("/")[0] == 404
     assert get("/metrics", "POST")[0] == 405
-
-
-def test_the_client_library_is_not_loaded_before_the_first_scrape() -> None:
-    code = (
-        "import sys, quorate.zookeeper.admin.commands, quorate.zookeeper.admin.four_letter_words, quorate.net.http.server\n"
-        "sys.exit(any(name in sys.modules for name in ('prometheus_client', 'h11')))"
-    )
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

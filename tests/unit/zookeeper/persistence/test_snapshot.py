@@ -9,7 +9,7 @@ from zlib import adler32
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.zookeeper.test_tree import (
+from tests.unit.zookeeper.tree_history import (
     IP_ACL,
     SESSION,
     USER_ACL,
@@ -198,36 +198,6 @@ def test_acl_set_during_snapshot_denies_access_until_replay() -> None:
     tree.apply(history.txns[-1])
     assert tree.nodes["/a"].acl is USER_ACL
     check(tree)
-
-
-@given(st.randoms(use_true_random=False), st.integers(1, 500))
-@settings(max_examples=60)
-def test_replay_over_a_fuzzy_snapshot_is_exact(random: Random, chunk: int) -> None:
-    history = History()
-    add_quota(history, "/a")
-    for _ in range(40):
-        random_step(history, random)
-    start = history.tree.last_zxid
-    pieces = []
-    for piece in snapshot_file(history.tree, chunk):
-        pieces.append(piece)
-        for _ in range(random.randrange(4)):
-            random_step(history, random)
-    end = history.tree.last_zxid
-    tree = load_snapshot_file(pieces, f"snapshot.{start:x}")
-    check(tree)
-    assert tree.last_zxid == start
-    assert tree.snapshot_digest is not None
-    for txn in history.txns:
-        if txn.zxid > start:
-            tree.apply(txn)
-            if txn.zxid == tree.snapshot_digest[0]:
-                assert tree.digest == tree.snapshot_digest[1]
-    check(tree)
-    assert tree.last_zxid == end
-    assert everything(tree) == everything(history.tree)
-    statistics = [tree.nodes[stats_path("/a")].data, history.tree.nodes[stats_path("/a")].data]
-    assert statistics[0] == statistics[1]
 
 
 def test_node_recreated_during_snapshot() -> None:

@@ -1,7 +1,6 @@
 """PrepRequestProcessor: Apache ZooKeeper 3.8.0's results for edge cases, pipelining, and transaction digests."""
 
 import struct
-from collections.abc import Callable
 from unittest.mock import Mock
 
 import pytest

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from tests.unit.zookeeper.config_text import read
 
 from quorate.common import properties
 from quorate.errors import ConfigError
@@ -32,16 +33,6 @@ server.3=c:2888:3888
 initLimit=10
 syncLimit=5
 """
-
-
-def read(text: str, myid: str | None = None, **files: str) -> MemberConfig:
-    """Parse ``text`` after a dataDir and a clientPort. ``files`` maps file names (``_`` for ``.``) to contents."""
-    contents = {name.replace("_", "."): content.encode() for name, content in files.items()}
-    if myid is not None:
-        contents["/data/myid"] = myid.encode()
-    return parser.parse(
-        b"dataDir=/data\nclientPort=2181\n" + text.encode(), "zoo.cfg", contents.__getitem__, contents.__contains__
-    )
 
 
 def config_error(text: str, myid: str | None = None, **files: str) -> str:
@@ -373,7 +364,8 @@ def test_dynamic_file() -> None:
         ),
         ("version=xyz", "expected a hexadecimal number"),
         (
-            "metricsProvider.httpPort=x\nmetricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider",
+            "metricsProvider.httpPort=x\n"
+            "metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider",
             "'x' is not a port",
         ),
         ("metricsProvider.className=com.example.Mine", "com.example.Mine is not a supported metrics provider"),
@@ -449,7 +441,8 @@ def test_data_dir_and_client_port() -> None:
 
 def test_harmless_unsupported_keys_warn() -> None:
     assert warnings_of("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
-        "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused, and a reconfig by an Apache leader stops this member",
+        "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused, and a reconfig by an Apache leader stops "
+        "this member",
         "zoo.cfg:4: nio.numWorkerThreads has no effect: one event loop serves all connections",
     ]
     assert warnings_of("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []
@@ -683,7 +676,7 @@ def test_every_field_is_used_by_the_server() -> None:
 
 
 def test_documentation_lists_every_key() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[4] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
     supported = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
     unsupported = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
     named = [*supported, *unsupported, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]

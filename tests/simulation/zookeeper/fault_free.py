@@ -1,0 +1,29 @@
+"""A simulated ZooKeeper world without random faults, for directed tests."""
+
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND
+from quorate.simulation.zookeeper import options as swarm
+from quorate.simulation.zookeeper.world import World
+from quorate.verification.history import Operation
+
+
+def quiet(seed: int, members: int) -> World:
+    options = swarm.complete(
+        seed,
+        {
+            "voters": members,
+            "observers": 0,
+            "tick": 2000 * MILLISECOND,
+            "delay": 100 * MICROSECOND,
+            "disk_latency": MILLISECOND,
+            "split": 0.0,
+            "batching": 0.0,
+            "drift_ppm": 0,
+            "blind": False,
+            "enabled": [],
+        },
+    )
+    return World(seed, options, keep_trace=False)
+
+
+def ignore(operation: Operation) -> None:
+    """Discard a completed operation."""
