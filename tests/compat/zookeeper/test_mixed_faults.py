@@ -33,7 +33,10 @@ def logged(member: Member, text: str) -> bool:
 def is_paused(member: Member) -> bool:
     """Return whether SIGSTOP has stopped every thread. Java's threads run for a moment after the signal."""
     tasks = Path(f"/proc/{member.process.pid}/task").iterdir()
-    return all((task / "stat").read_text().rpartition(")")[2].split()[0] in "Tt" for task in tasks)
+    try:
+        return all((task / "stat").read_text().rpartition(")")[2].split()[0] in "Tt" for task in tasks)
+    except (FileNotFoundError, ProcessLookupError):  # a thread exited after it was listed
+        return False
 
 
 def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
