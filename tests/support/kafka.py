@@ -1,9 +1,9 @@
-"""Kafka clusters for tests and benchmarks: Apache Kafka 4.4.0 (scripts/kafka) or ours, by one interface, on free ports.
+"""Kafka clusters on free ports, for tests and benchmarks: Apache Kafka 4.4.0 (scripts/kafka) or Quorate.
 
     with Cluster(OURS, tmp_path, size=3) as cluster:
         Producer({"bootstrap.servers": cluster.bootstrap})
 
-Every node is a broker and a controller, started from the same server.properties whatever its kind.
+Every node is both a broker and a controller. Both kinds have the same interface and the same server.properties.
 """
 
 import contextlib
@@ -23,13 +23,13 @@ from tests.support.processes import QUICK_JAVA, ROOT, SMALL_JAVA, ServerProcess,
 OURS, APACHE = "quorate", "apache"
 LIBRARY = ROOT / ".deps" / "kafka" / "lib"
 SOURCES = Path(__file__).with_name("kafka_java")
-PATIENCE = 180.0
+TIMEOUT_S = 180.0
 CLUSTER_ID = "q1Z3aUprQ2mPq5ZJ3wYt7A"
 TOOL_JAVA = ("-Xmx160m", *QUICK_JAVA, "-Dorg.slf4j.simpleLogger.defaultLogLevel=error")
 
 
 def why_no_apache() -> str:
-    """Why Apache Kafka and its tools cannot be run here; empty if they can."""
+    """Return the reason why Apache Kafka and its tools cannot run here, or an empty string."""
     if shutil.which("javac") is None:
         return "no Java compiler is installed (make test-deps)"
     return "" if LIBRARY.exists() else "no Apache Kafka: scripts/kafka fetches it"
@@ -37,7 +37,7 @@ def why_no_apache() -> str:
 
 @cache
 def classpath() -> str:
-    """Kafka's jars with our programs in Java, compiled once for all test processes."""
+    """Return the classpath of Kafka's jars and the test programs, which are compiled once for all test processes."""
     files = sorted(SOURCES.glob("*.java"))
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]
     classes = LIBRARY.parent / f"classes-{digest}"
@@ -52,12 +52,12 @@ def classpath() -> str:
 
 
 def java(main: str, *arguments: str, options: Sequence[str] = TOOL_JAVA) -> list[str]:
-    """The command that runs one of Kafka's tools, or a program of ours."""
+    """Return the command that runs a Kafka tool or a test program."""
     return ["java", *options, "-cp", classpath(), main, *arguments]
 
 
 class Node:
-    """One broker and controller. ``number`` is its node.id."""
+    """A combined broker and controller. ``number`` is its node.id."""
 
     def __init__(self, folder: Path, number: int, kind: str, host: str, prefix: Sequence[str]) -> None:
         self.number = number
@@ -81,7 +81,7 @@ class Node:
         self._options = options
 
     def start(self, *arguments: str) -> None:
-        """``arguments``: options of ``quorate kafka``."""
+        """Start the node. ``arguments`` are options of ``quorate kafka``."""
         if self.kind == OURS:
             command = [sys.executable, "-m", "quorate", "kafka", *arguments, str(self.config)]
         elif (self.folder / "data" / "meta.properties").exists():
@@ -95,7 +95,7 @@ class Node:
         self.process.kill()
 
     def stop(self) -> int:
-        """A controlled shutdown; the exit status."""
+        """Perform a controlled shutdown, and return the exit status."""
         return self.process.stop()
 
     def pause(self) -> None:
@@ -105,7 +105,7 @@ class Node:
         self.process.signal(signal.SIGCONT)
 
     def wipe(self) -> None:
-        """A new disk for the data of a node that does not run; the metadata are on another one."""
+        """Delete the data directory of a stopped node, as if its disk were replaced. The metadata directory stays."""
         assert not self.process.alive
         shutil.rmtree(self.folder / "data")
 
@@ -113,19 +113,24 @@ class Node:
         return self.process.output()
 
     def known_brokers(self) -> set[int]:
-        """Of the cluster, as this node tells; empty while it does not serve or knows of no controller."""
+        """Return the broker IDs that this node reports. The set is empty until it serves and knows a controller."""
         from tests.support.kafka_wire import Wire
 
         with contextlib.suppress(OSError), Wire(self.host, self.port, 5) as wire:
-            answer = wire.request("Metadata", 9, topics=[])
-            if answer["controller_id"] >= 0:
-                return {broker["node_id"] for broker in answer["brokers"]}
+            response = wire.request("Metadata", 9, topics=[])
+            if response["controller_id"] >= 0:
+                return {broker["node_id"] for broker in response["brokers"]}
         return set()
 
 
 class Cluster:
-    """``settings`` go into every node's server.properties; ``hosts``: of each node (address, what to put before its command), for network namespaces.
-    ``first`` is the number of the first node."""
+    """A cluster of combined brokers and controllers.
+
+    Args:
+        settings: Entries for every node's server.properties.
+        hosts: The address and command prefix of each node, for network namespaces.
+        first: The node.id of the first node.
+    """
 
     def __init__(
         self,
@@ -139,10 +144,10 @@ class Cluster:
     ) -> None:
         self.kind = kind
         self._first = first
-        places = hosts or [("127.0.0.1", ())] * size
-        self.nodes = [Node(folder, number, kind, *place) for number, place in enumerate(places, first)]
+        locations = hosts or [("127.0.0.1", ())] * size
+        self.nodes = [Node(folder, number, kind, *place) for number, place in enumerate(locations, first)]
         voters = ",".join(f"{node.number}@{node.host}:{node.controller_port}" for node in self.nodes)
-        copies = str(min(3, len(self.nodes)))
+        replication_factor = str(min(3, len(self.nodes)))
         for node in self.nodes:
             own = {
                 "process.roles": "broker,controller",
@@ -154,9 +159,9 @@ class Cluster:
                 "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
                 "log.dirs": str(node.folder / "data"),
                 "metadata.log.dir": str(node.folder / "metadata"),
-                "default.replication.factor": copies,
-                "offsets.topic.replication.factor": copies,
-                "transaction.state.log.replication.factor": copies,
+                "default.replication.factor": replication_factor,
+                "offsets.topic.replication.factor": replication_factor,
+                "transaction.state.log.replication.factor": replication_factor,
                 "group.initial.rebalance.delay.ms": "0",
             }
             node.configure({**own, **(settings or {})}, options)
@@ -179,22 +184,22 @@ class Cluster:
         def condition() -> bool:
             for node in self.nodes:
                 if node.number in running:
-                    assert node.process.alive, f"node {node.number} ended: {node.log()[-3000:]}"
+                    assert node.process.alive, f"node {node.number} exited: {node.log()[-3000:]}"
                     if not node.known_brokers() >= running:
                         return False
             return True
 
-        wait_until(condition, PATIENCE, "the nodes know one another")
+        wait_until(condition, TIMEOUT_S, "the nodes know one another")
 
     def wait_for_topic(self, name: str) -> None:
         """Wait until all running nodes know the topic and agree on its partitions.
 
-        Each broker learns of a change in its own time, and a client may ask any of them.
+        Brokers apply a metadata change at different times, and a client may query any of them.
         """
         from tests.support.kafka_wire import Wire
 
         def partitions(node: Node) -> list[tuple[int, int, list[int]]]:
-            with Wire(node.host, node.port, PATIENCE) as wire:
+            with Wire(node.host, node.port, TIMEOUT_S) as wire:
                 (topic,) = wire.request("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)[
                     "topics"
                 ]
@@ -206,7 +211,7 @@ class Cluster:
             first, *others = (partitions(node) for node in self.nodes if node.process.alive)
             return bool(first) and all(other == first for other in others)
 
-        wait_until(agreed, PATIENCE, f"every broker knows {name}")
+        wait_until(agreed, TIMEOUT_S, f"every broker knows {name}")
 
     def __enter__(self) -> "Cluster":
         try:
@@ -224,12 +229,12 @@ class Cluster:
 
     def close(self) -> None:
         for node in self.nodes:
-            # its folder goes with the test, and no client is left
+            # A clean shutdown is unnecessary: the data is discarded, and no client is connected.
             node.kill()
 
 
 class Tools:
-    """Kafka's command-line tools, each in the same warm Java."""
+    """Runs Kafka's command-line tools in one long-lived JVM."""
 
     def __init__(self, cluster: Cluster, options: Sequence[str] = TOOL_JAVA) -> None:
         self.cluster = cluster
@@ -249,26 +254,26 @@ class Tools:
         self._process.communicate()
 
     def run(self, main: str, *arguments: str, status: int = 0) -> str:
-        """What the tool prints, on either output; it must end with ``status``."""
+        """Run a tool, check that it exits with ``status``, and return its stdout and stderr."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         print(main, *arguments, sep="\t", file=self._process.stdin, flush=True)
-        printed = list(self._answer())
+        printed = list(self._read_output())
         found = int(printed.pop()[1:])
         text = "\n".join(printed).strip()
-        assert found == status, f"{main} {' '.join(arguments)} ended with {found}, expected {status}: {text}"
+        assert found == status, f"{main} {' '.join(arguments)} exited with {found}, expected {status}: {text}"
         return text
 
-    def _answer(self) -> Iterator[str]:
+    def _read_output(self) -> Iterator[str]:
         assert self._process.stdout is not None
         for line in self._process.stdout:
             yield line.rstrip("\n")
             if line.startswith("\0"):
                 return
-        raise AssertionError("the tools' Java has ended")
+        raise AssertionError("the JVM that runs the tools has exited")
 
     def admin(self, tool: str, *arguments: str, status: int = 0) -> str:
-        """A tool of org.apache.kafka.tools that takes ``--bootstrap-server``."""
+        """Run a tool of org.apache.kafka.tools that takes ``--bootstrap-server``."""
         return self.run(
             f"org.apache.kafka.tools.{tool}", "--bootstrap-server", self.bootstrap, *arguments, status=status
         )

@@ -1,4 +1,4 @@
-"""A log directory on a virtual disk, and what a log should hold."""
+"""A Kafka log directory on a virtual disk, with helpers that build and read record batches."""
 
 from collections.abc import Callable, Sequence
 from itertools import pairwise
@@ -32,7 +32,7 @@ class _Timer:
 
 
 class VirtualTime:
-    """An environment without a network; ``alive`` goes with the process."""
+    """An environment without a network. Callbacks stop when ``alive`` is False, as if the process had exited."""
 
     def __init__(self, scheduler: Scheduler, seed: int) -> None:
         self.random = Random(seed)
@@ -70,7 +70,7 @@ class VirtualTime:
 
 
 class LogBench:
-    """``values``: settings of every topic. ``failures``: why the directory failed."""
+    """A log directory under test. ``values`` configure every topic, and ``failures`` collects directory failures."""
 
     schedule = Schedule()
 
@@ -99,7 +99,7 @@ class LogBench:
         return LogConfig(self.values if self.known else {}, self.known)
 
     def stop(self, epoch: int = 5) -> None:
-        """Cleanly."""
+        """Shut down cleanly."""
         assert self.wait(lambda done: self.directory.close(epoch, done)) is None
         self.env.alive = False
 
@@ -111,12 +111,14 @@ class LogBench:
         found = self.directory.logs.get((topic, partition))
         return self.directory.create(topic, partition, TOPIC_ID) if found is None else found
 
-    def wait(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
-        """Do something that calls back, and everything else until then: its result."""
+    def wait(self, operation: Callable[[Callable[[Any], None]], None]) -> Any:
+        """Start an operation that takes a callback, run the scheduler until it completes, and return its result."""
         results: list[Any] = []
-        ask(results.append)
+        operation(results.append)
         while not results:
-            assert self.scheduler.step(), f"nothing is left to happen; failures: {self.failures}"
+            assert self.scheduler.step(), (
+                f"the operation did not complete, and no event is pending; failures: {self.failures}"
+            )
         (result,) = results
         return result
 
@@ -132,7 +134,7 @@ class LogBench:
         while log.truncating:
             assert self.scheduler.step()
 
-    # ---- what the log holds
+    # ---- Reading the log
 
     def fetch(
         self,
@@ -143,7 +145,7 @@ class LogBench:
         *,
         at_least_one: bool = True,
     ) -> bytes:
-        """Raises KafkaError."""
+        """Return the bytes of one read. Raises KafkaError if the read fails."""
         found = self.wait(lambda done: log.read(offset, max_bytes, below, done, at_least_one=at_least_one))
         if isinstance(found, KafkaError):
             raise found
@@ -156,7 +158,7 @@ class LogBench:
         return bytes(data)
 
     def all_batches(self, log: PartitionLog, max_bytes: int = 1 << 30) -> list[BatchHeader]:
-        """From the log's start on, as a consumer gets them; those that were written."""
+        """Return all written batches from the log start offset on, as a consumer would fetch them."""
         found: list[BatchHeader] = []
         offset = log.start_offset
         while data := self.fetch(log, offset, max_bytes):
@@ -170,7 +172,7 @@ class LogBench:
 
 
 def whole_batches(data: bytes) -> list[BatchHeader]:
-    """All of the data."""
+    """Return the batch headers, and check that ``data`` consists of complete batches with valid checksums."""
     found = list(batches(data))
     assert sum([batch.size for _, batch in found]) == len(data)
     for at, batch in found:
@@ -185,5 +187,5 @@ def all_records(data: bytes) -> list[Record]:
 def batch(
     count: int = 1, *, time: int = START_MS, size: int = 10, keys: Sequence[bytes | None] = (), **header: int
 ) -> bytes:
-    """As a producer sends it. ``keys``: of the records, else there are none; ``size``: bytes of each value."""
+    """Build a producer's batch. ``keys`` are the record keys (default: none), and ``size`` is the bytes per value."""
     return build([Record(keys[n] if keys else None, b"v" * size, time + n) for n in range(count)], **header)

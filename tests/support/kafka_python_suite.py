@@ -1,7 +1,8 @@
-"""A pytest plugin for kafka-python's own integration tests, run from its source distribution against a broker that runs already.
+"""A pytest plugin that runs kafka-python's integration tests from its source distribution against a running broker.
 
-Loaded with ``-p tests.support.kafka_python_suite`` into a pytest of its own, in the distribution's folder. The distribution lacks two files of the tests: the one that makes
-``test`` a package, and the one that starts processes, of which only the stand-in for a process that somebody else started is needed.
+A separate pytest process loads it with ``-p tests.support.kafka_python_suite`` in the distribution's directory. The
+distribution lacks two test files: the one that makes ``test`` a package, and the one that starts processes. From the
+latter, only the class that represents an externally started process is needed.
 """
 
 import sys

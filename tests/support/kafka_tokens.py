@@ -1,4 +1,4 @@
-"""A Kafka node, Apache's or ours, whose clients log in with tokens; and the one who issues them."""
+"""A Kafka node (Apache Kafka or Quorate) with OAUTHBEARER listeners, and a token issuer for it."""
 
 import json
 import sys
@@ -16,19 +16,19 @@ from tests.support.kafka_wire import Wire
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
-PATIENCE = 180.0
+TIMEOUT_S = 180.0
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 
 
 class Issuer:
-    """Publishes its key over HTTP."""
+    """A token issuer that publishes its key as a JWKS over HTTP."""
 
     def __init__(self) -> None:
         self.key = rsa.generate_private_key(65537, 2048)
         published = jwt.algorithms.RSAAlgorithm.to_jwk(self.key.public_key(), as_dict=True)
         body = json.dumps({"keys": [{**published, "kid": "k", "use": "sig", "alg": "RS256"}]}).encode()
 
-        class Answers(BaseHTTPRequestHandler):
+        class JwksHandler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 self.send_response(200)
                 self.send_header("Content-Length", str(len(body)))
@@ -37,16 +37,16 @@ class Issuer:
 
             def log_message(self, *_: object) -> None: ...
 
-        self._server = ThreadingHTTPServer((HOST, 0), Answers)
+        self._server = ThreadingHTTPServer((HOST, 0), JwksHandler)
         self.url = f"http://{HOST}:{self._server.server_port}/keys"
         self._thread = threading.Thread(target=self._server.serve_forever)
         self._thread.start()
 
     def token(self, key: Any = None, **claims: object) -> str:
         now = int(time.time())
-        told = {"sub": "alice", "iss": "us", "aud": "kafka", "iat": now - 1, "exp": now + 3600, **claims}
-        told = {name: value for name, value in told.items() if value is not None}
-        return jwt.encode(told, key or self.key, "RS256", {"kid": "k"})
+        payload = {"sub": "alice", "iss": "us", "aud": "kafka", "iat": now - 1, "exp": now + 3600, **claims}
+        payload = {name: value for name, value in payload.items() if value is not None}
+        return jwt.encode(payload, key or self.key, "RS256", {"kid": "k"})
 
     def close(self) -> None:
         self._server.shutdown()
@@ -55,13 +55,17 @@ class Issuer:
 
 
 class TokenNode:
-    """``open``: the address where unsecured tokens are accepted that have the scope ``write``; ``signed``: where those of ``issuer`` are."""
+    """A node with two OAUTHBEARER listeners.
+
+    ``open`` is the address that accepts unsecured tokens with the scope ``write``. ``signed`` is the address that
+    accepts tokens from ``issuer``.
+    """
 
     def __init__(self, kind: str, folder: Path) -> None:
         ports = free_ports(4)
         self.issuer = Issuer()
         self.open, self.signed = (f"{HOST}:{port}" for port in ports[:2])
-        self._inside = ports[2]
+        self._internal_port = ports[2]
         names = ("OPEN", "SIGNED", "PLAINTEXT", "CONTROLLER")
         listeners = ",".join(f"{name}://{HOST}:{port}" for name, port in zip(names, ports, strict=True))
         file = folder / "server.properties"
@@ -97,7 +101,7 @@ class TokenNode:
     def __enter__(self) -> "TokenNode":
         try:
             self._process.start()
-            wait_until(self._serves, PATIENCE, "the node serves")
+            wait_until(self._serves, TIMEOUT_S, "the node serves")
         except BaseException:
             self.close()
             raise
@@ -106,7 +110,7 @@ class TokenNode:
     def _serves(self) -> bool:
         assert self._process.alive, self._process.output()[-3000:]
         try:
-            with Wire(HOST, self._inside) as wire:
+            with Wire(HOST, self._internal_port) as wire:
                 return bool(wire.request("Metadata", 9, topics=[])["brokers"])
         except OSError:
             return False

@@ -1,4 +1,4 @@
-"""Single Kafka requests, encoded and decoded by kafka-python's schemas: neither side of a comparison is judged by a codec of ours.
+"""Raw Kafka requests that use kafka-python's schemas, so that comparisons do not depend on Quorate's codec.
 
 with Wire("127.0.0.1", 9092) as wire:
     wire.request("Metadata", 9, topics=[{"name": "orders"}])["topics"][0]["error_code"]
@@ -14,14 +14,14 @@ from typing import Any
 
 import kafka.protocol
 
-PATIENCE = 30.0
+TIMEOUT_S = 30.0
 
 Fields = dict[str, Any]
 
 
 @cache
 def _messages() -> dict[str, Any]:
-    """Every request and response class of kafka-python, by name."""
+    """Return every request and response class of kafka-python, by name."""
     found: dict[str, Any] = {}
     for module in pkgutil.walk_packages(kafka.protocol.__path__, "kafka.protocol."):
         part = module.name.split(".")[2]
@@ -32,7 +32,7 @@ def _messages() -> dict[str, Any]:
 
 
 def _filled(container: Any, fields: Fields, version: int) -> Any:
-    """``container(**fields)`` with the dicts inside turned into what it wants."""
+    """Return ``container(**fields)``, with nested dicts converted to the container's struct types."""
     values = {}
     for name, value in fields.items():
         field = container._struct.fields.get(name)
@@ -45,9 +45,9 @@ def _filled(container: Any, fields: Fields, version: int) -> Any:
 
 
 class Wire:
-    """One connection. Requests may be sent ahead; answers come in their order."""
+    """A connection to a broker. Requests may be pipelined, and responses arrive in request order."""
 
-    def __init__(self, host: str, port: int, timeout: float = PATIENCE) -> None:
+    def __init__(self, host: str, port: int, timeout: float = TIMEOUT_S) -> None:
         self._socket = socket.create_connection((host, port), timeout)
         self._correlation = 0
         self._stream = self._socket.makefile("rb")
@@ -65,7 +65,11 @@ class Wire:
         self._socket.close()
 
     def request(self, api: str, version: int, **fields: Any) -> Fields:
-        """The answer's fields, by kafka-python's names; bytes stay bytes. Raises ConnectionError if the other side closes instead."""
+        """Send a request, and return the response's fields under kafka-python's names. Bytes are not decoded.
+
+        Raises:
+            ConnectionError: The broker closed the connection instead of responding.
+        """
         self.send(api, version, **fields)
         return self.response(api, version)
 
@@ -81,16 +85,16 @@ class Wire:
         return fields
 
     def send_frame(self, frame: bytes) -> None:
-        """A request by hand, without its length."""
+        """Send an encoded request. ``frame`` excludes the length prefix."""
         self._socket.sendall(struct.pack(">i", len(frame)) + frame)
 
     def frame(self) -> bytes:
-        """The next answer, without its length. Raises ConnectionError if the other side has closed."""
+        """Return the next response without its length prefix. Raises ConnectionError if the connection is closed."""
         head = self._stream.read(4)
         if len(head) < 4:
-            raise ConnectionError("closed without an answer")
+            raise ConnectionError("closed without a response")
         (size,) = struct.unpack(">i", head)
         body = self._stream.read(size)
         if len(body) < size:
-            raise ConnectionError(f"closed within an answer of {size} bytes")
+            raise ConnectionError(f"closed in the middle of a response of {size} bytes")
         return body

@@ -1,11 +1,12 @@
-"""Real Redis and Valkey servers for tests, and sentinels of any kind that watch them: on free ports, waited for by condition, ended by id.
+"""Real Redis and Valkey servers for tests, and sentinels of any kind that monitor them.
 
     with Fleet(tmp_path, sentinels=[OURS, REDIS, VALKEY], down_after_ms=500) as fleet:
-        fleet.ready()                       # everybody knows everybody
-        fleet.master().kill()
-        fleet.switched(at=fleet.addresses)  # every sentinel names another master
+        old = fleet.ready()  # discovery is complete
+        old.kill()
+        fleet.switched(old)  # every sentinel reports another master
 
-``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``VALKEY`` Valkey 9.1 (scripts/valkey), ``OURS`` Quorate, which has no data server of its own.
+``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``VALKEY`` is Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate,
+which has no data server. The processes use free ports, are awaited by polling a condition, and are killed by PID.
 """
 
 import contextlib
@@ -35,18 +36,18 @@ Address = tuple[str, int]
 
 
 def program(name: str) -> str:
-    """redis-server, redis-sentinel or redis-cli; empty if it is missing."""
+    """Return the path of redis-server, redis-sentinel or redis-cli, or an empty string if it is missing."""
     own = UNPACKED / name
     return str(own) if os.access(own, os.X_OK) else shutil.which(name) or ""
 
 
 def valkey_program() -> str:
-    """The Valkey server of the virtual environment; empty if it is missing."""
+    """Return the path of the virtual environment's Valkey server, or an empty string if it is missing."""
     return shutil.which("valkey-server", path=str(Path(sys.executable).parent)) or ""
 
 
 def why_no(kind: str) -> str:
-    """Why this kind of server or sentinel cannot be run here; empty if it can."""
+    """Return the reason why this kind of server or sentinel cannot run here, or an empty string."""
     if kind == REDIS and not program("redis-server"):
         return "Redis is not installed (make test-deps)"
     if kind == VALKEY and not valkey_program():
@@ -65,7 +66,7 @@ def sentinel_command(kind: str, config: Path) -> list[str]:
 
 
 def client(host: str, port: int, **options: Any) -> "redis.Redis":
-    """A plain client that does not try again."""
+    """Return a plain client that does not retry."""
     settings: dict[str, Any] = {
         "socket_timeout": 5.0,
         "socket_connect_timeout": 2.0,
@@ -78,7 +79,7 @@ def client(host: str, port: int, **options: Any) -> "redis.Redis":
 
 
 class Node:
-    """One process that speaks RESP, with a folder of its own."""
+    """A RESP server process with its own directory."""
 
     def __init__(self, folder: Path, kind: str, host: str, prefix: Sequence[str], port: int | None = None) -> None:
         folder.mkdir(parents=True)
@@ -101,12 +102,12 @@ class Node:
         return client(self.host, self.port, **options)
 
     def execute(self, *command: str | int) -> Any:
-        """One command on a connection of its own."""
+        """Execute one command on a new connection."""
         with self.client() as connection:
             return connection.execute_command(*command)
 
     def try_execute(self, *command: str | int) -> Any:
-        """None if it refuses, or does not answer."""
+        """Execute one command. Return None on an error reply or a connection failure."""
         with contextlib.suppress(redis.RedisError, OSError):
             return self.execute(*command)
         return None
@@ -121,10 +122,10 @@ class Node:
 
     def serving(self) -> None:
         def condition() -> bool:
-            assert self.process.alive, f"{self.folder.name} ended: {self.log()[-2000:]}"
+            assert self.process.alive, f"{self.folder.name} exited: {self.log()[-2000:]}"
             return self.responds()
 
-        wait_until(condition, TIMEOUT_S, f"{self.folder.name} answers")
+        wait_until(condition, TIMEOUT_S, f"{self.folder.name} responds")
 
     def log(self) -> str:
         return self.process.output()
@@ -143,7 +144,7 @@ class Node:
 
 
 class DataServer(Node):
-    """A Redis or Valkey server, without persistence unless ``settings`` say otherwise."""
+    """A Redis or Valkey server. Persistence is off unless ``settings`` enable it."""
 
     def __init__(
         self,
@@ -161,7 +162,7 @@ class DataServer(Node):
             "protected-mode": "no",
             "dir": str(folder),
             "save": '""',
-            # else every full copy waits for five seconds
+            # The default delays every full sync by five seconds.
             "repl-diskless-sync-delay": "0",
             **(settings or {}),
         }
@@ -173,14 +174,14 @@ class DataServer(Node):
         return server_command(self.kind, self.config)
 
     def info(self, section: str = "replication") -> dict[str, Any]:
-        """Empty if it does not answer."""
+        """Return a section of INFO, or an empty dict if the server does not respond."""
         with contextlib.suppress(redis.RedisError, OSError), self.client() as connection:
             found: dict[str, Any] = connection.info(section)
             return found
         return {}
 
     def follows(self, master: Address) -> bool:
-        """Whether its replication link to ``master`` is up."""
+        """Return whether the server's replication link to ``master`` is up."""
         found = self.info()
         where = found.get("master_host"), found.get("master_port")
         return where == master and found.get("master_link_status") == "up"
@@ -190,13 +191,13 @@ class Event(NamedTuple):
     """A message that a sentinel published."""
 
     at: float
-    """time.monotonic()"""
+    """The arrival time, from ``time.monotonic()``."""
     channel: str
     text: str
 
 
 class Events:
-    """Everything that one sentinel publishes while the block lasts."""
+    """A context manager that records every event that one sentinel publishes."""
 
     def __init__(self, sentinel: "SentinelNode") -> None:
         self._connection = sentinel.client(socket_timeout=None)
@@ -230,7 +231,7 @@ class Events:
         self.close()
 
     def close(self) -> None:
-        # closing alone does not wake the thread that reads
+        # Closing the connection alone does not wake the reader thread.
         with contextlib.suppress(redis.RedisError, OSError, AttributeError):
             unsubscribe: Callable[[], Any] = self._subscription.punsubscribe
             unsubscribe()
@@ -240,7 +241,7 @@ class Events:
 
 
 class SentinelNode(Node):
-    """A sentinel of any kind; ``lines`` are added to its sentinel.conf."""
+    """A sentinel of any kind. ``lines`` are appended to its sentinel.conf."""
 
     def __init__(
         self,
@@ -261,7 +262,7 @@ class SentinelNode(Node):
         return Events(self)
 
     def restart_as(self, kind: str) -> None:
-        """Stop, and start as another kind of sentinel on the same port with the same file."""
+        """Restart as another kind of sentinel, with the same port and configuration file."""
         self.stop()
         self.kind = kind
         self.process.command = [*self._prefix, *self.command()]
@@ -277,7 +278,7 @@ class SentinelNode(Node):
         return [pairs(found) for found in self.execute("SENTINEL", "SENTINELS", name)]
 
     def master_address(self, name: str = MASTER_NAME) -> Address | None:
-        """Where it says the master is; None if it does not answer or does not know."""
+        """Return the master's address as this sentinel reports it, or None if it does not respond or know it."""
         with contextlib.suppress(redis.RedisError, OSError):
             found = self.execute("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
             return (found[0], int(found[1])) if found else None
@@ -285,17 +286,14 @@ class SentinelNode(Node):
 
 
 def pairs(flat: Any) -> dict[str, str]:
-    """A map as RESP2 has it."""
+    """Convert a RESP2 map (a flat list of keys and values) to a dict."""
     if isinstance(flat, dict):
         return flat
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
 class Fleet:
-    """A master, its replicas and the sentinels that watch them. The first data server is the first master.
-
-    ``place`` gives the host and the command's prefix of process number N (data servers first), for network namespaces.
-    """
+    """A master, its replicas, and the sentinels that monitor them. The first data server is the initial master."""
 
     def __init__(
         self,
@@ -310,7 +308,14 @@ class Fleet:
         lines: Callable[[str], Sequence[str]] = lambda kind: (),
         place: Callable[[int], tuple[str, Sequence[str]]] = lambda index: ("127.0.0.1", ()),
     ) -> None:
-        """``settings``: of the data servers. ``lines``: more of sentinel.conf for each kind. ``quorum``: 0 for the majority."""
+        """Write the configuration files.
+
+        Args:
+            quorum: The quorum, or 0 for a majority.
+            settings: Settings of the data servers.
+            lines: Returns additional sentinel.conf lines for a kind of sentinel.
+            place: Returns the host and command prefix of process N (data servers first), for network namespaces.
+        """
         self.servers: list[DataServer] = []
         for index in range(1 + replicas):
             host, prefix = place(index)
@@ -354,7 +359,7 @@ class Fleet:
 
     @property
     def addresses(self) -> list[Address]:
-        """Of the sentinels, as redis-py's Sentinel takes them."""
+        """The sentinels' addresses, in the form that redis-py's Sentinel takes."""
         return [sentinel.address for sentinel in self.sentinels]
 
     def at(self, address: Address | None) -> DataServer:
@@ -362,7 +367,7 @@ class Fleet:
         return found
 
     def master(self) -> DataServer:
-        """The one that all living sentinels name; waits until they agree."""
+        """Wait until all running sentinels report the same master, and return it."""
         found: set[Address | None] = set()
 
         def agreed() -> bool:
@@ -370,15 +375,15 @@ class Fleet:
             found.update(sentinel.master_address() for sentinel in self.sentinels if sentinel.process.alive)
             return len(found) == 1 and None not in found
 
-        wait_until(agreed, TIMEOUT_S, "the sentinels name one master")
+        wait_until(agreed, TIMEOUT_S, "the sentinels report the same master")
         return self.at(found.pop())
 
     def ready(self) -> DataServer:
-        """Wait until the master has its replicas, and every sentinel knows all others and all replicas and finds them well; the master."""
+        """Wait until replication is up and every sentinel sees all other processes as healthy. Return the master."""
         master = self.master()
 
         def condition() -> bool:
-            # another one may have become the master meanwhile
+            # A failover may have happened in the meantime.
             nonlocal master
             master = self.master()
             living = [sentinel for sentinel in self.sentinels if sentinel.process.alive]
@@ -391,22 +396,25 @@ class Fleet:
         return master
 
     def switched(self, away_from: DataServer, seconds: float = TIMEOUT_S) -> DataServer:
-        """Wait until every living sentinel names one master that is not ``away_from``; that one, which says itself that it is."""
+        """Wait until all running sentinels agree on a master other than ``away_from``, and return it.
+
+        The new master must also report the master role itself.
+        """
 
         def moved() -> bool:
             named = {sentinel.master_address() for sentinel in self.sentinels if sentinel.process.alive}
             return len(named) == 1 and None not in named and away_from.address not in named
 
-        wait_until(moved, seconds, f"all sentinels name another master than {away_from.address}")
+        wait_until(moved, seconds, f"all sentinels report a master other than {away_from.address}")
         master = self.master()
         wait_until(lambda: master.info().get("role") == "master", seconds, f"{master.address} is a master")
         return master
 
 
 def _knows(sentinel: SentinelNode, living: Sequence[SentinelNode], followers: Sequence[DataServer]) -> bool:
-    """Whether ``sentinel`` has found all others and all replicas, and finds them and the master well."""
+    """Return whether ``sentinel`` has discovered all peers and replicas, and sees them and the master as healthy."""
     replicas = {(one["ip"], int(one["port"])): one for one in sentinel.replicas()}
-    # master_down may stay for long after the master is well
+    # The master_down flag can remain long after the master has recovered.
     bad = {"s_down", "disconnected"}
     others = {one["port"] for one in sentinel.sentinels() if not bad & set(one["flags"].split(","))}
     return (

@@ -1,4 +1,7 @@
-"""Apache Kafka's files and ours are the same: its tools read what we wrote, and we open a folder that it left, cleanly or not."""
+"""Quorate and Apache Kafka use the same file formats.
+
+Kafka's tools read Quorate's files, and Quorate opens a directory that Kafka left after a clean or unclean shutdown.
+"""
 
 import asyncio
 import re
@@ -41,9 +44,9 @@ class Folder:
         self.logs = LogDirectory(self.env, self.disk, self.identity, lambda topic: settings, self.failures.append)
         assert self.wait(self.logs.open) is None
 
-    def wait(self, ask: Callable[[Callable[[Any], None]], None]) -> Any:
+    def wait(self, operation: Callable[[Callable[[Any], None]], None]) -> Any:
         found = self.loop.create_future()
-        ask(found.set_result)
+        operation(found.set_result)
         return self.loop.run_until_complete(asyncio.wait_for(found, 60))
 
     def written(self, log: PartitionLog) -> None:
@@ -71,7 +74,7 @@ def opened(path: Path, **values: Any) -> Iterator[Folder]:
 
 
 def dump(folder: Path, *options: str) -> dict[str, str]:
-    """What Kafka's dump-log tool says of each file."""
+    """Return the output of Kafka's dump-log tool for each file."""
     files = sorted([file for file in folder.iterdir() if re.fullmatch(r"\d{20}\.\w+", file.name)])
     names = ",".join(map(str, files))
     command = java("org.apache.kafka.tools.DumpLogSegments", "--files", names, *options)
@@ -81,7 +84,7 @@ def dump(folder: Path, *options: str) -> dict[str, str]:
     return {Path(name).name: text for name, text in zip(parts[1::2], parts[2::2], strict=True)}
 
 
-def test_the_dump_tool_reads_ours(tmp_path: Path) -> None:
+def test_dump_tool_reads_quorate_logs(tmp_path: Path) -> None:
     random = Random(1)
     count = 0
     with opened(tmp_path, segment_bytes=60_000, index_interval_bytes=1000) as folder:
@@ -123,7 +126,13 @@ Pairs = list[tuple[bytes, bytes]]
 
 
 class Written(NamedTuple):
-    """``folder`` has copies of what Kafka left: ``clean`` after a stop, ``killed`` after kill -9. ``sent``: up to then, by topic. ``cluster`` does not run any more."""
+    """Data that Apache Kafka wrote.
+
+    Attributes:
+        cluster: The cluster, which is stopped.
+        folder: Holds copies of its directories: ``clean`` after a shutdown, and ``killed`` after SIGKILL.
+        sent: The records produced up to each copy, by topic.
+    """
 
     cluster: Cluster
     folder: Path
@@ -131,7 +140,7 @@ class Written(NamedTuple):
 
 
 def send(bootstrap: str, count: int, sent: dict[str, Pairs]) -> None:
-    """To a topic for each codec, by a new producer."""
+    """Produce to one topic per codec, each with a new producer."""
     from confluent_kafka import Producer
 
     for codec in CODECS:
@@ -170,7 +179,7 @@ def written_by_kafka(tmp_path_factory: pytest.TempPathFactory) -> Written:
 
 
 @pytest.mark.parametrize("end", ["clean", "killed"])
-def test_we_open_a_folder_of_kafka(written_by_kafka: Written, end: str, tmp_path: Path) -> None:
+def test_quorate_opens_kafka_log_directory(written_by_kafka: Written, end: str, tmp_path: Path) -> None:
     path = tmp_path / "data"
     shutil.copytree(written_by_kafka.folder / end / "data", path)
     sent = written_by_kafka.sent[end]
@@ -189,8 +198,8 @@ def test_we_open_a_folder_of_kafka(written_by_kafka: Written, end: str, tmp_path
                 assert last.next_sequence == (1000 if end == "clean" else 500)
 
 
-def test_kafka_opens_what_we_went_on_with(written_by_kafka: Written) -> None:
-    """Its dump tool finds nothing wrong in a folder that it wrote, we recovered, and appended to."""
+def test_dump_tool_reads_kafka_logs_extended_by_quorate(written_by_kafka: Written) -> None:
+    """The dump tool finds no mismatch in a directory that Kafka wrote, and that Quorate recovered and appended to."""
     path = written_by_kafka.folder / "both"
     shutil.copytree(written_by_kafka.folder / "killed" / "data", path)
     with opened(path) as folder:
@@ -220,8 +229,8 @@ def consume(bootstrap: str, topic: str, count: int) -> Pairs:
 
 
 @pytest.mark.parametrize("end", ["clean", "killed"])
-def test_our_node_takes_the_place_of_kafkas(written_by_kafka: Written, end: str) -> None:
-    """With its configuration file and its folders: the same topics with all they have, and clients write on."""
+def test_quorate_node_replaces_kafka_node(written_by_kafka: Written, end: str) -> None:
+    """Quorate starts on Kafka's configuration and directories, serves the existing records, and accepts new ones."""
     cluster, sent = (
         written_by_kafka.cluster,
         {codec: list(pairs) for codec, pairs in written_by_kafka.sent[end].items()},

@@ -1,4 +1,4 @@
-"""kafka-python's own integration tests, unchanged, against a node of ours with the settings that they expect of a broker."""
+"""kafka-python's unmodified integration tests, against a Quorate node with the settings that they expect."""
 
 import os
 import re
@@ -18,19 +18,19 @@ SETTINGS = {
     "allow.everyone.if.no.acl.found": "true",
 }
 OWN_BROKERS = ("test_sasl_integration", "test_ssl_integration")
-"""These start Apache Kafka themselves, with users and keys that they make; they cannot be pointed at a broker."""
-LEAST = 45
-"""Tests that must pass; some skip by themselves, for old brokers and for codecs that want further packages."""
+"""These tests start Apache Kafka themselves with generated users and keys, so they cannot use an existing broker."""
+MIN_PASSED = 45
+"""The minimum number of passed tests. Some skip themselves, for old brokers or for codecs that need extra packages."""
 
 
 @pytest.mark.skipif(not SUITE.exists(), reason="no source of kafka-python: scripts/sdist unpacks it")
-def test_kafka_pythons_own_tests(tmp_path: Path) -> None:
+def test_kafka_python_integration_suite(tmp_path: Path) -> None:
     kind = os.environ.get("QUORATE_TEST_KIND", OURS)
     with Cluster(kind, tmp_path, settings=SETTINGS, first=0) as cluster:
         broker = {
             "KAFKA_VERSION": "4.3.0",
             "KAFKA_URI": f"kafka://{cluster.nodes[0].address}",
-            # only has to exist
+            # This directory only has to exist.
             "KAFKA_ROOT": str(tmp_path),
             "PYTHONPATH": str(ROOT),
         }
@@ -47,4 +47,4 @@ def test_kafka_pythons_own_tests(tmp_path: Path) -> None:
     assert run.returncode == 0, run.stdout[-6000:]
     passed = re.search(r"(\d+) passed", run.stdout)
     assert passed is not None
-    assert int(passed[1]) >= LEAST
+    assert int(passed[1]) >= MIN_PASSED

@@ -1,4 +1,4 @@
-"""Kafka's own classes read every message that we write, in every version, and write the same bytes."""
+"""Kafka's own classes parse every version of every message that Quorate writes, and serialize it to the same bytes."""
 
 import re
 import subprocess
@@ -23,18 +23,26 @@ GROUPS, TRANSACTIONS, CLIENTS, METADATA = (
     "org.apache.kafka.common.message.",
     "org.apache.kafka.common.metadata.",
 )
-OF_CLIENTS = ("ConsumerProtocol", "EndTxnMarker", "ControlRecord", "LeaderChange", "Snapshot", "KRaftVersion", "Voters")
+CLIENT_RECORDS = (
+    "ConsumerProtocol",
+    "EndTxnMarker",
+    "ControlRecord",
+    "LeaderChange",
+    "Snapshot",
+    "KRaftVersion",
+    "Voters",
+)
 
 
 def kind(area: str, name: str) -> str:
-    """What the program in Java has to know: request or response with its key, or the class of a record."""
+    """Return the message type for the Java program: request or response with its API key, or a record's class."""
     for kind in ("Request", "Response"):
         if name.endswith(kind):
             key = next(api for api in VERSIONS if api.name.title().replace("_", "") == name.removesuffix(kind))
             return f"{kind.lower()} {key:d}"
     if area == "metadata":
         package = METADATA
-    elif name.startswith(OF_CLIENTS):
+    elif name.startswith(CLIENT_RECORDS):
         package = CLIENTS
     else:
         package = TRANSACTIONS if name.startswith("Transaction") else GROUPS
@@ -42,7 +50,7 @@ def kind(area: str, name: str) -> str:
 
 
 @pytest.mark.parametrize("area", AREAS)
-def test_kafka_reads_and_writes_the_same(area: str) -> None:
+def test_messages_round_trip_through_kafka_classes(area: str) -> None:
     random = Random(area)
     given: list[tuple[str, int, str]] = []
     lines = []
@@ -52,10 +60,10 @@ def test_kafka_reads_and_writes_the_same(area: str) -> None:
             for _ in range(TIMES):
                 written = pack(name, version, message(random, name, version))[2:].hex()
                 given.append((name, version, written))
-                # the version of a key is its kind, and Kafka's class has one version
+                # A key's version identifies its record type, and Kafka's class has only one version.
                 lines.append(f"{kind(area, name)} {0 if name.endswith('Key') else version} {written}")
     run = subprocess.run(java("Messages"), input="\n".join(lines), capture_output=True, text=True, check=True)
-    answers = run.stdout.splitlines()
-    assert len(answers) == len(given)
-    wrong = [(*row, answer) for row, answer in zip(given, answers, strict=True) if row[2] != answer]
+    results = run.stdout.splitlines()
+    assert len(results) == len(given)
+    wrong = [(*row, result) for row, result in zip(given, results, strict=True) if row[2] != result]
     assert not wrong, wrong[:3]

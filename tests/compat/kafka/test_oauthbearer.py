@@ -1,4 +1,4 @@
-"""Logins with tokens (OAUTHBEARER): Apache Kafka and ours accept the same ones, and refuse others in the same words."""
+"""Apache Kafka and Quorate accept the same OAUTHBEARER tokens, and reject the others with the same messages."""
 
 import json
 import time
@@ -12,7 +12,7 @@ from tests.support.kafka_tokens import TokenNode
 from tests.support.kafka_wire import Wire
 
 NOW = int(time.time())
-"""When the tests were collected: a whole run may take an hour."""
+"""The time of test collection. A full run may take an hour."""
 DAY = 86400
 INVALID = (0, '{"status":"invalid_token"}'), (58, '{"status":"invalid_token"}')
 SCOPE = tuple((code, '{"status":"insufficient_scope", "scope":"[write]"}') for code in (0, 58))
@@ -30,23 +30,23 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield found
 
 
-def answers(address: str, token: str, start: str = "n,,", scheme: str = "Bearer") -> tuple[tuple[int, str], ...]:
-    """To the token, and if that is refused, to the client's word that it has understood."""
+def authenticate(address: str, token: str, start: str = "n,,", scheme: str = "Bearer") -> tuple[tuple[int, str], ...]:
+    """Return the responses to the token and, if it is rejected, to the client's acknowledgement of the error."""
     host, _, port = address.partition(":")
     found = []
     with Wire(host, int(port)) as wire:
         assert wire.request("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == 0
-        for said in (f"{start}\x01auth={scheme} {token}\x01\x01".encode(), b"\x01"):
-            answer = wire.request("SaslAuthenticate", 2, auth_bytes=said)
-            found.append((answer["error_code"], answer["error_message"] or answer["auth_bytes"].decode()))
+        for message in (f"{start}\x01auth={scheme} {token}\x01\x01".encode(), b"\x01"):
+            response = wire.request("SaslAuthenticate", 2, auth_bytes=message)
+            found.append((response["error_code"], response["error_message"] or response["auth_bytes"].decode()))
             if found[-1][0] or not found[-1][1]:
                 break
     return tuple(found)
 
 
 def unsecured(header: object = None, **claims: object) -> str:
-    told = {"sub": "alice", "scope": "write", "exp": NOW + DAY, **claims}
-    parts = (header or {"alg": "none"}, {name: value for name, value in told.items() if value is not None})
+    payload = {"sub": "alice", "scope": "write", "exp": NOW + DAY, **claims}
+    parts = (header or {"alg": "none"}, {name: value for name, value in payload.items() if value is not None})
     return "".join(urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") + "." for part in parts)
 
 
@@ -67,39 +67,40 @@ def unsecured(header: object = None, **claims: object) -> str:
         (unsecured({"alg": "RS256"}), INVALID),
         ("a.b.c", INVALID),
     ],
-    # all of pytest's workers have to give the same names, and the tokens have the time in them
+    # Test IDs must be equal in all pytest workers, and the tokens contain the time.
     ids=[
-        "usual",
+        "valid",
         "scopes",
         "other scope",
-        "scopes in one",
+        "space-separated scopes",
         "no scope",
         "expired",
-        "no end",
-        "end is no number",
-        "begins later",
-        "nobody",
-        "name is no text",
+        "no exp",
+        "non-numeric exp",
+        "iat in the future",
+        "no sub",
+        "non-string sub",
         "signed",
-        "no JSON",
+        "not JSON",
     ],
 )
-def test_unsecured(node: TokenNode, token: str, expected: object) -> None:
-    assert answers(node.open, token) == expected
+def test_unsecured_tokens(node: TokenNode, token: str, expected: object) -> None:
+    assert authenticate(node.open, token) == expected
 
 
-def test_around_the_token(node: TokenNode) -> None:
-    assert answers(node.open, unsecured(), start="n,a=alice,") == ACCEPTED
-    ((code, text),) = answers(node.open, unsecured(), start="n,a=bob,")
+def test_gs2_header_and_token_syntax(node: TokenNode) -> None:
+    assert authenticate(node.open, unsecured(), start="n,a=alice,") == ACCEPTED
+    ((code, text),) = authenticate(node.open, unsecured(), start="n,a=bob,")
     assert (code, "requested an authorization id (bob)" in text) == (58, True)
-    assert answers(node.open, unsecured(), start="y,,") == WRONG
-    assert answers(node.open, "a b") == WRONG
+    assert authenticate(node.open, unsecured(), start="y,,") == WRONG
+    assert authenticate(node.open, "a b") == WRONG
 
 
-def test_signed(node: TokenNode) -> None:
+def test_signed_tokens(node: TokenNode) -> None:
     issuer, now = node.issuer, int(time.time())
-    assert answers(node.signed, issuer.token()) == ACCEPTED
-    assert answers(node.signed, issuer.token(iat=now - 20, exp=now - 10)) == ACCEPTED  # clocks may differ by 1000 s
+    assert authenticate(node.signed, issuer.token()) == ACCEPTED
+    # The allowed clock skew is 1000 s.
+    assert authenticate(node.signed, issuer.token(iat=now - 20, exp=now - 10)) == ACCEPTED
     other = rsa.generate_private_key(65537, 2048)
     for token in (
         unsecured(iss="us", aud="kafka", iat=now),
@@ -116,4 +117,4 @@ def test_signed(node: TokenNode) -> None:
         issuer.token(sub=None),
         issuer.token(sub=" "),
     ):
-        assert answers(node.signed, token) == INVALID
+        assert authenticate(node.signed, token) == INVALID

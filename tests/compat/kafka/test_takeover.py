@@ -1,4 +1,4 @@
-"""Ours start on the folders of an Apache Kafka 4.4 cluster: its topics, settings, records and consumers' offsets are there."""
+"""Migration between Apache Kafka 4.4 and Quorate in place keeps topics, configs, records and offsets."""
 
 import subprocess
 import sys
@@ -29,17 +29,17 @@ pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
 RECORDS = 300
 READ = 100
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 def read(bootstrap: str, group: str, count: int) -> list[bytes]:
-    """So many records from where the group is, which then is behind them."""
+    """Consume ``count`` records from the group's committed offset, and commit the new position."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest"})
     consumer.subscribe(["kept"])
     found: list[bytes] = []
     while len(found) < count:
-        message = consumer.poll(PATIENCE)
-        assert message is not None, f"{len(found)} records of {count} came"
+        message = consumer.poll(TIMEOUT_S)
+        assert message is not None, f"{len(found)} of {count} records arrived"
         assert message.error() is None, message.error()
         found.append(message.value() or b"")
     consumer.commit(asynchronous=False)
@@ -54,23 +54,23 @@ def write(bootstrap: str, values: range) -> None:
         producer.produce(
             "kept", str(value), on_delivery=lambda error, _: failures.append(str(error)) if error else None
         )
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert failures == []
 
 
 def export(node: Node, status: int) -> str:
-    """What the command prints; it must end with ``status``."""
+    """Run ``quorate kafka --export``, check that it exits with ``status``, and return its output."""
     command = [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == status, done.stderr
     return done.stderr if status else done.stdout.rstrip()
 
 
-def test_a_cluster_goes_on_with_ours(tmp_path: Path) -> None:
+def test_migration_from_apache_kafka(tmp_path: Path) -> None:
     with Cluster(APACHE, tmp_path, 3) as before:
         admin = AdminClient({"bootstrap.servers": before.bootstrap})
         topic = NewTopic("kept", 1, 3, config={"retention.ms": "987654321"})
-        admin.create_topics([topic])["kept"].result(PATIENCE)
+        admin.create_topics([topic])["kept"].result(TIMEOUT_S)
         before.wait_for_topic("kept")
         write(before.bootstrap, range(RECORDS))
         first = read(before.bootstrap, "readers", READ)
@@ -83,10 +83,10 @@ def test_a_cluster_goes_on_with_ours(tmp_path: Path) -> None:
         assert [int(value) for value in read(after.bootstrap, "others", RECORDS + 10)] == list(range(RECORDS + 10))
         admin = AdminClient({"bootstrap.servers": after.bootstrap})
         resource = ConfigResource(ConfigResource.Type.TOPIC, "kept")
-        assert admin.describe_configs([resource])[resource].result(PATIENCE)["retention.ms"].value == "987654321"
+        assert admin.describe_configs([resource])[resource].result(TIMEOUT_S)["retention.ms"].value == "987654321"
 
 
-def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Path) -> None:
+def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
     values = {
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS",
@@ -104,11 +104,11 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
     )
     with Cluster(OURS, tmp_path, 3, values) as before:
         admin = AdminClient({"bootstrap.servers": before.bootstrap})
-        admin.create_topics([NewTopic("kept", 1, 3, config={"retention.ms": "987654321"})])["kept"].result(PATIENCE)
+        admin.create_topics([NewTopic("kept", 1, 3, config={"retention.ms": "987654321"})])["kept"].result(TIMEOUT_S)
         for made in admin.create_topics([NewTopic(name, count, 3) for name, count in topics.items()]).values():
-            made.result(PATIENCE)
-        admin.alter_user_scram_credentials([user])["alice"].result(PATIENCE)
-        admin.create_acls([rule])[rule].result(PATIENCE)
+            made.result(TIMEOUT_S)
+        admin.alter_user_scram_credentials([user])["alice"].result(TIMEOUT_S)
+        admin.create_acls([rule])[rule].result(TIMEOUT_S)
         before.wait_for_topic("kept")
         write(before.bootstrap, range(RECORDS))
         first = read(before.bootstrap, "readers", READ)
@@ -128,24 +128,24 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
     snapshots = [Path(export(node, 0)) for node in before.nodes]
     assert len({(path.name, path.read_bytes()) for path in snapshots}) == 1
 
-    def judge(cluster: Cluster) -> None:
+    def check_metadata(cluster: Cluster) -> None:
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-        there = admin.list_topics(timeout=PATIENCE).topics
-        assert {name: len(there[name].partitions) for name in topics} == topics
+        listed = admin.list_topics(timeout=TIMEOUT_S).topics
+        assert {name: len(listed[name].partitions) for name in topics} == topics
         resource = ConfigResource(ConfigResource.Type.TOPIC, "kept")
-        assert admin.describe_configs([resource])[resource].result(PATIENCE)["retention.ms"].value == "987654321"
+        assert admin.describe_configs([resource])[resource].result(TIMEOUT_S)["retention.ms"].value == "987654321"
         users: Any = admin.describe_user_scram_credentials(["alice"])
-        found = users["alice"].result(PATIENCE)
+        found = users["alice"].result(TIMEOUT_S)
         assert [info.iterations for info in found.scram_credential_infos] == [4096]
-        any_: Any = None  # the library's types forget that it may be
+        any_: Any = None  # The type stubs do not allow None, although the library does.
         everything = AclBindingFilter(
             ResourceType.ANY, any_, ResourcePatternType.ANY, any_, any_, AclOperation.ANY, AclPermissionType.ANY
         )
-        assert admin.describe_acls(everything).result(PATIENCE) == [rule]
+        assert admin.describe_acls(everything).result(TIMEOUT_S) == [rule]
 
     assert [*tmp_path.rglob(MANIFEST)]
     with Cluster(APACHE, tmp_path, 3, values) as apache:
-        judge(apache)
+        check_metadata(apache)
         assert not [*tmp_path.rglob(MANIFEST)], "a manifest must not describe files that Apache Kafka changes"
         second = read(apache.bootstrap, "readers", RECORDS - READ)
         assert [int(value) for value in first + second] == list(range(RECORDS))
@@ -153,5 +153,5 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
         for node in apache.nodes:
             node.stop()
     with Cluster(OURS, tmp_path, 3, values) as after:
-        judge(after)
+        check_metadata(after)
         assert [int(value) for value in read(after.bootstrap, "readers", 10)] == list(range(RECORDS, RECORDS + 10))

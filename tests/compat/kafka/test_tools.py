@@ -1,4 +1,4 @@
-"""What administrators see: Kafka's command-line tools print the same about Apache Kafka 4.4.0 and about ours, also when they are refused."""
+"""Kafka's command-line tools print the same output for Apache Kafka 4.4.0 and for Quorate, including errors."""
 
 import re
 from collections.abc import Iterator
@@ -59,7 +59,8 @@ COMMANDS = f"""
 0 ConfigCommand --describe --all {METRICS}
 0 ConfigCommand --alter --entity-type users --entity-name bob --add-config producer_byte_rate=1024
 0 ConfigCommand --alter --entity-type users --entity-name bob --add-config SCRAM-SHA-256=[iterations=8192,password=x]
-0 ConfigCommand --alter --entity-type users --entity-name bob --entity-type clients --entity-default --add-config request_percentage=20
+0 ConfigCommand --alter --entity-type users --entity-name bob --entity-type clients --entity-default \
+--add-config request_percentage=20
 0 ConfigCommand --describe --entity-type users --entity-name bob
 0 ConfigCommand --describe --entity-type users --entity-name bob --entity-type clients --entity-default
 0 ConfigCommand --alter --entity-type ips --entity-name 1.2.3.4 --add-config connection_creation_rate=5
@@ -94,7 +95,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, tup
 
 
 def printed(cluster: Cluster, tools: Tools, command: str) -> list[str]:
-    """Without what differs between any two clusters, and without the tool's stack."""
+    """Return the tool's output without cluster-specific values and stack traces."""
     status, tool, *arguments = command.split()
     text = tools.admin(tool, *arguments, status=int(status))
     node = cluster.nodes[0]
@@ -106,11 +107,11 @@ def printed(cluster: Cluster, tools: Tools, command: str) -> list[str]:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_same_is_printed(clusters: dict[str, tuple[Cluster, Tools]], command: str) -> None:
+def test_tool_output_matches(clusters: dict[str, tuple[Cluster, Tools]], command: str) -> None:
     assert printed(*clusters[OURS], command) == printed(*clusters[APACHE], command)
 
 
-def test_records_are_deleted(clusters: dict[str, tuple[Cluster, Tools]], tmp_path: Path) -> None:
+def test_delete_records_output_matches(clusters: dict[str, tuple[Cluster, Tools]], tmp_path: Path) -> None:
     file = tmp_path / "offsets.json"
     file.write_text(
         '{"partitions":[{"topic":"orders","partition":0,"offset":-1},{"topic":"orders","partition":1,"offset":5}]}'

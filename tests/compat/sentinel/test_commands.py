@@ -1,8 +1,8 @@
-"""The same requests to our sentinel and to Redis's own: the bytes that come back must be the same.
+"""Quorate and redis-sentinel return the same bytes for the same requests.
 
-The scripts are in testdata/sentinel. A line is one request, in the words of redis-cli; ``;`` puts several into one write, ``=`` begins bytes that are sent as
-they are, ``---`` opens a new connection. What two processes cannot have in common is masked (times, ids, ports, what buffers hold); what is different
-on purpose is listed in DIFFERENT, each with its reason.
+The scripts are in testdata/. Each line is one request in redis-cli syntax. ``;`` joins several requests into one write,
+``=`` starts raw bytes, and ``---`` opens a new connection. Values that differ between any two processes are masked:
+times, IDs, ports and buffer sizes. DIFFERENT lists the intended differences with their reasons.
 """
 
 import contextlib
@@ -27,27 +27,27 @@ SCRIPTS = Path(__file__).with_name("testdata")
 REDIS = ROOT / ".deps" / "redis" / "bin" / "redis-sentinel"
 
 DIFFERENT = {
-    "sentinel config get announce-ip announce-port": "several names at once came with Redis 7.2",
-    "sentinel config set a": "and with them the text about the use of CONFIG",
+    "sentinel config get announce-ip announce-port": "Redis 7.2 added support for several names",
+    "sentinel config set a": "the usage message of CONFIG changed at the same time",
 }
-"""Requests with answers of their own."""
-DRAWN = 300
+"""The requests whose replies differ on purpose."""
+RANDOM_REQUESTS = 300
 INCOMPARABLE = {
     **dict.fromkeys(
         ("unsubscribe", "punsubscribe", "command", "command|info", "command|list", "acl|cat"),
-        "the original has no order",
+        "Redis replies in no defined order",
     ),
-    **dict.fromkeys(("acl|list", "acl|getuser"), "Redis 7.0 puts the rules for commands in words of its own"),
-    **dict.fromkeys(("info", "client|id", "acl|genpass"), "about this one process"),
-    **dict.fromkeys(("client|reply", "client|pause", "shutdown"), "there may be no answer"),
-    **dict.fromkeys(("command|docs", "sentinel|simulate-failure"), "texts of our own"),
-    "acl|load": "some files end the original",
-    "acl|save": "and it must not write them",
+    **dict.fromkeys(("acl|list", "acl|getuser"), "Redis 7.0 rewrites the command rules"),
+    **dict.fromkeys(("info", "client|id", "acl|genpass"), "the reply is specific to the process"),
+    **dict.fromkeys(("client|reply", "client|pause", "shutdown"), "there may be no reply"),
+    **dict.fromkeys(("command|docs", "sentinel|simulate-failure"), "Quorate has its own help texts"),
+    "acl|load": "some files make Redis exit",
+    "acl|save": "Redis must not write those files",
     "sentinel|config": "see DIFFERENT",
-    "publish": "a hello with nonsense in it is taken by the original",
-    "hello": "what follows is asked in both protocols, but not in turns",
+    "publish": "Redis accepts malformed hello messages",
+    "hello": "each protocol is tested in a separate run",
 }
-"""Commands that are not drawn."""
+"""The commands that are excluded from random requests, with the reasons."""
 
 MASKS = [
     (rb"\b[0-9a-f]{40}\b", b"<id>"),
@@ -59,21 +59,21 @@ MASKS = [
         rb"((last-hello-message|last-ping-sent|last-ok-ping-reply|last-ping-reply|role-reported-time|link-pending-commands)\r\n)\$\d+\r\n\d+",
         rb"\1<n>",
     ),
-    (rb"sentinel_total_tilt:0\r\n", b""),  # since Redis 8
+    (rb"sentinel_total_tilt:0\r\n", b""),  # Redis 8 added this field.
     (rb"[$=]\d+\r\n# Sentinel", b"# Sentinel"),
 ]
 
 
-class Talk:
-    """A connection on which the end of each answer is known: every request is followed by one that no sentinel knows."""
+class Connection:
+    """A connection that finds the end of each reply by following every request with an unknown command."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), 30)
-        self._asked = 0
+        self._count = 0
 
-    def ask(self, request: bytes) -> bytes:
-        self._asked += 1
-        mark = f"end-{self._asked}"
+    def execute(self, request: bytes) -> bytes:
+        self._count += 1
+        mark = f"end-{self._count}"
         end = f"-ERR unknown command '{mark}', with args beginning with: \r\n".encode()
         data = b""
         with contextlib.suppress(ConnectionError):
@@ -101,28 +101,28 @@ def encoded(line: str) -> bytes:
     return b"".join(requests)
 
 
-def masked(answer: bytes) -> bytes:
+def masked(reply: bytes) -> bytes:
     for pattern, mask in MASKS:
-        answer = re.sub(pattern, mask, answer)
-    return answer
+        reply = re.sub(pattern, mask, reply)
+    return reply
 
 
-def answers(port: int, lines: list[str]) -> list[bytes]:
-    talk = Talk(port)
+def replies(port: int, lines: list[str]) -> list[bytes]:
+    connection = Connection(port)
     found = []
     for line in lines:
         if line == "---":
-            talk.close()
-            talk = Talk(port)
+            connection.close()
+            connection = Connection(port)
             continue
-        found.append(masked(talk.ask(encoded(line))))
-    talk.close()
+        found.append(masked(connection.execute(encoded(line))))
+    connection.close()
     return found
 
 
 @pytest.fixture
 def sentinels(tmp_path: Path) -> Iterator[tuple[int, int]]:
-    """The ports of ours and the original, new ones for each script."""
+    """Yield the ports of a new Quorate sentinel and a new redis-sentinel."""
     if not REDIS.exists():
         pytest.skip("needs Redis: run scripts/redis")
     ports = free_ports(2)
@@ -133,11 +133,12 @@ def sentinels(tmp_path: Path) -> Iterator[tuple[int, int]]:
         folder = tmp_path / name
         folder.mkdir()
         (folder / "sentinel.conf").write_text(
-            f"port {port}\nbind 127.0.0.1\ndir {folder}\nsentinel monitor mymaster 127.0.0.1 1 2\nsentinel down-after-milliseconds mymaster 1000000\n"
+            f"port {port}\nbind 127.0.0.1\ndir {folder}\nsentinel monitor mymaster 127.0.0.1 1 2\nsentinel "
+            "down-after-milliseconds mymaster 1000000\n"
         )
         processes.append(ServerProcess([*program, str(folder / "sentinel.conf")], folder / "log"))
 
-    def answering() -> bool:
+    def listening() -> bool:
         for port in ports:
             with contextlib.suppress(OSError):
                 socket.create_connection(("127.0.0.1", port), 1).close()
@@ -149,18 +150,18 @@ def sentinels(tmp_path: Path) -> Iterator[tuple[int, int]]:
         for process in processes:
             process.start()
             stack.callback(process.stop)
-        wait_until(answering, 30, "both sentinels answer")
+        wait_until(listening, 30, "both sentinels accept connections")
         yield ports[0], ports[1]
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.txt")))
-def test_the_bytes_are_the_same(sentinels: tuple[int, int], name: str) -> None:
+def test_scripted_requests_get_identical_replies(sentinels: tuple[int, int], name: str) -> None:
     lines = [line for line in (SCRIPTS / f"{name}.txt").read_text().splitlines() if line and not line.startswith("#")]
-    asked = [line for line in lines if line != "---"]
-    ours, theirs = (answers(port, lines) for port in sentinels)
+    requests = [line for line in lines if line != "---"]
+    ours, theirs = (replies(port, lines) for port in sentinels)
     different = [
         f"{line}\n    ours     {our!r}\n    original {their!r}"
-        for line, our, their in zip(asked, ours, theirs, strict=True)
+        for line, our, their in zip(requests, ours, theirs, strict=True)
         if our != their and line not in DIFFERENT
     ]
     assert not different, "\n".join(different)
@@ -169,24 +170,24 @@ def test_the_bytes_are_the_same(sentinels: tuple[int, int], name: str) -> None:
 def comparable(words: list[bytes]) -> bool:
     name = b"|".join(words[: 2 if ALL[words[0].decode()].subcommands else 1]).decode("latin-1")
     found = ALL.get(name)
-    # the original's texts end at a zero byte; with a short down time the moment would tell whether a master is down
+    # Redis truncates its messages at a zero byte. With a short down time, the master's state would depend on timing.
     without = {b"help", b"\0", b"down-after-milliseconds"}
     return name not in INCOMPARABLE and (found is None or found.listed) and not without & set(words)
 
 
 @pytest.mark.parametrize("protocol", ["2", "3"])
-def test_drawn_requests_get_the_same_bytes(sentinels: tuple[int, int], protocol: str) -> None:
+def test_random_requests_get_identical_replies(sentinels: tuple[int, int], protocol: str) -> None:
     random = Random(seed := soaking.seed())
-    ours, theirs = map(Talk, sentinels)
-    for talk in (ours, theirs):
-        talk.ask(command("hello", protocol))
-    for _ in range(DRAWN):
+    ours, theirs = map(Connection, sentinels)
+    for connection in (ours, theirs):
+        connection.execute(command("hello", protocol))
+    for _ in range(RANDOM_REQUESTS):
         words = request(random)
         if not comparable(words) or (protocol == "2" and b"subscribe" in words[0]):
             continue
         if words[0] == b"sentinel" and len(words) > 2 and random.random() < 0.6:
             words[2] = b"mymaster"
-        answer = ours.ask(command(*words))
-        assert masked(answer) == masked(theirs.ask(command(*words))), f"seed {seed}: {words}"
-        if answer.endswith(CLOSED):
-            ours, theirs = map(Talk, sentinels)
+        reply = ours.execute(command(*words))
+        assert masked(reply) == masked(theirs.execute(command(*words))), f"seed {seed}: {words}"
+        if reply.endswith(CLOSED):
+            ours, theirs = map(Connection, sentinels)

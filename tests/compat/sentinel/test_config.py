@@ -1,4 +1,4 @@
-"""Which configuration files redis-sentinel starts on, and what it makes of them: ours must agree, and each must start on what the other wrote."""
+"""Quorate and redis-sentinel accept and interpret the same configuration files, including each other's rewrites."""
 
 import subprocess
 import sys
@@ -35,8 +35,8 @@ QUOTED = [
     f"{MONITOR}\nsentinel auth-pass m \"a b\\x41\\n\"\nsentinel auth-user m 'it\\'s'",
     'sentinel sentinel-user ""\nsentinel sentinel-pass "x y"',
 ]
-"""Redis 7.0 and Valkey 9.1.0 write these values without quotes, and do not start on that again."""
-REFUSED = [
+"""Redis 7.0 and Valkey 9.1.0 rewrite these values without quotes, and then fail to start on the result."""
+REJECTED = [
     'requirepass "a',
     "nonsense 1",
     "port",
@@ -62,7 +62,7 @@ REFUSED = [
 
 
 def started(path: Path, kind: str) -> bool:
-    """Whether that program serves on the file. It has rewritten the file by then."""
+    """Return whether the program starts on the file, which it shows by rewriting the file."""
     with subprocess.Popen(
         [*sentinel_command(kind, path), "--port", "0", "--unixsocket", "socket"],
         cwd=path.parent, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
@@ -96,9 +96,9 @@ def loaded(path: Path) -> ConfigFile | None:
 
 
 @pytest.mark.parametrize("text", [*ACCEPTED, *QUOTED])
-def test_both_start_on_it_and_on_what_the_other_wrote(tmp_path: Path, kind: str, text: str) -> None:
+def test_both_accept_the_file_and_each_others_rewrite(tmp_path: Path, kind: str, text: str) -> None:
     path = tmp_path / "sentinel.conf"
-    # without an id the file is written at once
+    # Without an ID, the sentinel rewrites the file immediately.
     path.write_text(text.replace(f"sentinel myid {ID}", "") + "\n")
     ours = loaded(path)
     assert ours is not None
@@ -114,22 +114,22 @@ def test_both_start_on_it_and_on_what_the_other_wrote(tmp_path: Path, kind: str,
         one.config.masters = dict(sorted(one.config.masters.items()))
         for master in one.config.masters.values():
             master.replicas.sort()
-            # one that answers to its name is written by its address, unless names are announced
+            # A resolved host name is saved as its address, unless announce-hostnames is on.
             master.host = master.host.replace("localhost", "127.0.0.1").replace("::1", "127.0.0.1")
     assert theirs is None or ours.config == theirs.config
     path.write_text(ours.render(ours.config).replace(f"sentinel myid {ID}\n", ""))
     assert started(path, kind)
 
 
-@pytest.mark.parametrize("text", REFUSED)
-def test_neither_starts_on_a_mistake(tmp_path: Path, kind: str, text: str) -> None:
+@pytest.mark.parametrize("text", REJECTED)
+def test_both_reject_an_invalid_file(tmp_path: Path, kind: str, text: str) -> None:
     path = tmp_path / "sentinel.conf"
     path.write_text(text + "\n")
     assert loaded(path) is None
     assert not started(path, kind)
 
 
-def test_the_error_of_our_program_is_one_sentence(tmp_path: Path) -> None:
+def test_config_error_is_reported_with_file_and_line(tmp_path: Path) -> None:
     path = tmp_path / "sentinel.conf"
     path.write_text(f"{MONITOR}\nsentinel parallel-syncs other 3\n")
     done = subprocess.run([sys.executable, "-m", "quorate", "sentinel", str(path)], capture_output=True, text=True)

@@ -1,6 +1,7 @@
-"""Our sentinel in one quorum with redis-sentinel and valkey-sentinel: they find each other, elect, fail over and agree.
+"""Quorate in one quorum with redis-sentinel and valkey-sentinel: discovery, election, failover and convergence.
 
-The others speak only what the originals speak. QUORATE_TEST_SENTINEL=redis puts an original in our place (to test the tests).
+The other sentinels use only the original protocol. QUORATE_TEST_SENTINEL=redis replaces Quorate with redis-sentinel, to
+validate the tests themselves.
 """
 
 import os
@@ -23,14 +24,14 @@ def _programs() -> None:
         pytest.skip(reason)
 
 
-def hurry(fleet: Fleet) -> None:
-    """Ask and tell more often than by default, so that a returning master is demoted after two seconds and not after ten."""
+def shorten_periods(fleet: Fleet) -> None:
+    """Shorten the INFO and hello periods, so that a returning master is demoted after two seconds instead of ten."""
     for sentinel in fleet.sentinels:
         assert sentinel.execute("SENTINEL", "DEBUG", "INFO-PERIOD", 1000, "PUBLISH-PERIOD", 500) == "OK"
 
 
-def agree(fleet: Fleet) -> None:
-    """All have the same master in the same epoch, and find it well."""
+def wait_for_agreement(fleet: Fleet) -> None:
+    """Wait until all sentinels report the same healthy master in the same epoch."""
 
     def condition() -> bool:
         seen = {
@@ -47,11 +48,11 @@ def agree(fleet: Fleet) -> None:
     [(ONE_OF_OURS, 0), (ONE_OF_OURS, 1), (TWO_OF_OURS, 0), (TWO_OF_OURS, 2), (ONE_OF_EACH, 0), (ONE_OF_EACH, 2)],
     ids=["1+2-ours-leads", "1+2-theirs-leads", "2+1-ours-leads", "2+1-theirs-leads", "each-ours-leads", "valkey-leads"],
 )
-def test_a_chosen_sentinel_leads(kinds: Sequence[str], leader: int, tmp_path: Path) -> None:
-    """Only the chosen one may find the master objectively down, so it is the only candidate: the others have to vote for it, and to follow."""
-    # with less the original fails a healthy new master over once more, for it connects only once a second
+def test_chosen_sentinel_leads_the_failover(kinds: Sequence[str], leader: int, tmp_path: Path) -> None:
+    """Only the chosen sentinel can reach ODOWN, so it is the only candidate. The others must vote for it and follow."""
+    # With a lower value, redis-sentinel fails over the healthy new master, because it connects only once a second.
     with Fleet(tmp_path, kinds, down_after_ms=2000) as fleet:
-        hurry(fleet)
+        shorten_periods(fleet)
         old = fleet.ready()
         for index, sentinel in enumerate(fleet.sentinels):
             assert sentinel.execute("SENTINEL", "SET", MASTER_NAME, "quorum", 1 if index == leader else 4) == "OK"
@@ -61,7 +62,7 @@ def test_a_chosen_sentinel_leads(kinds: Sequence[str], leader: int, tmp_path: Pa
             new = fleet.switched(old)
             won = events.wait_for("+elected-leader", f"master {MASTER_NAME}")
             run_id = chosen.execute("SENTINEL", "MYID")
-            # the leader itself switches last
+            # The leader is the last to switch.
             events.wait_for("+switch-master", f"{MASTER_NAME} {old.host} {old.port} {new.host} {new.port}")
             assert events.find("+vote-for-leader", run_id), f"{won}: {events.seen}"
             assert not events.find("+tilt")
@@ -70,19 +71,19 @@ def test_a_chosen_sentinel_leads(kinds: Sequence[str], leader: int, tmp_path: Pa
         old.start()
         wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows the new one")
         fleet.ready()
-        agree(fleet)
+        wait_for_agreement(fleet)
 
 
 @pytest.mark.parametrize("kinds", [ONE_OF_OURS, TWO_OF_OURS, ONE_OF_EACH], ids=["1+2", "2+1", "each"])
-def test_all_may_lead(kinds: Sequence[str], tmp_path: Path) -> None:
-    """A crash that all notice at once: one election, one switch, one epoch; then a failover that a person asks each of them for."""
+def test_every_sentinel_can_lead(kinds: Sequence[str], tmp_path: Path) -> None:
+    """All sentinels detect a crash at once and converge on one master and epoch. Then each leads a manual failover."""
     with Fleet(tmp_path, kinds, down_after_ms=2000) as fleet:
-        hurry(fleet)
+        shorten_periods(fleet)
         old = fleet.ready()
         before = int(fleet.sentinels[0].master()["config-epoch"])
         old.kill()
         new = fleet.switched(old)
-        agree(fleet)
+        wait_for_agreement(fleet)
         assert int(fleet.sentinels[0].master()["config-epoch"]) > before
         old.start()
         wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows the new one")
@@ -95,11 +96,11 @@ def test_all_may_lead(kinds: Sequence[str], tmp_path: Path) -> None:
                 TIMEOUT_S,
                 "the demoted master follows the new one",
             )
-            agree(fleet)
+            wait_for_agreement(fleet)
 
 
 def test_valkey_servers(tmp_path: Path) -> None:
-    """Ours watch Valkey as they watch Redis: a planned switchover, which copies no data set again, then a crash."""
+    """Quorate monitors Valkey like Redis: a planned switchover without a full sync, and then a crash."""
     with Fleet(tmp_path, [KIND] * 3, servers=VALKEY, down_after_ms=1000) as fleet:
         old = fleet.ready()
         full_copies = [server.info("stats")["sync_full"] for server in fleet.servers]
@@ -110,4 +111,4 @@ def test_valkey_servers(tmp_path: Path) -> None:
             assert [server.info("stats")["sync_full"] for server in fleet.servers] == full_copies
         new.kill()
         assert fleet.switched(new).info()["connected_slaves"] <= 1
-        agree(fleet)
+        wait_for_agreement(fleet)

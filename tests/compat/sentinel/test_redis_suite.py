@@ -1,8 +1,10 @@
-"""Redis's own Sentinel tests, version 7.0.15, with our sentinel in the place of redis-sentinel.
+"""The Sentinel tests of Redis 7.0.15, with Quorate in place of redis-sentinel.
 
-The tests are Tcl, and come with Redis's source (scripts/redis unpacks them). They start five sentinels and five servers on fixed ports, so they get a network of their own
-where this machine allows it. The original passes all 152 assertions; QUORATE_TEST_SENTINEL=redis runs it. ``python -m tests.compat.sentinel.test_redis_suite KIND [UNIT…]`` shows
-what the tests print, and leaves their folder with all logs.
+The tests are written in Tcl and come with the Redis source, which scripts/redis unpacks. They start five sentinels and
+five servers on fixed ports, so they run in their own network namespace where possible. redis-sentinel passes all 152
+assertions, and QUORATE_TEST_SENTINEL=redis runs it.
+
+``python -m tests.compat.sentinel.test_redis_suite KIND [UNIT…]`` prints the suite's output and keeps its logs.
 """
 
 import os
@@ -23,20 +25,20 @@ SUITE = ROOT / ".deps" / "redis" / "suite" / "tests"
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 ASSERTIONS = 152
 SHORT_UNITS = ("01-conf", "03-", "05-", "06-", "08-", "09-", "10-", "11-", "13-")
-"""Those that take seconds; the others wait for down times again and again."""
+"""The units that take seconds. The others repeatedly wait for down times."""
 SHORT_ASSERTIONS = 95
 SECONDS = 600.0
 
 
 def prepare(kind: str, folder: Path) -> None:
-    """The layout of Redis's source folder, as far as the tests look at it."""
+    """Recreate the parts of the Redis source tree that the tests use."""
     shutil.copytree(SUITE, folder / "tests")
     programs = folder / "src"
     programs.mkdir()
     for name in ("redis-server", "redis-cli"):
         (programs / name).symlink_to(program(name))
     command = shlex.join(sentinel_command(kind, Path("CONFIG"))).replace("CONFIG", '"$1"')
-    # the tests stop and kill the process that they started, so the shell becomes the sentinel
+    # The tests signal the process that they started, so the shell must exec the sentinel.
     (programs / "redis-sentinel").write_text(f"#!/bin/sh\nexport PYTHONPATH={ROOT / 'src'}\nexec {command}\n")
     (programs / "redis-sentinel").chmod(0o755)
 
@@ -51,7 +53,7 @@ def command(units: Sequence[str]) -> list[str]:
 
 
 def run(kind: str, folder: Path, units: Sequence[str] = ()) -> tuple[int, int, str]:
-    """How many assertions held, the exit status, and all that was printed."""
+    """Run the suite, and return the number of passed assertions, the exit status and the output."""
     prepare(kind, folder)
     printed = folder / "printed"
     with printed.open("w") as out:
@@ -62,7 +64,7 @@ def run(kind: str, folder: Path, units: Sequence[str] = ()) -> tuple[int, int, s
     return len(re.findall(r"^[\d:]+> .* OK$", text, re.MULTILINE)), done.returncode, text
 
 
-def needed() -> None:
+def require_suite() -> None:
     if reason := why_no(REDIS):
         pytest.skip(reason)
     if not SUITE.exists():
@@ -72,21 +74,21 @@ def needed() -> None:
 
 
 def test_short_units(tmp_path: Path) -> None:
-    needed()
-    held, status, printed = run(KIND, tmp_path / "suite", SHORT_UNITS)
-    assert (held, status) == (SHORT_ASSERTIONS, 0), printed[-6000:]
+    require_suite()
+    passed, status, printed = run(KIND, tmp_path / "suite", SHORT_UNITS)
+    assert (passed, status) == (SHORT_ASSERTIONS, 0), printed[-6000:]
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(SECONDS + 60)
 def test_all_units(tmp_path: Path) -> None:
-    needed()
-    held, status, printed = run(KIND, tmp_path / "suite")
-    assert (held, status) == (ASSERTIONS, 0), printed[-6000:]
+    require_suite()
+    passed, status, printed = run(KIND, tmp_path / "suite")
+    assert (passed, status) == (ASSERTIONS, 0), printed[-6000:]
 
 
 if __name__ == "__main__":
-    place = Path(tempfile.mkdtemp(prefix="quorate-suite-")) / "suite"
-    found, result, said = run(sys.argv[1], place, sys.argv[2:])
-    print(f"{said}\n{found} assertions held; see {place}/tests/sentinel/tmp")  # noqa: T201
+    suite_folder = Path(tempfile.mkdtemp(prefix="quorate-suite-")) / "suite"
+    found, result, output = run(sys.argv[1], suite_folder, sys.argv[2:])
+    print(f"{output}\n{found} assertions passed; see {suite_folder}/tests/sentinel/tmp")  # noqa: T201
     sys.exit(result)

@@ -1,4 +1,4 @@
-"""What ours and redis-sentinel say about the same servers: the same fields in the same order, with the same values where those are no times."""
+"""Quorate and redis-sentinel report the same fields for the same servers, in the same order and with equal values."""
 
 import time
 from collections.abc import Callable
@@ -21,7 +21,7 @@ TIMES = {
     "master-link-down-time",
     "slave-repl-offset",
 }
-"""Of these only the place is compared."""
+"""The time-dependent fields, of which only the position is compared."""
 
 State = list[list[tuple[str, str]]]
 
@@ -32,7 +32,7 @@ def _shown(maps: list[dict[str, str]]) -> State:
 
 
 def _same(fleet: Fleet, what: Callable[[SentinelNode], list[dict[str, str]]]) -> None:
-    """The sentinels hear of things at different times, so they have a while to agree."""
+    """Wait until both sentinels report the same state. They observe changes at different times."""
     seen: list[State] = []
 
     def agreed() -> bool:
@@ -46,8 +46,8 @@ def _same(fleet: Fleet, what: Callable[[SentinelNode], list[dict[str, str]]]) ->
 
 
 @pytest.mark.skipif(bool(why_no(REDIS)), reason=why_no(REDIS))
-def test_state_looks_the_same(tmp_path: Path) -> None:
-    # with this quorum no failover can begin
+def test_reported_state_matches(tmp_path: Path) -> None:
+    # With this quorum, no failover can start.
     with Fleet(tmp_path, [OURS, REDIS], quorum=3) as fleet:
         master = fleet.ready()
         _same(fleet, lambda sentinel: [sentinel.master()])
@@ -68,12 +68,12 @@ def test_state_looks_the_same(tmp_path: Path) -> None:
             wait_until(
                 lambda one=sentinel: any("s_down" in found["flags"] for found in one.replicas()),  # type: ignore[misc]
                 30,
-                "the lost replica is seen",
+                "the replica is marked down",
             )
         _same(fleet, SentinelNode.replicas)
 
         master.kill()
         for sentinel in fleet.sentinels:
-            wait_until(lambda one=sentinel: "s_down" in one.master()["flags"], 30, "the lost master is seen")  # type: ignore[misc]
+            wait_until(lambda one=sentinel: "s_down" in one.master()["flags"], 30, "the master is marked down")  # type: ignore[misc]
         _same(fleet, lambda sentinel: [sentinel.master()])
         _same(fleet, SentinelNode.replicas)

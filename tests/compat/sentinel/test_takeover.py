@@ -1,4 +1,4 @@
-"""A running quorum of redis-sentinel is replaced by ours one by one, on its own files, and goes back the same way: as docs/sentinel.md tells people to do it."""
+"""A rolling replacement of redis-sentinel by Quorate on the same files, and back, as docs/sentinel.md describes it."""
 
 from pathlib import Path
 
@@ -6,18 +6,18 @@ import pytest
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, Fleet, SentinelNode, why_no
 
-EVERYBODY_THERE = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"
+QUORUM_OK = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"
 
 
 def usable(sentinel: SentinelNode) -> None:
     wait_until(
-        lambda: sentinel.try_execute("SENTINEL", "CKQUORUM", MASTER_NAME) == EVERYBODY_THERE,
+        lambda: sentinel.try_execute("SENTINEL", "CKQUORUM", MASTER_NAME) == QUORUM_OK,
         TIMEOUT_S,
         f"{sentinel.folder.name} finds three usable sentinels",
     )
 
 
-def test_there_and_back(tmp_path: Path) -> None:
+def test_rolling_migration_and_rollback(tmp_path: Path) -> None:
     if reason := why_no(REDIS):
         pytest.skip(reason)
     with Fleet(tmp_path, [REDIS] * 3, down_after_ms=2000) as fleet:
@@ -29,7 +29,7 @@ def test_there_and_back(tmp_path: Path) -> None:
                 for each in fleet.sentinels:
                     usable(each)
                 sentinel.restart_as(kind)
-                # at once, from the file: nobody has to be discovered again
+                # The state comes from the file, so no rediscovery is needed.
                 assert len(sentinel.sentinels()) == 2
                 assert len(sentinel.replicas()) == 2
             master = fleet.ready()

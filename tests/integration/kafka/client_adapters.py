@@ -1,6 +1,6 @@
-"""Kafka's clients for Python programs and shells, each with the same two abilities: to write records to a topic, and to read it from the beginning.
+"""Adapters for Python and command-line Kafka clients. Each can write to a topic and read it from the beginning.
 
-A record is (key, value, headers), all bytes; headers are a dict.
+A record is (key, value, headers). Keys and values are bytes, and the headers are a dict.
 """
 
 import asyncio
@@ -13,14 +13,20 @@ import aiokafka
 import confluent_kafka
 import kafka
 
-PATIENCE = 60
+TIMEOUT_S = 60
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 Record = tuple[bytes, bytes, dict[str, bytes]]
 
 
-class Partner(NamedTuple):
-    """``codecs``: what it can write, and must be able to read. ``write(bootstrap, topic, codec, records)``, ``read(bootstrap, topic, count)``: at least so many records, without a group."""
+class ClientAdapter(NamedTuple):
+    """A client library behind a common interface.
+
+    Attributes:
+        codecs: The compression codecs that the client can write and must be able to read.
+        write: ``write(bootstrap, topic, codec, records)``.
+        read: ``read(bootstrap, topic, count)``, which reads at least ``count`` records without a group.
+    """
 
     name: str
     codecs: Sequence[str]
@@ -39,7 +45,7 @@ def _confluent_write(bootstrap: str, topic: str, codec: str, records: Sequence[R
 
     for key, value, headers in records:
         producer.produce(topic, value, key, headers=list(headers.items()), on_delivery=delivered)
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert not failed
 
 
@@ -47,14 +53,14 @@ def _confluent_read(bootstrap: str, topic: str, count: int) -> list[Record]:
     settings = {"bootstrap.servers": bootstrap, "group.id": "none", "enable.auto.commit": False}
     consumer = confluent_kafka.Consumer({**settings, "auto.offset.reset": "earliest"})
     try:
-        partitions = consumer.list_topics(topic, PATIENCE).topics[topic].partitions
+        partitions = consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions
         consumer.assign([confluent_kafka.TopicPartition(topic, partition, 0) for partition in partitions])
         found: list[Record] = []
         while len(found) < count:
             for message in consumer.consume(count, 1.0):
                 assert message.error() is None, message.error()
-                told: Any = message.headers() or ()
-                found.append((message.key() or b"", message.value() or b"", dict(told)))
+                headers: Any = message.headers() or ()
+                found.append((message.key() or b"", message.value() or b"", dict(headers)))
         return found
     finally:
         consumer.close()
@@ -66,7 +72,7 @@ def _kafka_python_write(bootstrap: str, topic: str, codec: str, records: Sequenc
     try:
         sent = [producer.send(topic, value, key, list(headers.items())) for key, value, headers in records]
         for future in sent:
-            future.get(PATIENCE)
+            future.get(TIMEOUT_S)
     finally:
         producer.close()
 
@@ -85,7 +91,7 @@ def _aiokafka_write(bootstrap: str, topic: str, codec: str, records: Sequence[Re
         options = {"compression_type": compression, "enable_idempotence": True, "linger_ms": 20}
         async with aiokafka.AIOKafkaProducer(bootstrap_servers=bootstrap, **options) as producer:
             sent = [await producer.send(topic, v, k, headers=list(headers.items())) for k, v, headers in records]
-            await asyncio.wait_for(asyncio.gather(*sent), PATIENCE)
+            await asyncio.wait_for(asyncio.gather(*sent), TIMEOUT_S)
 
     asyncio.run(write())
 
@@ -96,7 +102,7 @@ def _aiokafka_read(bootstrap: str, topic: str, count: int) -> list[Record]:
         options = {"bootstrap_servers": bootstrap, "auto_offset_reset": "earliest"}
         async with aiokafka.AIOKafkaConsumer(topic, **options) as consumer:
             while len(found) < count:
-                message = await asyncio.wait_for(consumer.getone(), PATIENCE)
+                message = await asyncio.wait_for(consumer.getone(), TIMEOUT_S)
                 found.append((message.key, message.value, dict(message.headers)))
         return found
 
@@ -104,19 +110,19 @@ def _aiokafka_read(bootstrap: str, topic: str, count: int) -> list[Record]:
 
 
 def _kcat_write(bootstrap: str, topic: str, codec: str, records: Sequence[Record]) -> None:
-    """Headers are the same for all records of a run, so there is one for each set of them."""
+    """Run kcat once for each set of headers, because it applies the same headers to all records of a run."""
     runs: dict[tuple[tuple[str, bytes], ...], list[bytes]] = {}
     for key, value, headers in records:
         runs.setdefault(tuple(headers.items()), []).append(key + b"|" + value + b"\n")
     for shared, lines in runs.items():
         options = [word for name, value in shared for word in ("-H", f"{name}={value.decode()}")]
         command = ["kcat", "-P", "-b", bootstrap, "-t", topic, "-z", codec, "-K", "|", *options]
-        subprocess.run(command, input=b"".join(lines), check=True, timeout=PATIENCE)
+        subprocess.run(command, input=b"".join(lines), check=True, timeout=TIMEOUT_S)
 
 
 def _kcat_read(bootstrap: str, topic: str, count: int) -> list[Record]:
     command = ["kcat", "-C", "-b", bootstrap, "-t", topic, "-o", "beginning", "-c", str(count), "-J", "-q"]
-    output = subprocess.run(command, capture_output=True, check=True, timeout=PATIENCE, text=True).stdout
+    output = subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S, text=True).stdout
     found: list[Record] = []
     for line in output.splitlines():
         record = json.loads(line)
@@ -126,10 +132,10 @@ def _kcat_read(bootstrap: str, topic: str, count: int) -> list[Record]:
     return found
 
 
-PARTNERS = (
-    Partner("confluent-kafka", CODECS, _confluent_write, _confluent_read),
-    # the others need a package each
-    Partner("kafka-python", CODECS[:2], _kafka_python_write, _kafka_python_read),
-    Partner("aiokafka", CODECS, _aiokafka_write, _aiokafka_read),
-    Partner("kcat", CODECS, _kcat_write, _kcat_read),
+ADAPTERS = (
+    ClientAdapter("confluent-kafka", CODECS, _confluent_write, _confluent_read),
+    # The other codecs each need an extra package.
+    ClientAdapter("kafka-python", CODECS[:2], _kafka_python_write, _kafka_python_read),
+    ClientAdapter("aiokafka", CODECS, _aiokafka_write, _aiokafka_read),
+    ClientAdapter("kcat", CODECS, _kcat_write, _kcat_read),
 )

@@ -1,4 +1,4 @@
-"""Members of one consumer group, each of another library and with a life of its own: it reads, commits, and tells what it has got."""
+"""Consumer group members for several client libraries. Each consumes and commits in its own thread."""
 
 import asyncio
 import json
@@ -17,8 +17,8 @@ from tests.support.kafka import LIBRARY, TOOL_JAVA
 JAVA_ROUND_ROBIN = "org.apache.kafka.clients.consumer.RoundRobinAssignor"
 
 
-def place_of(message: confluent_kafka.Message) -> tuple[int, int]:
-    """Partition and offset."""
+def position_of(message: confluent_kafka.Message) -> tuple[int, int]:
+    """Return the message's partition and offset."""
     partition, offset = message.partition(), message.offset()
     assert partition is not None
     assert offset is not None
@@ -26,7 +26,12 @@ def place_of(message: confluent_kafka.Message) -> tuple[int, int]:
 
 
 class Member:
-    """``assigned``: partitions, as the library says; ``read``: (partition, offset) of every record, in the order in which they came. ``stop`` leaves the group."""
+    """A consumer that stays in its group until ``stop`` is called.
+
+    Attributes:
+        assigned: The assigned partitions, as the library reports them.
+        read: The (partition, offset) of every consumed record, in order of arrival.
+    """
 
     name = ""
 
@@ -38,10 +43,10 @@ class Member:
         self.read: list[tuple[int, int]] = []
         self.failed: BaseException | None = None
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._live, daemon=True)
+        self._thread = threading.Thread(target=self._run_guarded, daemon=True)
         self._thread.start()
 
-    def _live(self) -> None:
+    def _run_guarded(self) -> None:
         try:
             self.run()
         except BaseException as error:
@@ -78,8 +83,8 @@ class Confluent(Member):
                     error = message.error()
                     assert error is None or error.retriable(), error
                     if error is None:
-                        self.read.append(place_of(message))
-                self.assigned = {place.partition for place in consumer.assignment()}
+                        self.read.append(position_of(message))
+                self.assigned = {tp.partition for tp in consumer.assignment()}
         finally:
             consumer.close()
 
@@ -98,9 +103,9 @@ class KafkaPython(Member):
         )
         try:
             while not self._stopping.is_set():
-                for place, found in consumer.poll(100).items():
-                    self.read += [(place.partition, record.offset) for record in found]
-                self.assigned = {place.partition for place in consumer.assignment()}
+                for tp, found in consumer.poll(100).items():
+                    self.read += [(tp.partition, record.offset) for record in found]
+                self.assigned = {tp.partition for tp in consumer.assignment()}
         finally:
             consumer.close()
 
@@ -123,15 +128,15 @@ class Aiokafka(Member):
         await consumer.start()
         try:
             while not self._stopping.is_set():
-                for place, found in (await consumer.getmany(timeout_ms=100)).items():
-                    self.read += [(place.partition, record.offset) for record in found]
-                self.assigned = {place.partition for place in consumer.assignment()}
+                for tp, found in (await consumer.getmany(timeout_ms=100)).items():
+                    self.read += [(tp.partition, record.offset) for record in found]
+                self.assigned = {tp.partition for tp in consumer.assignment()}
         finally:
             await consumer.stop()
 
 
 class Java(Member):
-    """Kafka's VerifiableConsumer, which prints what happens as JSON."""
+    """Kafka's VerifiableConsumer, which prints its events as JSON."""
 
     name = "java"
     protocol = ("--assignment-strategy", JAVA_ROUND_ROBIN)
@@ -154,31 +159,31 @@ class Java(Member):
             watcher.start()
             try:
                 for line in process.stdout:
-                    self._take(json.loads(line))
+                    self._handle_event(json.loads(line))
             finally:
                 self._stopping.set()
                 watcher.join()
 
-    def _take(self, event: dict[str, Any]) -> None:
-        places = event.get("partitions", [])
+    def _handle_event(self, event: dict[str, Any]) -> None:
+        tps = event.get("partitions", [])
         if event["name"] == "partitions_assigned":
-            self.assigned |= {place["partition"] for place in places}
+            self.assigned |= {tp["partition"] for tp in tps}
         elif event["name"] == "partitions_revoked":
-            self.assigned -= {place["partition"] for place in places}
+            self.assigned -= {tp["partition"] for tp in tps}
         elif event["name"] == "records_consumed":
-            for place in places:
-                offsets = range(place["minOffset"], place["maxOffset"] + 1)
-                self.read += [(place["partition"], offset) for offset in offsets]
+            for tp in tps:
+                offsets = range(tp["minOffset"], tp["maxOffset"] + 1)
+                self.read += [(tp["partition"], offset) for offset in offsets]
 
 
 MEMBERS: tuple[Callable[[str, str, str], Member], ...] = (Confluent, KafkaPython, Aiokafka, Java)
 
 
-class AssignedConfluent(Confluent):
-    """By the protocol in which the coordinator assigns (KIP-848)."""
+class Kip848Confluent(Confluent):
+    """A member that uses the consumer protocol, in which the coordinator assigns partitions (KIP-848)."""
 
     protocol: ClassVar = {"group.protocol": "consumer"}
 
 
-class AssignedJava(Java):
+class Kip848Java(Java):
     protocol = ("--group-protocol", "consumer")

@@ -1,4 +1,4 @@
-"""Single requests to a real Kafka node, for the tests of its options."""
+"""Raw requests to a real Kafka node, for the tests of its settings."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -23,19 +23,19 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def ask(node: Node, api: str, version: int, **fields: Any) -> Fields:
+def send_request(node: Node, api: str, version: int, **fields: Any) -> Fields:
     with Wire(node.host, node.port, TIMEOUT_S) as wire:
         return wire.request(api, version, **fields)
 
 
 def configure(node: Node, settings: Mapping[str, object], without: Sequence[str] = ()) -> None:
-    """Change the file of a node that does not run."""
+    """Edit the configuration file of a stopped node."""
     lines = [line for line in node.config.read_text().splitlines() if line.partition("=")[0] not in without]
     node.config.write_text("\n".join([*lines, *[f"{name}={value}" for name, value in settings.items()], ""]))
 
 
 def when_loaded(request: Callable[[], int]) -> int:
-    """Repeat a request to a coordinator until that has loaded its partition. Returns the error code."""
+    """Repeat a request until the coordinator has loaded its partition, and return the error code."""
     codes: list[int] = []
 
     def loaded() -> bool:
@@ -48,7 +48,7 @@ def when_loaded(request: Callable[[], int]) -> int:
 
 def commit(node: Node, group: str, topic: str, offset: int, metadata: str = "") -> int:
     partitions = [{"partition_index": 0, "committed_offset": offset, "committed_metadata": metadata}]
-    response = ask(node, "OffsetCommit", 5, group_id=group, topics=[{"name": topic, "partitions": partitions}])
+    response = send_request(node, "OffsetCommit", 5, group_id=group, topics=[{"name": topic, "partitions": partitions}])
     return int(response["topics"][0]["partitions"][0]["error_code"])
 
 
@@ -60,7 +60,7 @@ class Topic:
         self.name = name
 
     def create(self, settings: Mapping[str, object] | None = None, replicas: Sequence[int] = ()) -> "Topic":
-        """``replicas`` defaults to the node alone. Returns when the node leads the partition."""
+        """Create the topic, and wait until the node leads it. By default, the node is the only replica."""
         topic = {
             "name": self.name,
             "num_partitions": -1,
@@ -68,30 +68,30 @@ class Topic:
             "assignments": [{"partition_index": 0, "broker_ids": list(replicas or [self.node.number])}],
             "configs": [{"name": name, "value": str(value)} for name, value in (settings or {}).items()],
         }
-        [result] = ask(self.node, "CreateTopics", 4, topics=[topic], timeout_ms=60_000)["topics"]
+        [result] = send_request(self.node, "CreateTopics", 4, topics=[topic], timeout_ms=60_000)["topics"]
         assert result["error_code"] == 0, result
         wait_until(lambda: self.fetch()["error_code"] == 0, TIMEOUT_S, f"{self.name} has a leader")
         return self
 
     def send(self, batch: bytes, acks: int = -1, **fields: Any) -> Fields:
-        """The response for the partition, with the request's ``throttle_time_ms``."""
+        """Produce a batch. Return the partition's response, with ``throttle_time_ms`` as ``throttle``."""
         data = [{"name": self.name, "partition_data": [{"index": 0, "records": batch}]}]
-        response = ask(self.node, "Produce", 8, acks=acks, timeout_ms=60_000, topic_data=data, **fields)
+        response = send_request(self.node, "Produce", 8, acks=acks, timeout_ms=60_000, topic_data=data, **fields)
         return {**response["responses"][0]["partition_responses"][0], "throttle": response["throttle_time_ms"]}
 
     def produce(self, key: bytes | None = b"k", value: bytes | None = b"v", age_ms: int = 0, acks: int = -1) -> int:
-        """Write one record. Returns the error code."""
+        """Produce one record, and return the error code."""
         return int(self.send(build([Record(key, value, now_ms() - age_ms)]), acks)["error_code"])
 
     def fetch(self, offset: int = 0, **fields: Any) -> Fields:
-        """The response for the partition, with the request's ``session_id``."""
+        """Fetch from ``offset``. Return the partition's response, with the top-level ``session_id`` added."""
         partitions = [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 24}]
         topics = [{"topic": self.name, "partitions": partitions}]
-        response = ask(self.node, "Fetch", 11, replica_id=-1, max_bytes=1 << 24, topics=topics, **fields)
+        response = send_request(self.node, "Fetch", 11, replica_id=-1, max_bytes=1 << 24, topics=topics, **fields)
         return {**response["responses"][0]["partitions"][0], "session_id": response["session_id"]}
 
     def record_keys(self) -> list[bytes | None]:
-        """Of all records from offset 0 on."""
+        """Return the keys of all records from offset 0 on."""
         found: list[bytes | None] = []
         offset = 0
         while data := self.fetch(offset)["records"]:
@@ -100,14 +100,16 @@ class Topic:
         return found
 
     def partitions(self) -> list[Fields]:
-        partitions: list[Fields] = ask(self.node, "Metadata", 9, topics=[{"name": self.name}])["topics"][0][
+        partitions: list[Fields] = send_request(self.node, "Metadata", 9, topics=[{"name": self.name}])["topics"][0][
             "partitions"
         ]
         return partitions
 
     def setting(self, name: str) -> str:
         resources = [{"resource_type": _TOPIC_RESOURCE, "resource_name": self.name, "configuration_keys": [name]}]
-        return str(ask(self.node, "DescribeConfigs", 2, resources=resources)["results"][0]["configs"][0]["value"])
+        return str(
+            send_request(self.node, "DescribeConfigs", 2, resources=resources)["results"][0]["configs"][0]["value"]
+        )
 
     def files(self, pattern: str) -> list[Path]:
         return sorted((self.node.folder / "data" / f"{self.name}-0").glob(pattern))

@@ -1,4 +1,4 @@
-"""The settings of server.properties have their effect in real processes. test_kafka_logs.py has those of the log."""
+"""The settings of server.properties take effect in real processes. test_log_options.py covers the log settings."""
 
 import json
 import socket
@@ -14,7 +14,16 @@ import pytest
 import trustme
 from confluent_kafka import Producer
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, ask, commit, configure, now_ms, when_loaded
+from tests.integration.kafka.raw_requests import (
+    HOUR,
+    TIMEOUT_S,
+    Topic,
+    commit,
+    configure,
+    now_ms,
+    send_request,
+    when_loaded,
+)
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_tokens import PACKAGE
 from tests.support.kafka_wire import Fields, Wire
@@ -27,18 +36,20 @@ from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_reque
 from quorate.kafka.protocol.batches import Record, build
 
 TRANSACTIONAL = 0x10
-"""An attribute of a batch."""
+"""The transactional bit of a batch's attributes."""
 
 
 def find_coordinator(node: Node, key: str, key_type: int = 0) -> None:
-    assert when_loaded(lambda: ask(node, "FindCoordinator", 2, key=key, key_type=key_type)["error_code"]) == 0
+    assert when_loaded(lambda: send_request(node, "FindCoordinator", 2, key=key, key_type=key_type)["error_code"]) == 0
 
 
 def init_producer(node: Node, name: str, timeout_ms: int = 1000) -> Fields:
     responses: list[Fields] = []
 
     def request() -> int:
-        responses.append(ask(node, "InitProducerId", 1, transactional_id=name, transaction_timeout_ms=timeout_ms))
+        responses.append(
+            send_request(node, "InitProducerId", 1, transactional_id=name, transaction_timeout_ms=timeout_ms)
+        )
         return int(responses[-1]["error_code"])
 
     find_coordinator(node, name, 1)
@@ -47,7 +58,7 @@ def init_producer(node: Node, name: str, timeout_ms: int = 1000) -> Fields:
 
 
 def join(node: Node, group: str, session_ms: int = 60_000) -> int:
-    """Join with the classic protocol. Returns the error code."""
+    """Join with the classic protocol, and return the error code."""
     fields = {
         "group_id": group,
         "session_timeout_ms": session_ms,
@@ -56,11 +67,11 @@ def join(node: Node, group: str, session_ms: int = 60_000) -> int:
         "protocols": [{"name": "range", "metadata": struct.pack(">hii", 0, 0, -1)}],
     }
     find_coordinator(node, group)
-    return when_loaded(lambda: ask(node, "JoinGroup", 3, member_id="", **fields)["error_code"])
+    return when_loaded(lambda: send_request(node, "JoinGroup", 3, member_id="", **fields)["error_code"])
 
 
 def heartbeat(node: Node, group: str, member: str) -> Fields:
-    """Join with the consumer protocol, which kafka-python does not have."""
+    """Join with the consumer protocol, which kafka-python does not support."""
     fields = {"group_id": group, "member_id": member, "member_epoch": 0, "rebalance_timeout_ms": 60_000}
     request = {**fields, "subscribed_topic_names": ["none"], "topic_partitions": []}
     responses: list[Fields] = []
@@ -121,29 +132,31 @@ class TestLimits:
         with cluster:
             yield cluster.nodes[0]
 
-    def test_no_setting_of_the_file_is_reported_as_ineffective(self, node: Node) -> None:
+    def test_no_configured_setting_is_reported_as_ineffective(self, node: Node) -> None:
         assert not [line for line in node.log().splitlines() if node.config.name in line and "no effect" in line]
 
-    def test_a_topic_setting_without_effect_is_reported(self, node: Node) -> None:
+    def test_ineffective_topic_setting_is_logged(self, node: Node) -> None:
         Topic(node, "compressed").create({"compression.type": "zstd", "preallocate": "false", "segment.ms": 5})
         [warning] = [line for line in node.log().splitlines() if "topic compressed" in line and "no effect" in line]
         assert "compression.type" in warning
 
-    def test_topics_get_the_default_partitions_and_cannot_be_deleted(self, node: Node) -> None:
+    def test_default_partition_count_and_disabled_topic_deletion(self, node: Node) -> None:
         topics = [{"name": "kept", "num_partitions": -1, "replication_factor": -1}]
-        assert ask(node, "CreateTopics", 5, topics=topics, timeout_ms=60_000)["topics"][0]["num_partitions"] == 3
+        assert (
+            send_request(node, "CreateTopics", 5, topics=topics, timeout_ms=60_000)["topics"][0]["num_partitions"] == 3
+        )
         wait_until(lambda: bool(Topic(node, "kept").files("*.log")), TIMEOUT_S, "the partition is in log.dir")
-        [result] = ask(node, "DeleteTopics", 3, topic_names=["kept"], timeout_ms=60_000)["responses"]
+        [result] = send_request(node, "DeleteTopics", 3, topic_names=["kept"], timeout_ms=60_000)["responses"]
         assert result["error_code"] == ErrorCode.TOPIC_DELETION_DISABLED
 
-    def test_fetches_are_short_and_have_no_session(self, node: Node) -> None:
+    def test_fetch_size_limit_and_disabled_sessions(self, node: Node) -> None:
         topic = Topic(node, "fetched").create()
         assert [topic.produce(value=bytes(800)) for _ in range(3)] == [0] * 3
         response = topic.fetch(session_id=0, session_epoch=0)
         assert 800 < len(response["records"]) <= 1024
         assert response["session_id"] == 0
 
-    def test_large_and_unfinished_requests_end_their_connections(self, node: Node) -> None:
+    def test_oversized_and_incomplete_requests_close_the_connection(self, node: Node) -> None:
         with ExitStack() as stack:
             large, larger, smaller = (
                 stack.enter_context(socket.create_connection((node.host, node.port))) for _ in range(3)
@@ -154,13 +167,13 @@ class TestLimits:
             assert is_closed_by_peer(large, 25)
             assert is_closed_by_peer(larger, 25)
 
-    def test_a_quota_is_averaged_over_its_windows(self, node: Node) -> None:
+    def test_quota_is_averaged_over_its_windows(self, node: Node) -> None:
         topic = Topic(node, "throttled").create()
 
         def set_quota(remove: bool) -> None:
             entity = [{"entity_type": "client-id", "entity_name": "wire"}]
             entries = [{"entity": entity, "ops": [{"key": "producer_byte_rate", "value": 1000.0, "remove": remove}]}]
-            assert ask(node, "AlterClientQuotas", 0, entries=entries)["entries"][0]["error_code"] == 0
+            assert send_request(node, "AlterClientQuotas", 0, entries=entries)["entries"][0]["error_code"] == 0
 
         batch = build([Record(b"k", bytes(9000), now_ms())])
         throttles: list[int] = []
@@ -174,7 +187,7 @@ class TestLimits:
         set_quota(remove=True)
         assert 0 < throttles[-1] - (len(batch) - 8000) < 100, "a byte takes 1 ms, and two windows of 4 s are granted"
 
-    def test_groups_are_limited(self, node: Node) -> None:
+    def test_group_limits(self, node: Node) -> None:
         assert join(node, "classic", session_ms=60_001) == ErrorCode.INVALID_SESSION_TIMEOUT
         assert [join(node, "classic") for _ in range(2)] == [0, ErrorCode.GROUP_MAX_SIZE_REACHED]
         assert heartbeat(node, "newer", "first")["heartbeat_interval_ms"] == 7000
@@ -182,7 +195,7 @@ class TestLimits:
         assert heartbeat(node, "classic", "migrant")["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND
         assert Topic(node, "__consumer_offsets").setting("segment.bytes") == str(2 << 20)
 
-    def test_transactions_are_limited_and_not_verified(self, node: Node) -> None:
+    def test_transaction_limits_and_disabled_verification(self, node: Node) -> None:
         assert init_producer(node, "slow", 5001)["error_code"] == ErrorCode.INVALID_TRANSACTION_TIMEOUT
         producer = init_producer(node, "unannounced")
         identity = {"producer_id": producer["producer_id"], "producer_epoch": producer["producer_epoch"]}
@@ -192,7 +205,7 @@ class TestLimits:
         assert len(state.partitions()) == 2
         assert [state.setting(name) for name in ("segment.bytes", "min.insync.replicas")] == [str(3 << 20), "1"]
 
-    def test_coordinators_load_their_logs_with_buffers_smaller_than_a_batch(self, cluster: Cluster, node: Node) -> None:
+    def test_coordinators_load_with_buffers_smaller_than_a_batch(self, cluster: Cluster, node: Node) -> None:
         Topic(node, "read").create()
         find_coordinator(node, "readers")
         assert when_loaded(lambda: commit(node, "readers", "read", 5, "x" * 11)) == ErrorCode.OFFSET_METADATA_TOO_LARGE
@@ -205,13 +218,13 @@ class TestLimits:
         assert (after["producer_id"], after["producer_epoch"]) == (before["producer_id"], before["producer_epoch"] + 1)
 
         def offsets() -> Fields:
-            return ask(node, "OffsetFetch", 3, group_id="readers", topics=None)
+            return send_request(node, "OffsetFetch", 3, group_id="readers", topics=None)
 
         assert when_loaded(lambda: offsets()["error_code"]) == 0
         assert offsets()["topics"][0]["partitions"][0]["committed_offset"] == 7
 
 
-def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
+def test_connection_limits_and_idle_timeout(tmp_path: Path) -> None:
     settings = {
         "max.connections": "5",
         "max.connections.per.ip": "3",
@@ -224,8 +237,8 @@ def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
     with Cluster(OURS, tmp_path, settings=settings) as cluster, ExitStack() as stack:
         [node] = cluster.nodes
         assert heartbeat(node, "group", "silent")["error_code"] == 0
-        wait_until(lambda: heartbeat(node, "group", "next")["error_code"] == 0, 40, "the session ends before 45 s")
-        node.pause()  # so that no connection expires before the last one has come
+        wait_until(lambda: heartbeat(node, "group", "next")["error_code"] == 0, 40, "the session expires before 45 s")
+        node.pause()  # Otherwise a connection could expire before the last one is opened.
         connections = [
             stack.enter_context(socket.create_connection((node.host, node.port), source_address=(source, 0)))
             for source in ["127.0.0.2"] * 4 + ["127.0.0.3"] * 3
@@ -237,7 +250,7 @@ def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
 
 
 class TestSecurity:
-    """Two nodes that replicate over SASL_SSL, with a certificate that names a foreign host."""
+    """Two nodes that replicate over SASL_SSL, with a certificate for a different host name."""
 
     TOKENS: ClassVar[list[int]]
 
@@ -249,12 +262,14 @@ class TestSecurity:
     @pytest.fixture(scope="class")
     @classmethod
     def secure(cls, folder: Path) -> Iterator[tuple[Node, int]]:
-        """The first node, and its port for other brokers."""
+        """Yield the first node and its inter-broker port."""
         authority = trustme.CA()
         authority.cert_pem.write_to_path(folder / "ca.pem")
         holder = Holder(authority, folder, "node", host="elsewhere.example")
         settings = {
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,TOKENS:SASL_PLAINTEXT,CONTROLLER:SSL",
+            "listener.security.protocol.map": (
+                "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,TOKENS:SASL_PLAINTEXT,CONTROLLER:SSL"
+            ),
             "security.inter.broker.protocol": "SASL_SSL",
             "sasl.mechanism.inter.broker.protocol": "PLAIN",
             "sasl.enabled.mechanisms": "PLAIN",
@@ -291,36 +306,36 @@ class TestSecurity:
         }
         cls.publish_key(folder)
         cluster = Cluster(OURS, folder, 2, settings)
-        inside = free_ports(2)
+        internal_ports = free_ports(2)
         cls.TOKENS = free_ports(2)
-        for node, port, tokens in zip(cluster.nodes, inside, cls.TOKENS, strict=True):
+        for node, port, tokens in zip(cluster.nodes, internal_ports, cls.TOKENS, strict=True):
             own = f"PLAINTEXT://{node.address},SASL_SSL://{node.host}:{port},TOKENS://{node.host}:{tokens}"
             controller = f"CONTROLLER://{node.host}:{node.controller_port}"
             configure(node, {"listeners": f"{own},{controller}", "advertised.listeners": own})
         with cluster:
-            yield cluster.nodes[0], inside[0]
+            yield cluster.nodes[0], internal_ports[0]
 
     @staticmethod
     def publish_key(folder: Path) -> rsa.RSAPrivateKey:
-        """Replace the identity provider's key with a new one of the same id."""
+        """Replace the identity provider's key with a new one that has the same key ID."""
         key = rsa.generate_private_key(65537, 2048)
         public = jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
         keys = {"keys": [{**public, "kid": "k", "use": "sig", "alg": "RS256"}]}
         replaced(folder / "keys.json", json.dumps(keys).encode())
         return key
 
-    def test_brokers_replicate_with_one_protocol_and_suite(self, folder: Path, secure: tuple[Node, int]) -> None:
+    def test_replication_uses_configured_tls_protocol_and_cipher(self, folder: Path, secure: tuple[Node, int]) -> None:
         node, port = secure
         assert Topic(node, "replicated").create({"min.insync.replicas": 2}, replicas=[1, 2]).produce() == 0
         assert negotiated(port, tls_client(folder / "ca.pem")) == ("TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256")
 
-    def test_a_large_request_before_the_login_ends_its_connection(self, secure: tuple[Node, int]) -> None:
+    def test_oversized_request_before_authentication_closes_the_connection(self, secure: tuple[Node, int]) -> None:
         with socket.create_connection((secure[0].host, self.TOKENS[0])) as connection:
             connection.sendall(struct.pack(">i", 2001))
             assert is_closed_by_peer(connection, 25)
 
-    def test_a_token_of_a_new_key_lets_its_user_write(self, folder: Path, secure: tuple[Node, int]) -> None:
-        """The token has no issuer, audience or subject, and no access list names its user."""
+    def test_token_signed_with_rotated_key_is_accepted(self, folder: Path, secure: tuple[Node, int]) -> None:
+        """The token has no issuer, audience or subject, and no ACL names its user."""
         node, _ = secure
         Topic(node, "open").create()
         expires = now_ms() // 1000 + 3600
@@ -340,7 +355,7 @@ class TestSecurity:
 
 
 class TestReplication:
-    """Node 1 is the only controller. Followers cannot reach it: it advertises a socket of the test to them."""
+    """Node 1 is the only controller. Followers cannot reach it, because it advertises a socket of the test."""
 
     @pytest.fixture(scope="class")
     @classmethod
@@ -388,17 +403,19 @@ class TestReplication:
         with cluster:
             yield cluster
 
-    def test_coordinators_give_up_waiting_for_replicas(self, cluster: Cluster) -> None:
+    def test_coordinator_writes_time_out_without_replicas(self, cluster: Cluster) -> None:
         """With the default timeouts, the follower would leave the ISR first, and the writes would succeed."""
         node = cluster.node(1)
         Topic(node, "read").create()
         for name in ("__consumer_offsets", "__transaction_state"):
             Topic(node, name).create({"cleanup.policy": "compact"}, replicas=[1, 2])
         codes = {commit(node, "readers", "read", 1)}
-        codes.add(ask(node, "InitProducerId", 1, transactional_id="t", transaction_timeout_ms=1000)["error_code"])
+        codes.add(
+            send_request(node, "InitProducerId", 1, transactional_id="t", transaction_timeout_ms=1000)["error_code"]
+        )
         assert codes == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
 
-    def test_a_follower_fetches_as_configured_and_gives_up(self, cluster: Cluster, trap: socket.socket) -> None:
+    def test_follower_uses_configured_fetch_settings_and_timeout(self, cluster: Cluster, trap: socket.socket) -> None:
         Topic(cluster.node(1), "trapped").create(replicas=[1, 2])
         with trap.accept()[0] as connection:
             request = connection.recv(1 << 16)
@@ -406,13 +423,13 @@ class TestReplication:
             assert struct.pack(">i", 2_000_000) in request
             assert is_closed_by_peer(connection, 25), "the default timeout is 30 s"
 
-    def test_a_consumer_is_sent_to_the_replica_in_its_rack(self, cluster: Cluster) -> None:
+    def test_consumer_is_redirected_to_replica_in_its_rack(self, cluster: Cluster) -> None:
         topic = Topic(cluster.node(2), "near").create(replicas=[2, 3])
         assert topic.produce() == 0
-        wait_until(lambda: topic.fetch(rack_id="rack3")["preferred_read_replica"] == 3, TIMEOUT_S, "a redirection")
+        wait_until(lambda: topic.fetch(rack_id="rack3")["preferred_read_replica"] == 3, TIMEOUT_S, "a redirect")
 
-    def test_a_stale_replica_leads_and_the_preferred_one_takes_over_again(self, cluster: Cluster) -> None:
-        """The leader is paused, so only its session's timeout tells of its end."""
+    def test_unclean_election_then_preferred_leader_election(self, cluster: Cluster) -> None:
+        """The leader is paused, so only its session timeout reveals the failure."""
         first, second = cluster.node(2), cluster.node(3)
         topic = Topic(first, "unclean").create({"segment.ms": HOUR}, replicas=[2, 3])
 
@@ -422,7 +439,7 @@ class TestReplication:
 
         assert topic.produce(b"kept", age_ms=2 * HOUR) == 0
         assert second.stop() == 0
-        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR, 0)] == [0, 0]  # in two segments
+        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR, 0)] == [0, 0]  # These fill two segments.
         first.pause()
         second.start()
         wait_until(lambda: state() == (3, [3]), TIMEOUT_S, "an unclean election")
@@ -431,12 +448,12 @@ class TestReplication:
         wait_until(lambda: topic.fetch()["error_code"] == 0, TIMEOUT_S, "the leader serves")
         assert topic.record_keys() == [b"kept"]
 
-    def test_a_follower_that_does_not_fetch_leaves_the_isr(self, cluster: Cluster) -> None:
+    def test_lagging_follower_leaves_the_isr(self, cluster: Cluster) -> None:
         topic = Topic(cluster.node(1), "__consumer_offsets")
         wait_until(lambda: topic.partitions()[0]["isr_nodes"] == [1], 20, "the default lag is 30 s")
 
 
-def test_the_scrubber_reads_the_logs_again_and_again(tmp_path: Path) -> None:
+def test_scrubber_runs_periodically(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     settings = {
         "log.initial.task.delay.ms": "0",
@@ -453,18 +470,18 @@ def test_the_scrubber_reads_the_logs_again_and_again(tmp_path: Path) -> None:
         wait_until(lambda: passes() >= 3, TIMEOUT_S, "a third pass")
 
 
-def test_a_segment_of_the_metadata_log_may_be_larger(tmp_path: Path) -> None:
+def test_metadata_log_segment_size_is_configurable(tmp_path: Path) -> None:
     with Cluster(OURS, tmp_path, settings={"metadata.log.segment.bytes": str(16 << 20)}) as cluster:
         [node] = cluster.nodes
-        for letter in "abcdefghijk":  # 1 MB of metadata each
+        for letter in "abcdefghijk":  # Each round writes 1 MB of metadata.
             configs = [{"name": "errors.deadletterqueue.topic.name", "value": letter * 32_000}]
             groups = [{"resource_type": GROUP, "resource_name": f"g{n}", "configs": configs} for n in range(33)]
-            results = ask(node, "AlterConfigs", 1, resources=groups)["responses"]
+            results = send_request(node, "AlterConfigs", 1, resources=groups)["responses"]
             assert {result["error_code"] for result in results} == {0}
         assert max(path.stat().st_size for path in node.folder.glob("metadata/**/journal/*")) > 10 << 20
 
 
-def test_a_controller_joins_by_itself(tmp_path: Path) -> None:
+def test_controller_auto_joins_the_quorum(tmp_path: Path) -> None:
     cluster = Cluster(OURS, tmp_path, 2)
     first, second = cluster.nodes
     for node in cluster.nodes:
@@ -475,12 +492,12 @@ def test_a_controller_joins_by_itself(tmp_path: Path) -> None:
     def voters() -> set[int]:
         topics = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
         with suppress(OSError):
-            for topic in ask(first, "DescribeQuorum", 0, topics=topics)["topics"]:
+            for topic in send_request(first, "DescribeQuorum", 0, topics=topics)["topics"]:
                 return {voter["replica_id"] for voter in topic["partitions"][0]["current_voters"]}
         return set()
 
     with closing(cluster):
         first.start()
         cluster.serving()
-        second.start("--cluster-id", ask(first, "Metadata", 9, topics=[])["cluster_id"])
+        second.start("--cluster-id", send_request(first, "Metadata", 9, topics=[])["cluster_id"])
         wait_until(lambda: voters() == {1, 2}, TIMEOUT_S, "two voters")

@@ -1,4 +1,7 @@
-"""Unmodified Kafka clients against a cluster of three nodes: ours, or Apache Kafka with QUORATE_TEST_KIND=apache (to test the tests)."""
+"""Unmodified Kafka clients against a three-node cluster.
+
+QUORATE_TEST_KIND=apache runs the tests against Apache Kafka, to validate the tests themselves.
+"""
 
 import asyncio
 import os
@@ -10,7 +13,7 @@ import confluent_kafka
 import kafka
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from tests.integration.kafka.client_adapters import CODECS, PARTNERS, PATIENCE, Partner, Record
+from tests.integration.kafka.client_adapters import ADAPTERS, CODECS, TIMEOUT_S, ClientAdapter, Record
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
 from tests.support.processes import wait_until
 
@@ -29,49 +32,49 @@ def admin(cluster: Cluster) -> AdminClient:
     return AdminClient({"bootstrap.servers": cluster.bootstrap})
 
 
-def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int = 2, **configs: str) -> str:
+def create_topic(cluster: Cluster, admin: AdminClient, name: str, partitions: int = 2, **configs: str) -> str:
     topic = NewTopic(name, partitions, 3, config={key.replace("_", "."): value for key, value in configs.items()})
-    admin.create_topics([topic], operation_timeout=PATIENCE)[name].result(PATIENCE)
+    admin.create_topics([topic], operation_timeout=TIMEOUT_S)[name].result(TIMEOUT_S)
     cluster.wait_for_topic(name)
     return name
 
 
-def records_of(who: str, codec: str) -> list[Record]:
-    return [(f"{who}-{n}".encode(), f"{codec} {n} ".encode() * 20, {"by": who.encode()}) for n in range(10)]
+def records_of(writer: str, codec: str) -> list[Record]:
+    return [(f"{writer}-{n}".encode(), f"{codec} {n} ".encode() * 20, {"by": writer.encode()}) for n in range(10)]
 
 
 @pytest.mark.parametrize("codec", CODECS)
 def test_every_client_reads_what_every_client_wrote(cluster: Cluster, admin: AdminClient, codec: str) -> None:
     if shutil.which("kcat") is None:
         pytest.skip("kcat is not installed (make test-deps)")
-    topic = make(cluster, admin, f"all-{codec}")
+    topic = create_topic(cluster, admin, f"all-{codec}")
     written: list[Record] = []
-    partners = [partner for partner in PARTNERS if codec in partner.codecs]
-    for partner in partners:
-        records = records_of(partner.name, codec)
-        partner.write(cluster.bootstrap, topic, codec, records)
+    adapters = [adapter for adapter in ADAPTERS if codec in adapter.codecs]
+    for adapter in adapters:
+        records = records_of(adapter.name, codec)
+        adapter.write(cluster.bootstrap, topic, codec, records)
         written += records
-    for partner in partners:
-        found = partner.read(cluster.bootstrap, topic, len(written))
-        assert sorted(found, key=repr) == sorted(written, key=repr), partner.name
+    for adapter in adapters:
+        found = adapter.read(cluster.bootstrap, topic, len(written))
+        assert sorted(found, key=repr) == sorted(written, key=repr), adapter.name
 
 
-@pytest.mark.parametrize("partner", PARTNERS, ids=lambda partner: partner.name)
-def test_topics_are_made_for_who_writes(cluster: Cluster, partner: Partner) -> None:
-    topic = f"made-for-{partner.name}"
-    records = records_of(partner.name, "none")
-    partner.write(cluster.bootstrap, topic, "none", records)
+@pytest.mark.parametrize("adapter", ADAPTERS, ids=lambda adapter: adapter.name)
+def test_producing_auto_creates_the_topic(cluster: Cluster, adapter: ClientAdapter) -> None:
+    topic = f"made-for-{adapter.name}"
+    records = records_of(adapter.name, "none")
+    adapter.write(cluster.bootstrap, topic, "none", records)
     cluster.wait_for_topic(topic)
-    assert sorted(partner.read(cluster.bootstrap, topic, len(records))) == sorted(records)
+    assert sorted(adapter.read(cluster.bootstrap, topic, len(records))) == sorted(records)
 
 
-def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
-    """Two members share the partitions; what one has committed, the next one goes on from."""
-    topic = make(cluster, admin, "shared", 4)
+def test_librdkafka_consumer_group(cluster: Cluster, admin: AdminClient) -> None:
+    """Two members share the partitions, and a new owner resumes from the committed offset."""
+    topic = create_topic(cluster, admin, "shared", 4)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     for number in range(100):
         producer.produce(topic, str(number), partition=number % 4)
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "rdkafka", "auto.offset.reset": "earliest"}
     own = {"enable.auto.commit": False, "partition.assignment.strategy": "cooperative-sticky"}
     one, two = (confluent_kafka.Consumer({**settings, **own}) for _ in range(2))
@@ -88,7 +91,7 @@ def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
             take(one)
             return len(seen) == 100
 
-        wait_until(all_seen, PATIENCE, "one member reads all")
+        wait_until(all_seen, TIMEOUT_S, "one member reads all records")
         assert sorted(seen) == list(range(100))
         one.commit(asynchronous=False)
         two.subscribe([topic])
@@ -98,9 +101,9 @@ def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
             take(two)
             return len(one.assignment()) == len(two.assignment()) == 2
 
-        wait_until(shared, PATIENCE, "two members have two partitions each")
+        wait_until(shared, TIMEOUT_S, "two members have two partitions each")
         assert len(seen) == 100
-        described = admin.describe_consumer_groups(["rdkafka"])["rdkafka"].result(PATIENCE)
+        described = admin.describe_consumer_groups(["rdkafka"])["rdkafka"].result(TIMEOUT_S)
         assert len(described.members) == 2
         one.close()
 
@@ -108,23 +111,23 @@ def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
             take(two)
             return len(two.assignment()) == 4
 
-        wait_until(taken_over, PATIENCE, "the other one has them all")
+        wait_until(taken_over, TIMEOUT_S, "the second member has all partitions")
         assert len(seen) == 100
     finally:
         one.close()
         two.close()
 
 
-def test_groups_of_kafka_python_and_aiokafka(cluster: Cluster, admin: AdminClient) -> None:
-    """A member each in one group, of different libraries."""
-    topic = make(cluster, admin, "mixed", 2)
+def test_kafka_python_and_aiokafka_share_a_group(cluster: Cluster, admin: AdminClient) -> None:
+    """One member from each library joins the same group."""
+    topic = create_topic(cluster, admin, "mixed", 2)
 
     async def both() -> None:
         first = kafka.KafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, group_id="mixed")
         second = aiokafka.AIOKafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, group_id="mixed")
         await second.start()
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT_S):
                 while {len(first.assignment()), len(second.assignment())} != {1}:
                     await asyncio.to_thread(first.poll, 100)
         finally:
@@ -134,26 +137,26 @@ def test_groups_of_kafka_python_and_aiokafka(cluster: Cluster, admin: AdminClien
     asyncio.run(both())
 
 
-def test_administration_by_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(cluster, admin, "run", 1, cleanup_policy="compact")
+def test_librdkafka_admin_client(cluster: Cluster, admin: AdminClient) -> None:
+    topic = create_topic(cluster, admin, "run", 1, cleanup_policy="compact")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
-    configs = admin.describe_configs([resource])[resource].result(PATIENCE)
+    configs = admin.describe_configs([resource])[resource].result(TIMEOUT_S)
     assert configs["cleanup.policy"].value == "compact"
-    assert len(admin.list_topics(timeout=PATIENCE).brokers) == 3
-    admin.delete_topics([topic])[topic].result(PATIENCE)
-    wait_until(lambda: topic not in admin.list_topics(timeout=PATIENCE).topics, PATIENCE, "the topic is gone")
+    assert len(admin.list_topics(timeout=TIMEOUT_S).brokers) == 3
+    admin.delete_topics([topic])[topic].result(TIMEOUT_S)
+    wait_until(lambda: topic not in admin.list_topics(timeout=TIMEOUT_S).topics, TIMEOUT_S, "the topic is gone")
 
 
-def test_a_record_of_many_mebibytes(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(cluster, admin, "large", 1, max_message_bytes=str(10 * MIB))
+def test_large_record_round_trips(cluster: Cluster, admin: AdminClient) -> None:
+    topic = create_topic(cluster, admin, "large", 1, max_message_bytes=str(10 * MIB))
     settings = {"bootstrap.servers": cluster.bootstrap, "message.max.bytes": 9 * MIB}
     producer = confluent_kafka.Producer(settings)
     value = bytes(range(256)) * (8 * MIB // 256)
     errors: list[object] = []
     producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert errors == [None]
-    ((_, found, _),) = PARTNERS[0].read(cluster.bootstrap, topic, 1)
+    ((_, found, _),) = ADAPTERS[0].read(cluster.bootstrap, topic, 1)
     assert found == value
 
 

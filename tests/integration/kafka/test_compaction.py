@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.kafka.test_deletion_safety import QUICK, TIMEOUT, client, configure, start, state
+from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, TIMEOUT, client, configure, start, state
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.processes import wait_until
@@ -32,7 +32,7 @@ def write(cluster: Cluster, topic: str, pairs: Iterable[Pair], batch: int = 50) 
 
 
 def read(cluster: Cluster, topic: str, offset: int = OFFSET_BEGINNING) -> tuple[list[Pair], int]:
-    """The records up to the end or the first error, and the code of that."""
+    """Return the records up to the end of the partition or the first error, and the error code."""
     settings = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True}
     consumer = Consumer({**client(cluster), **settings, "fetch.wait.max.ms": 10})
     try:
@@ -42,27 +42,27 @@ def read(cluster: Cluster, topic: str, offset: int = OFFSET_BEGINNING) -> tuple[
             if (error := message.error()) is not None:
                 return found, error.code()
             found.append((message.key(), message.value()))
-        raise AssertionError(f"{topic} has neither an end nor an error")
+        raise AssertionError(f"{topic} returned neither EOF nor an error")
     finally:
         consumer.close()
 
 
 def compacted(node: Node, topic: str) -> bool:
-    """Whether all closed segments are compacted."""
+    """Return whether all closed segments are compacted."""
     active = int(max((node.folder / "data" / f"{topic}-0").glob("*.log")).stem)
     return f"{topic}-0: compacted up to offset {active}," in node.log()
 
 
 @pytest.fixture
 def single(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(OURS, tmp_path, 1, QUICK) as cluster:
+    with Cluster(OURS, tmp_path, 1, FAST_SETTINGS) as cluster:
         yield cluster
 
 
-def test_a_compacted_partition_survives_the_cleaner_and_a_move(single: Cluster, tmp_path: Path) -> None:
+def test_compacted_partition_survives_a_directory_move(single: Cluster, tmp_path: Path) -> None:
     node = single.node(1)
     create(single, "state", [1], COMPACT)
-    # the first segment has only superseded records, and the later ones have gaps at their ends
+    # The first segment holds only superseded records, and the later ones have gaps at their ends.
     pairs = [(b"%d" % (n if n > 1500 and n % 500 < 100 else n % 100), b"%01000d" % n) for n in range(4500)]
     write(single, "state", pairs)
     wait_until(lambda: compacted(node, "state"), TIMEOUT, "the partition is compacted")
@@ -79,7 +79,7 @@ def test_a_compacted_partition_survives_the_cleaner_and_a_move(single: Cluster, 
     assert " ERROR " not in node.log()
 
 
-def test_the_cleaner_stops_at_damage_until_the_log_is_salvaged(single: Cluster) -> None:
+def test_cleaner_stops_at_corruption_until_the_log_is_salvaged(single: Cluster) -> None:
     node = single.node(1)
     node.stop()
     configure(node, {"log.cleaner.enable": "false", "quorate.log.scrub.bytes.per.second": 0})
@@ -107,23 +107,23 @@ def test_the_cleaner_stops_at_damage_until_the_log_is_salvaged(single: Cluster) 
 
 
 @pytest.mark.soak
-def test_a_segment_with_more_keys_than_one_pass_takes(single: Cluster) -> None:
+def test_segment_with_too_many_keys_is_compacted_in_two_passes(single: Cluster) -> None:
     node = single.node(1)
     create(single, "big", [1], {"cleanup.policy": "compact", "segment.ms": "600000"})
     write(single, "big", ((b"%d" % n, b"v") for n in range(520_000)), batch=10_000)
     producer = Producer(client(single))
-    late = int(first_time(node) + 1_000_000)
+    late = int(config_mtime_ms(node) + 1_000_000)
     producer.produce("big", b"v", b"last", timestamp=late)
     assert producer.flush(TIMEOUT) == 0
     wait_until(lambda: "big-0: compacted up to offset 520000," in node.log(), 10 * TIMEOUT, "the second pass ends")
 
 
-def first_time(node: Node) -> float:
-    """When the node's configuration was written, in milliseconds."""
+def config_mtime_ms(node: Node) -> float:
+    """Return the modification time of the node's configuration file, in milliseconds."""
     return node.config.stat().st_mtime * 1000
 
 
-def test_a_follower_truncates_across_transaction_markers(tmp_path: Path) -> None:
+def test_follower_truncates_across_transaction_markers(tmp_path: Path) -> None:
     def transactions(*outcomes: tuple[bytes, bool]) -> None:
         producer = Producer({**client(cluster), "transactional.id": "shop"})
         producer.init_transactions(TIMEOUT)
@@ -143,7 +143,7 @@ def test_a_follower_truncates_across_transaction_markers(tmp_path: Path) -> None
     def values() -> list[bytes | None]:
         return [value for _, value in read(cluster, "orders")[0]]
 
-    with Cluster(OURS, tmp_path, 3, {**QUICK, "transaction.state.log.num.partitions": "1"}) as cluster:
+    with Cluster(OURS, tmp_path, 3, {**FAST_SETTINGS, "transaction.state.log.num.partitions": "1"}) as cluster:
         first, second, third = cluster.nodes
         create(cluster, "orders", [1, 2], {"unclean.leader.election.enable": "true"})
         transactions((b"aborted", False), (b"kept", True))
@@ -164,8 +164,8 @@ def test_a_follower_truncates_across_transaction_markers(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("fault", ["bit", "first bit", "tail"])
 def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> None:
-    """The follower has one bad batch. The leader has another, or has lost the end of its log."""
-    with Cluster(OURS, tmp_path, 3, {**QUICK, "min.insync.replicas": "2"}) as cluster:
+    """The follower has one corrupt batch. The leader has a different one, or has lost the tail of its log."""
+    with Cluster(OURS, tmp_path, 3, {**FAST_SETTINGS, "min.insync.replicas": "2"}) as cluster:
         leader, follower, third = cluster.nodes
         create(cluster, "orders", [1, 2], {})
         pairs: list[Pair] = [(None, b"%0100d" % number) for number in range(100)]
@@ -174,7 +174,7 @@ def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> N
             node.stop()
         logs = [next((node.folder / "data" / "orders-0").glob("*.log")) for node in (leader, follower)]
         size = logs[0].stat().st_size // 100
-        (follower.folder / "data" / ".kafka_cleanshutdown").unlink()  # it is not eligible
+        (follower.folder / "data" / ".kafka_cleanshutdown").unlink()  # This makes the follower ineligible.
         corruption.flip_bit(logs[1], 5 * size + 100)
         if fault == "tail":
             corruption.truncate(logs[0], 80 * size)
@@ -189,5 +189,5 @@ def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> N
                 return False
             return len(first) == 100 * size and first == second and len(state(third, "orders")["isr_nodes"]) == 2
 
-        wait_until(repaired, TIMEOUT, "both replicas are whole and in sync")
+        wait_until(repaired, TIMEOUT, "both replicas are intact and in sync")
         assert read(cluster, "orders") == (pairs, KafkaError._PARTITION_EOF)

@@ -1,5 +1,8 @@
-"""Consumer groups with unmodified clients, on a cluster of three nodes: libraries side by side in one group, restarts of all brokers, the coordinator's death, static members,
-transactions. With QUORATE_TEST_KIND=apache the same tests run against Apache Kafka, to test the tests."""
+"""Consumer groups with unmodified clients on a three-node cluster.
+
+The tests cover mixed client libraries in one group, rolling restarts, coordinator failure, static membership and
+transactions. QUORATE_TEST_KIND=apache runs them against Apache Kafka, to validate the tests themselves.
+"""
 
 import asyncio
 import os
@@ -17,19 +20,19 @@ from confluent_kafka.cimpl import NewTopic
 from tests.integration.kafka.group_members import (
     MEMBERS,
     Aiokafka,
-    AssignedConfluent,
-    AssignedJava,
     Confluent,
     Java,
     KafkaPython,
+    Kip848Confluent,
+    Kip848Java,
     Member,
-    place_of,
+    position_of,
 )
 from tests.support.go import build_go_program
 from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
 from tests.support.processes import wait_until
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -45,23 +48,23 @@ def admin(cluster: Cluster) -> AdminClient:
 
 
 @pytest.fixture(autouse=True)
-def whole(cluster: Cluster) -> None:
-    """A test that failed may have left a node that does not run."""
+def all_nodes_running(cluster: Cluster) -> None:
+    """Restart any node that a failed test has left stopped."""
     for node in cluster.nodes:
         if not node.process.alive:
             node.start()
     cluster.serving()
 
 
-def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int) -> str:
-    """Create a topic, and wait until every broker knows it: a group leader that misses it assigns no partitions."""
-    admin.create_topics([NewTopic(name, partitions, 3)], operation_timeout=PATIENCE)[name].result(PATIENCE)
+def create_topic(cluster: Cluster, admin: AdminClient, name: str, partitions: int) -> str:
+    """Create a topic, and wait until every broker knows it. Otherwise a group leader may assign no partitions."""
+    admin.create_topics([NewTopic(name, partitions, 3)], operation_timeout=TIMEOUT_S)[name].result(TIMEOUT_S)
     cluster.wait_for_topic(name)
     return name
 
 
 class Writer:
-    """Writes numbered records round the partitions."""
+    """Writes numbered records to the partitions in round-robin order."""
 
     def __init__(self, cluster: Cluster, topic: str, partitions: int) -> None:
         self._topic = topic
@@ -70,91 +73,91 @@ class Writer:
             {"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "linger.ms": 5}
         )
         self.written: set[tuple[int, int]] = set()
-        """(partition, offset) of what is acknowledged."""
+        """The (partition, offset) of every acknowledged record."""
 
     def write(self, count: int) -> None:
         def delivered(error: confluent_kafka.KafkaError | None, message: confluent_kafka.Message) -> None:
             assert error is None, error
-            self.written.add(place_of(message))
+            self.written.add(position_of(message))
 
         for number in range(count):
             self._producer.produce(self._topic, str(number), partition=number % self._partitions, on_delivery=delivered)
-        assert self._producer.flush(PATIENCE) == 0
+        assert self._producer.flush(TIMEOUT_S) == 0
 
 
-def have(members: list[Member], partitions: int) -> Callable[[], bool]:
-    """Whether the members share all partitions, none without one."""
+def all_assigned(members: list[Member], partitions: int) -> Callable[[], bool]:
+    """Return a condition: every partition has exactly one owner, and every member has a partition."""
 
     def shared() -> bool:
         assert not [member.failed for member in members if member.failed]
         assigned = [member.assigned for member in members]
-        return all(assigned) and Counter(place for each in assigned for place in each) == Counter(range(partitions))
+        return all(assigned) and Counter(tp for each in assigned for tp in each) == Counter(range(partitions))
 
     return shared
 
 
 def seen(members: list[Member]) -> Counter[tuple[int, int]]:
-    return Counter(place for member in members for place in member.read)
+    return Counter(tp for member in members for tp in member.read)
 
 
 @pytest.mark.parametrize(
     ("protocol", "kinds"),
-    [("classic", MEMBERS), ("consumer", (AssignedConfluent, AssignedJava, AssignedConfluent))],
+    [("classic", MEMBERS), ("consumer", (Kip848Confluent, Kip848Java, Kip848Confluent))],
     ids=["classic", "consumer"],
 )
-def test_libraries_side_by_side_in_one_group(
+def test_mixed_client_libraries_share_a_group(
     cluster: Cluster, admin: AdminClient, protocol: str, kinds: tuple[Callable[[str, str, str], Member], ...]
 ) -> None:
     if why_no_apache():
         pytest.skip(why_no_apache())
-    topic = make(cluster, admin, f"side-by-side-{protocol}", 8)
+    topic = create_topic(cluster, admin, f"side-by-side-{protocol}", 8)
     writer = Writer(cluster, topic, 8)
     members: list[Member] = []
     try:
         for kind in kinds:
             members.append(kind(cluster.bootstrap, topic, topic))
-            wait_until(have(members, 8), PATIENCE, f"{len(members)} members share the partitions")
+            wait_until(all_assigned(members, 8), TIMEOUT_S, f"{len(members)} members share the partitions")
         writer.write(400)
-        wait_until(lambda: seen(members).keys() == writer.written, PATIENCE, "the group reads everything")
+        wait_until(lambda: seen(members).keys() == writer.written, TIMEOUT_S, "the group reads everything")
         assert all(member.read for member in members)
-        assert set(seen(members).values()) == {1}, "nothing is read twice while nobody comes or goes"
+        assert set(seen(members).values()) == {1}, "a stable group reads no record twice"
         while len(members) > 1:
             members.pop(0).stop()
-            wait_until(have(members, 8), PATIENCE, "the others take over")
+            wait_until(all_assigned(members, 8), TIMEOUT_S, "the others take over")
     finally:
         for member in members:
             member.stop()
 
 
-def test_the_protocol_changes_while_the_group_works(cluster: Cluster, admin: AdminClient) -> None:
-    """Consumers are replaced one by one, to the newer protocol and back."""
-    topic = make(cluster, admin, "changing", 6)
+def test_online_migration_between_group_protocols(cluster: Cluster, admin: AdminClient) -> None:
+    """Consumers are replaced one by one, from the classic protocol to the consumer protocol and back."""
+    topic = create_topic(cluster, admin, "changing", 6)
     writer = Writer(cluster, topic, 6)
     members: list[Member] = [kind(cluster.bootstrap, topic, topic) for kind in (Confluent, KafkaPython, Aiokafka)]
     gone: list[Member] = []
 
     def kind_of_group() -> str:
-        return str(admin.describe_consumer_groups([topic])[topic].result(PATIENCE).type.name)
+        return str(admin.describe_consumer_groups([topic])[topic].result(TIMEOUT_S).type.name)
 
     try:
-        wait_until(have(members, 6), PATIENCE, "the members share the partitions")
+        wait_until(all_assigned(members, 6), TIMEOUT_S, "the members share the partitions")
         assert kind_of_group() == "CLASSIC"
         for kind, now in (
-            (AssignedConfluent, "CONSUMER"),
-            (AssignedConfluent, "CONSUMER"),
+            (Kip848Confluent, "CONSUMER"),
+            (Kip848Confluent, "CONSUMER"),
             (Confluent, "CONSUMER"),
             (Aiokafka, "CONSUMER"),
             (KafkaPython, "CLASSIC"),
         ):
             members.append(kind(cluster.bootstrap, topic, topic))
-            wait_until(have(members, 6), PATIENCE, f"{kind.__name__} shares the partitions")
+            wait_until(all_assigned(members, 6), TIMEOUT_S, f"{kind.__name__} shares the partitions")
             writer.write(60)
             gone.append(members.pop(0))
             gone[-1].stop()
-            wait_until(have(members, 6), PATIENCE, "the others take over")
+            wait_until(all_assigned(members, 6), TIMEOUT_S, "the others take over")
             writer.write(60)
             assert kind_of_group() == now
-        wait_until(lambda: writer.written <= seen(members + gone).keys(), PATIENCE, "the group reads everything")
+        wait_until(lambda: writer.written <= seen(members + gone).keys(), TIMEOUT_S, "the group reads everything")
     finally:
         for member in members:
             member.stop()
@@ -162,18 +165,18 @@ def test_the_protocol_changes_while_the_group_works(cluster: Cluster, admin: Adm
 
 @pytest.mark.parametrize(
     ("protocol", "kinds"),
-    [("classic", MEMBERS), ("consumer", (AssignedConfluent, AssignedJava))],
+    [("classic", MEMBERS), ("consumer", (Kip848Confluent, Kip848Java))],
     ids=["classic", "consumer"],
 )
-def test_a_group_works_on_while_every_broker_restarts(
+def test_group_survives_a_rolling_restart(
     cluster: Cluster, admin: AdminClient, protocol: str, kinds: tuple[Callable[[str, str, str], Member], ...]
 ) -> None:
-    topic = make(cluster, admin, f"rolling-{protocol}", 6)
+    topic = create_topic(cluster, admin, f"rolling-{protocol}", 6)
     writer = Writer(cluster, topic, 6)
-    able = [kind for kind in kinds if not why_no_apache() or kind not in (Java, AssignedJava)]
-    members = [kind(cluster.bootstrap, topic, topic) for kind in able]
+    available = [kind for kind in kinds if not why_no_apache() or kind not in (Java, Kip848Java)]
+    members = [kind(cluster.bootstrap, topic, topic) for kind in available]
     try:
-        wait_until(have(members, 6), PATIENCE, "the members share the partitions")
+        wait_until(all_assigned(members, 6), TIMEOUT_S, "the members share the partitions")
         for node in cluster.nodes:
             writer.write(60)
             assert node.stop() == 0
@@ -181,8 +184,8 @@ def test_a_group_works_on_while_every_broker_restarts(
             node.start()
             cluster.serving()
         writer.write(60)
-        wait_until(lambda: writer.written <= seen(members).keys(), PATIENCE, "the group reads everything")
-        wait_until(have(members, 6), PATIENCE, "the members share the partitions again")
+        wait_until(lambda: writer.written <= seen(members).keys(), TIMEOUT_S, "the group reads everything")
+        wait_until(all_assigned(members, 6), TIMEOUT_S, "the members share the partitions again")
     finally:
         for member in members:
             member.stop()
@@ -193,26 +196,26 @@ def consumer(cluster: Cluster, group: str, **settings: object) -> confluent_kafk
     return confluent_kafka.Consumer({**own, **{name.replace("_", "."): value for name, value in settings.items()}})
 
 
-def test_offsets_survive_the_death_of_their_coordinator(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(cluster, admin, "survives", 1)
-    places = [confluent_kafka.TopicPartition(topic, 0, 42)]
+def test_offsets_survive_coordinator_failure(cluster: Cluster, admin: AdminClient) -> None:
+    topic = create_topic(cluster, admin, "survives", 1)
+    tps = [confluent_kafka.TopicPartition(topic, 0, 42)]
     one = consumer(cluster, "survivor")
     try:
-        one.commit(offsets=places, asynchronous=False)
-        described = admin.describe_consumer_groups(["survivor"])["survivor"].result(PATIENCE)
+        one.commit(offsets=tps, asynchronous=False)
+        described = admin.describe_consumer_groups(["survivor"])["survivor"].result(TIMEOUT_S)
         dead = cluster.node(described.coordinator.id)
         dead.kill()
         try:
 
             def found() -> bool:
                 try:
-                    (place,) = one.committed([confluent_kafka.TopicPartition(topic, 0)], 5)
+                    (tp,) = one.committed([confluent_kafka.TopicPartition(topic, 0)], 5)
                 except confluent_kafka.KafkaException:
                     return False
-                assert place.offset == 42
+                assert tp.offset == 42
                 return True
 
-            wait_until(found, PATIENCE, "another broker knows the offset")
+            wait_until(found, TIMEOUT_S, "another broker knows the offset")
         finally:
             dead.start()
             cluster.serving()
@@ -220,16 +223,16 @@ def test_offsets_survive_the_death_of_their_coordinator(cluster: Cluster, admin:
         one.close()
 
 
-def test_a_static_member_that_restarts_disturbs_nobody(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(cluster, admin, "static", 4)
+def test_static_member_restart_causes_no_rebalance(cluster: Cluster, admin: AdminClient) -> None:
+    topic = create_topic(cluster, admin, "static", 4)
     changes: list[str] = []
 
     def join(name: str) -> confluent_kafka.Consumer:
         made = consumer(cluster, "static", group_instance_id=name, session_timeout_ms=30_000)
         made.subscribe(
             [topic],
-            on_assign=lambda _, places: changes.append(f"{name} got {len(places)}"),
-            on_revoke=lambda _, places: changes.append(f"{name} lost {len(places)}"),
+            on_assign=lambda _, tps: changes.append(f"{name} got {len(tps)}"),
+            on_revoke=lambda _, tps: changes.append(f"{name} lost {len(tps)}"),
         )
         return made
 
@@ -241,25 +244,25 @@ def test_a_static_member_that_restarts_disturbs_nobody(cluster: Cluster, admin: 
             two.poll(0.05)
             return len(one.assignment()) == len(two.assignment()) == 2
 
-        wait_until(shared, PATIENCE, "both have two partitions")
-        before = {place.partition for place in two.assignment()}
+        wait_until(shared, TIMEOUT_S, "both have two partitions")
+        before = {tp.partition for tp in two.assignment()}
         two.close()
         changes.clear()
         two = join("two")
-        wait_until(shared, PATIENCE, "the one that restarted has two again")
-        assert {place.partition for place in two.assignment()} == before
+        wait_until(shared, TIMEOUT_S, "the restarted member has two partitions again")
+        assert {tp.partition for tp in two.assignment()} == before
         assert changes == ["two got 2"]
     finally:
         one.close()
         two.close()
 
 
-def test_a_transaction_moves_offsets_and_records_together(cluster: Cluster, admin: AdminClient) -> None:
-    source, target = make(cluster, admin, "source", 2), make(cluster, admin, "target", 2)
+def test_transaction_commits_offsets_and_records_atomically(cluster: Cluster, admin: AdminClient) -> None:
+    source, target = create_topic(cluster, admin, "source", 2), create_topic(cluster, admin, "target", 2)
     Writer(cluster, source, 2).write(20)
     settings = {"bootstrap.servers": cluster.bootstrap, "transactional.id": "mover"}
     producer = confluent_kafka.Producer(settings)
-    producer.init_transactions(PATIENCE)
+    producer.init_transactions(TIMEOUT_S)
     reader = consumer(cluster, "movers", enable_auto_commit=False)
     reader.subscribe([source])
     moved = 0
@@ -272,17 +275,17 @@ def test_a_transaction_moves_offsets_and_records_together(cluster: Cluster, admi
             attempts += 1
             producer.begin_transaction()
             for message in found:
-                producer.produce(target, message.value(), partition=place_of(message)[0])
+                producer.produce(target, message.value(), partition=position_of(message)[0])
             positions = reader.position(reader.assignment())
-            producer.send_offsets_to_transaction(positions, reader.consumer_group_metadata(), PATIENCE)
+            producer.send_offsets_to_transaction(positions, reader.consumer_group_metadata(), TIMEOUT_S)
             if attempts % 2:
-                producer.abort_transaction(PATIENCE)
-                committed = reader.committed(reader.assignment(), PATIENCE)
-                for place in committed:
-                    place.offset = max(place.offset, 0)
-                    reader.seek(place)
+                producer.abort_transaction(TIMEOUT_S)
+                committed = reader.committed(reader.assignment(), TIMEOUT_S)
+                for tp in committed:
+                    tp.offset = max(tp.offset, 0)
+                    reader.seek(tp)
             else:
-                producer.commit_transaction(PATIENCE)
+                producer.commit_transaction(TIMEOUT_S)
                 moved += len(found)
     finally:
         reader.close()
@@ -295,24 +298,24 @@ def test_a_transaction_moves_offsets_and_records_together(cluster: Cluster, admi
             values.extend(message.value() for message in check.consume(100, 0.2) if message.error() is None)
             return len(values) >= 20
 
-        wait_until(complete, PATIENCE, "all records are in the target")
+        wait_until(complete, TIMEOUT_S, "all records are in the target")
         assert sorted(values, key=repr) == sorted((str(number).encode() for number in range(20)), key=repr)
     finally:
         check.close()
 
 
-def by_confluent(bootstrap: str, topic: str) -> None:
+def write_with_confluent(bootstrap: str, topic: str) -> None:
     producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "transactional.id": topic})
-    producer.init_transactions(PATIENCE)
+    producer.init_transactions(TIMEOUT_S)
     for commit in (True, False, True):
         producer.begin_transaction()
         for number in range(10):
             producer.produce(topic, b"yes" if commit else b"no", partition=number % 2)
-        producer.flush(PATIENCE)
-        (producer.commit_transaction if commit else producer.abort_transaction)(PATIENCE)
+        producer.flush(TIMEOUT_S)
+        (producer.commit_transaction if commit else producer.abort_transaction)(TIMEOUT_S)
 
 
-def by_kafka_python(bootstrap: str, topic: str) -> None:
+def write_with_kafka_python(bootstrap: str, topic: str) -> None:
     producer = kafka.KafkaProducer(bootstrap_servers=bootstrap, transactional_id=topic)
     try:
         producer.init_transactions()
@@ -320,13 +323,13 @@ def by_kafka_python(bootstrap: str, topic: str) -> None:
             producer.begin_transaction()
             sent = [producer.send(topic, b"yes" if commit else b"no", partition=number % 2) for number in range(10)]
             for future in sent:
-                future.get(PATIENCE)
+                future.get(TIMEOUT_S)
             (producer.commit_transaction if commit else producer.abort_transaction)()
     finally:
         producer.close()
 
 
-def by_aiokafka(bootstrap: str, topic: str) -> None:
+def write_with_aiokafka(bootstrap: str, topic: str) -> None:
     async def write() -> None:
         async with aiokafka.AIOKafkaProducer(bootstrap_servers=bootstrap, transactional_id=topic) as producer:
             for commit in (True, False, True):
@@ -338,8 +341,8 @@ def by_aiokafka(bootstrap: str, topic: str) -> None:
     asyncio.run(write())
 
 
-def by_java(bootstrap: str, topic: str) -> None:
-    """Its transactions follow transaction.version 2."""
+def write_with_java(bootstrap: str, topic: str) -> None:
+    """Write with the Java client, whose transactions follow transaction.version 2."""
     if why_no_apache():
         pytest.skip(why_no_apache())
     command = [
@@ -348,12 +351,14 @@ def by_java(bootstrap: str, topic: str) -> None:
         *("--transactional-id", topic, "--transaction-duration-ms", "50"),
         *("--producer-props", f"bootstrap.servers={bootstrap}"),
     ]
-    subprocess.run(command, check=True, timeout=PATIENCE)
+    subprocess.run(command, check=True, timeout=TIMEOUT_S)
 
 
-@pytest.mark.parametrize("write", [by_confluent, by_kafka_python, by_aiokafka, by_java])
-def test_transactions_of_every_library(cluster: Cluster, admin: AdminClient, write: Callable[[str, str], None]) -> None:
-    topic = make(cluster, admin, f"transactions-{write.__name__}", 2)
+@pytest.mark.parametrize("write", [write_with_confluent, write_with_kafka_python, write_with_aiokafka, write_with_java])
+def test_transactions_with_each_library(
+    cluster: Cluster, admin: AdminClient, write: Callable[[str, str], None]
+) -> None:
+    topic = create_topic(cluster, admin, f"transactions-{write.__name__}", 2)
     write(cluster.bootstrap, topic)
     reader = consumer(cluster, topic, isolation_level="read_committed", enable_partition_eof=True)
     reader.subscribe([topic])
@@ -370,55 +375,55 @@ def test_transactions_of_every_library(cluster: Cluster, admin: AdminClient, wri
                     ends.add(message.partition())
             return len(values) >= 20 and ends == {0, 1}
 
-        wait_until(complete, PATIENCE, "all that was committed is read")
+        wait_until(complete, TIMEOUT_S, "all committed records are read")
         assert len(values) == 20
         assert b"no" not in values
     finally:
         reader.close()
 
 
-def test_what_exporters_of_lag_ask(cluster: Cluster, admin: AdminClient) -> None:
-    """With Sarama, the library of kafka_exporter and of Burrow, and their requests."""
+def test_lag_exporter_requests(cluster: Cluster, admin: AdminClient) -> None:
+    """The program sends the requests of kafka_exporter and Burrow through Sarama, the library that they use."""
     program = build_go_program("kafkalag", ["go", "install", "."], Path(__file__).with_name("kafkalag"))
-    topic = make(cluster, admin, "behind", 1)
+    topic = create_topic(cluster, admin, "behind", 1)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     for number in range(10):
         producer.produce(topic, str(number))
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "behind", "auto.offset.reset": "earliest"}
     consumer = confluent_kafka.Consumer({**settings, "enable.auto.commit": False})
     try:
         consumer.subscribe([topic])
-        assert len(consumer.consume(7, PATIENCE)) == 7
+        assert len(consumer.consume(7, TIMEOUT_S)) == 7
         consumer.commit(asynchronous=False)
         command = [program, cluster.bootstrap, "behind", topic]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         assert (ended.stderr, ended.returncode) == ("", 0)
         assert ended.stdout.split() == ["0", "7", "10", "1"], "partition, committed offset, end, members"
     finally:
         consumer.close()
 
 
-def test_confluent_alone(cluster: Cluster, admin: AdminClient) -> None:
-    """What ``kafka-consumer-groups`` and its like do with a group."""
-    topic = make(cluster, admin, "administered", 2)
+def test_group_administration(cluster: Cluster, admin: AdminClient) -> None:
+    """These are the operations of ``kafka-consumer-groups`` and similar tools."""
+    topic = create_topic(cluster, admin, "administered", 2)
     Writer(cluster, topic, 2).write(10)
     member = Confluent(cluster.bootstrap, "administered", topic)
     try:
-        wait_until(lambda: len(member.read) == 10, PATIENCE, "the member reads all")
+        wait_until(lambda: len(member.read) == 10, TIMEOUT_S, "the member reads all records")
         (group,) = (
-            each for each in admin.list_consumer_groups().result(PATIENCE).valid if each.group_id == "administered"
+            each for each in admin.list_consumer_groups().result(TIMEOUT_S).valid if each.group_id == "administered"
         )
         assert group.state == confluent_kafka.ConsumerGroupState.STABLE
         with pytest.raises(confluent_kafka.KafkaException):
-            admin.delete_consumer_groups(["administered"])["administered"].result(PATIENCE)
+            admin.delete_consumer_groups(["administered"])["administered"].result(TIMEOUT_S)
     finally:
         member.stop()
     request = confluent_kafka.ConsumerGroupTopicPartitions("administered", None)
-    found = admin.list_consumer_group_offsets([request])["administered"].result(PATIENCE)
-    assert {place.partition: place.offset for place in found.topic_partitions} == {0: 5, 1: 5}
-    places = [confluent_kafka.TopicPartition(topic, 0, 1)]
-    request = confluent_kafka.ConsumerGroupTopicPartitions("administered", places)
-    admin.alter_consumer_group_offsets([request])["administered"].result(PATIENCE)
-    admin.delete_consumer_groups(["administered"])["administered"].result(PATIENCE)
-    assert "administered" not in {each.group_id for each in admin.list_consumer_groups().result(PATIENCE).valid}
+    found = admin.list_consumer_group_offsets([request])["administered"].result(TIMEOUT_S)
+    assert {tp.partition: tp.offset for tp in found.topic_partitions} == {0: 5, 1: 5}
+    tps = [confluent_kafka.TopicPartition(topic, 0, 1)]
+    request = confluent_kafka.ConsumerGroupTopicPartitions("administered", tps)
+    admin.alter_consumer_group_offsets([request])["administered"].result(TIMEOUT_S)
+    admin.delete_consumer_groups(["administered"])["administered"].result(TIMEOUT_S)
+    assert "administered" not in {each.group_id for each in admin.list_consumer_groups().result(TIMEOUT_S).valid}

@@ -1,6 +1,6 @@
-"""The settings of a partition's log have their effect in real processes, set for the topic or in server.properties.
+"""The log settings take effect in real processes, whether they are set on the topic or in server.properties.
 
-Records carry old timestamps, so that no test waits for a time limit.
+Records carry old timestamps, so that no test has to wait for a time limit.
 """
 
 import ctypes
@@ -28,17 +28,17 @@ FREQUENT_JOBS = {
 }
 CACHESTAT = 451
 ROLLING = {"segment.ms": 1}
-"""A record that is younger than the one before begins a segment."""
+"""With these settings, every record that is newer than its predecessor starts a new segment."""
 COMPACTED = {**ROLLING, "cleanup.policy": "compact"}
 
 
 def eventually(condition: Callable[[], object], what: str) -> None:
-    # less than the default of file.delete.delay.ms, and than the 30 s after which Linux writes dirty pages back
+    # The timeout is below the default file.delete.delay.ms, and below the 30 s after which Linux flushes dirty pages.
     wait_until(lambda: bool(condition()), 25, what)
 
 
 def dirty_pages(path: Path) -> int:
-    """The pages of a file that are not on the drive yet, from cachestat(2)."""
+    """Return the number of the file's pages that are not yet on disk, from cachestat(2)."""
     whole_file, counts = (ctypes.c_uint64 * 2)(), (ctypes.c_uint64 * 5)()
     with path.open("rb") as file:
         if ctypes.CDLL(None).syscall(CACHESTAT, file.fileno(), whole_file, counts, 0):
@@ -47,7 +47,7 @@ def dirty_pages(path: Path) -> int:
 
 
 def write(topic: Topic, keys: bytes, age_ms: int = 3 * HOUR, size: int = 1) -> None:
-    """One record for each byte of ``keys``, each a minute younger than the one before."""
+    """Produce one record for each byte of ``keys``, each a minute newer than the previous one."""
     for number, key in enumerate(keys):
         assert topic.produce(bytes([key]), bytes(size), age_ms - number * 60_000) == 0
 
@@ -58,7 +58,7 @@ def old_records_expire(topic: Topic) -> None:
     eventually(lambda: topic.fetch(1)["log_start_offset"] == 1, "only the older record expires")
 
 
-def the_oldest_segment_goes(topic: Topic) -> None:
+def oldest_segment_is_deleted(topic: Topic) -> None:
     write(topic, b"abc", size=1000)
     eventually(lambda: topic.fetch(2)["log_start_offset"] == 1, "two segments stay")
 
@@ -86,7 +86,7 @@ def segments_roll_by_size(topic: Topic) -> None:
 
 
 def segments_roll_by_index_size(topic: Topic) -> None:
-    """The index gets its entries, and its size is checked, once for many batches."""
+    """The broker adds index entries, and checks the index size, only once for many batches."""
     data = [{"name": topic.name, "partition_data": [{"index": 0, "records": build([Record(b"k", b"v", now_ms())])}]}]
     request = encode_request(Api.PRODUCE, 8, 1, "test", {"acks": -1, "timeout_ms": 60_000, "topic_data": data})
     with Wire(topic.node.host, topic.node.port) as wire:
@@ -96,7 +96,7 @@ def segments_roll_by_index_size(topic: Topic) -> None:
     eventually(lambda: len(topic.files("*.log")) > 1, "a second segment")
 
 
-def the_index_is_dense(topic: Topic) -> None:
+def index_is_dense(topic: Topic) -> None:
     write(topic, b"abcdefghij")
     write(topic, b"k", 0)
     eventually(lambda: any(path.stat().st_size >= 8 * 8 for path in topic.files("*0.index")), "an entry per batch")
@@ -108,12 +108,12 @@ def records_are_flushed(topic: Topic) -> None:
     eventually(lambda: all(path.stat().st_size and not dirty_pages(path) for path in topic.files("*.log")), "a sync")
 
 
-def the_broker_sets_the_time(topic: Topic) -> None:
+def broker_sets_the_timestamp(topic: Topic) -> None:
     before = now_ms()
     assert topic.send(build([Record(b"k", b"v", 1)]))["log_append_time_ms"] >= before
 
 
-def old_timestamps_are_refused(topic: Topic) -> None:
+def old_timestamps_are_rejected(topic: Topic) -> None:
     assert (topic.produce(age_ms=HOUR // 2), topic.produce(age_ms=2 * HOUR)) == (0, ErrorCode.INVALID_TIMESTAMP)
 
 
@@ -121,11 +121,11 @@ def future_timestamps_are_allowed(topic: Topic) -> None:
     assert (topic.produce(age_ms=-2 * HOUR), topic.produce(age_ms=-4 * HOUR)) == (0, ErrorCode.INVALID_TIMESTAMP)
 
 
-def large_batches_are_refused(topic: Topic) -> None:
+def large_batches_are_rejected(topic: Topic) -> None:
     assert (topic.produce(value=bytes(4000)), topic.produce(value=bytes(5000))) == (0, ErrorCode.MESSAGE_TOO_LARGE)
 
 
-def large_records_are_refused(topic: Topic) -> None:
+def large_records_are_rejected(topic: Topic) -> None:
     codes = [
         topic.send(build([Record(b"k", bytes(size), now_ms())], attributes=1))["error_code"] for size in (4000, 6000)
     ]
@@ -137,7 +137,7 @@ def old_values_are_compacted(topic: Topic) -> None:
     eventually(lambda: topic.record_keys() == [b"a", b"b"], "compaction")
 
 
-def young_values_stay(topic: Topic) -> None:
+def recent_values_are_kept(topic: Topic) -> None:
     write(topic, b"aa")
     write(topic, b"bbc", HOUR // 2)
     eventually(lambda: topic.record_keys() == [b"a", b"b", b"b", b"c"], "compaction of the old records alone")
@@ -156,7 +156,7 @@ def tombstones_are_removed(topic: Topic) -> None:
 
 
 class Case(NamedTuple):
-    """``check`` fails unless the topic's setting has ``value``. ``others`` are settings that the check needs."""
+    """A test of one setting. ``check`` fails unless the setting has ``value``. It also needs ``others``."""
 
     value: object
     check: Callable[[Topic], None]
@@ -165,31 +165,31 @@ class Case(NamedTuple):
 
 CASES = {
     "retention.ms": Case(HOUR, old_records_expire, {**ROLLING}),
-    "retention.bytes": Case(2000, the_oldest_segment_goes, {**ROLLING}),
+    "retention.bytes": Case(2000, oldest_segment_is_deleted, {**ROLLING}),
     "file.delete.delay.ms": Case(0, files_are_removed_at_once, {"retention.ms": 1}),
     "segment.ms": Case(HOUR, segments_roll_by_time),
     "segment.jitter.ms": Case(HOUR, segments_roll_early, {"segment.ms": HOUR}),
     "segment.bytes": Case(1 << 20, segments_roll_by_size),
     "segment.index.bytes": Case(24, segments_roll_by_index_size, {"index.interval.bytes": 1}),
-    "index.interval.bytes": Case(1, the_index_is_dense, {"segment.ms": HOUR}),
+    "index.interval.bytes": Case(1, index_is_dense, {"segment.ms": HOUR}),
     "flush.messages": Case(2, records_are_flushed),
     "flush.ms": Case(10, records_are_flushed),
-    "message.timestamp.type": Case("LogAppendTime", the_broker_sets_the_time),
-    "message.timestamp.before.max.ms": Case(HOUR, old_timestamps_are_refused),
+    "message.timestamp.type": Case("LogAppendTime", broker_sets_the_timestamp),
+    "message.timestamp.before.max.ms": Case(HOUR, old_timestamps_are_rejected),
     "message.timestamp.after.max.ms": Case(3 * HOUR, future_timestamps_are_allowed),
-    "max.message.bytes": Case(5000, large_batches_are_refused),
-    "max.decompressed.message.bytes": Case(5000, large_records_are_refused),
+    "max.message.bytes": Case(5000, large_batches_are_rejected),
+    "max.decompressed.message.bytes": Case(5000, large_records_are_rejected),
     "cleanup.policy": Case("compact", old_values_are_compacted, {**ROLLING, "min.cleanable.dirty.ratio": 0}),
-    "min.compaction.lag.ms": Case(HOUR, young_values_stay, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
+    "min.compaction.lag.ms": Case(HOUR, recent_values_are_kept, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
     "max.compaction.lag.ms": Case(HOUR, old_values_are_compacted, {**COMPACTED, "min.cleanable.dirty.ratio": 1}),
     "min.cleanable.dirty.ratio": Case(0, a_few_dirty_bytes_are_compacted, {**COMPACTED}),
     "delete.retention.ms": Case(0, tombstones_are_removed, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
 }
-"""By the name of the topic's setting."""
+"""The cases, by the name of the topic setting."""
 
 
 def sources() -> Iterator[tuple[str, int, str, object]]:
-    """Yields (topic setting, rank, name, value) for each way to set it: rank 0 is the topic, then the synonyms."""
+    """Yield (topic setting, rank, name, value) for each way to set it. Rank 0 is the topic, and the synonyms follow."""
     for setting, case in CASES.items():
         yield setting, 0, setting, case.value
         for rank, (name, factor) in enumerate(definitions.topic()[setting].synonyms, 1):
@@ -198,7 +198,7 @@ def sources() -> Iterator[tuple[str, int, str, object]]:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
-    """One node for each rank, because a synonym hides those of higher ranks."""
+    """Yield one node per rank, because a synonym overrides those of higher rank."""
     with ExitStack() as stack:
         clusters = []
         for rank in range(max(rank for _, rank, _, _ in sources()) + 1):
@@ -215,19 +215,19 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 @pytest.mark.parametrize(
     ("setting", "rank"), [pytest.param(setting, rank, id=name) for setting, rank, name, _ in sources()]
 )
-def test_a_setting_has_its_effect(nodes: list[Node], setting: str, rank: int) -> None:
+def test_setting_takes_effect(nodes: list[Node], setting: str, rank: int) -> None:
     case = CASES[setting]
     defaults = {name: definitions.topic()[name].default_text for name in CASES if name != setting}
     own = {setting: case.value} if rank == 0 else {}
     case.check(Topic(nodes[rank], setting).create({**(defaults if rank else {}), **case.others, **own}))
 
 
-def test_the_cleaner_can_be_switched_off(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_cleaner_can_be_disabled(tmp_path_factory: pytest.TempPathFactory) -> None:
     settings = {**FREQUENT_JOBS, "log.cleaner.enable": "false"}
     with Cluster(OURS, tmp_path_factory.mktemp("logs"), settings=settings) as cluster:
         [node] = cluster.nodes
         compacted = Topic(node, "compacted").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
         write(compacted, b"aab")
-        for number in range(4):  # retention runs as often as the cleaner would
+        for number in range(4):  # Retention runs as often as the cleaner would.
             old_records_expire(Topic(node, f"clock{number}").create({**ROLLING, "retention.ms": HOUR}))
         assert compacted.record_keys() == [b"a", b"a", b"b"]

@@ -1,17 +1,17 @@
-"""A real Kafka node removes what a crash has left behind, and what its leader does not have, and nothing else."""
+"""A real Kafka node removes the files that a crash left behind and the records that its leader lacks, but no more."""
 
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, ask, configure
+from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, configure, send_request
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
 
 ROLLING = {"segment.ms": 1}
-"""A record that is younger than the one before begins a segment."""
+"""With these settings, every record that is newer than its predecessor starts a new segment."""
 
 
 def write(topic: Topic, keys: bytes, age_ms: int = HOUR) -> None:
@@ -21,7 +21,7 @@ def write(topic: Topic, keys: bytes, age_ms: int = HOUR) -> None:
 
 def delete_records(topic: Topic, before: int) -> None:
     topics = [{"name": topic.name, "partitions": [{"partition_index": 0, "offset": before}]}]
-    [result] = ask(topic.node, "DeleteRecords", 1, topics=topics, timeout_ms=60_000)["topics"][0]["partitions"]
+    [result] = send_request(topic.node, "DeleteRecords", 1, topics=topics, timeout_ms=60_000)["topics"][0]["partitions"]
     assert result["low_watermark"] == before
 
 
@@ -29,18 +29,20 @@ def file(folder: Path, offset: int, suffix: str) -> Path:
     return folder / f"{offset:020}.{suffix}"
 
 
-def planted(*paths: Path) -> list[Path]:
+def create_files(*paths: Path) -> list[Path]:
     for path in paths:
         path.touch(exist_ok=False)
     return [*paths]
 
 
 def unfinished_files(folder: Path) -> list[Path]:
-    return planted(file(folder, 0, "log.cleaned"), file(folder, 0, "log.deleted"), folder.parent / "checkpoint.tmp")
+    return create_files(
+        file(folder, 0, "log.cleaned"), file(folder, 0, "log.deleted"), folder.parent / "checkpoint.tmp"
+    )
 
 
 def files_without_a_segment(folder: Path) -> list[Path]:
-    return planted(file(folder, 50, "index"), file(folder, 50, "snapshot"))
+    return create_files(file(folder, 50, "index"), file(folder, 50, "snapshot"))
 
 
 def interrupted_swap(folder: Path) -> list[Path]:
@@ -55,9 +57,9 @@ def torn_tail(folder: Path) -> list[Path]:
 
 
 def segments_that_do_not_continue_the_log(folder: Path) -> list[Path]:
-    """A loss of power has brought back segments that were truncated away."""
+    """Simulate a power loss that brings back truncated segments."""
     shutil.copy(file(folder, 2, "log"), file(folder, 50, "log"))
-    return [file(folder, 50, "log"), *planted(file(folder, 60, "log"))]
+    return [file(folder, 50, "log"), *create_files(file(folder, 60, "log"))]
 
 
 CRASHES: dict[str, Callable[[Path], list[Path]]] = {
@@ -70,12 +72,12 @@ CRASHES: dict[str, Callable[[Path], list[Path]]] = {
         segments_that_do_not_continue_the_log,
     )
 }
-"""Each changes the folder of a partition with three segments, and returns the files that must go."""
+"""Each function modifies the directory of a three-segment partition and returns the files that must be removed."""
 
 
 @pytest.fixture(scope="module")
 def restarted(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, tuple[Topic, list[Path]]]]:
-    """One node with a topic for each kind of crash."""
+    """Yield one topic per kind of crash, and its leftover files, after the node has restarted."""
     with Cluster(OURS, tmp_path_factory.mktemp("crashes")) as cluster:
         [node] = cluster.nodes
         topics = {name: Topic(node, name).create(ROLLING) for name in CRASHES}
@@ -89,24 +91,24 @@ def restarted(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, tu
 
 
 @pytest.mark.parametrize("name", CRASHES)
-def test_a_restart_removes_the_leftovers(restarted: dict[str, tuple[Topic, list[Path]]], name: str) -> None:
+def test_restart_removes_leftover_files(restarted: dict[str, tuple[Topic, list[Path]]], name: str) -> None:
     topic, leftovers = restarted[name]
     wait_until(lambda: topic.fetch()["error_code"] == 0, TIMEOUT_S, "the partition has a leader")
     assert not [path for path in leftovers if path.exists()]
     assert topic.record_keys() == [b"a", b"b", b"c"]
-    assert len({path.stat().st_size for path in topic.files("*.log")}) == 1, "each segment has one whole batch"
+    assert len({path.stat().st_size for path in topic.files("*.log")}) == 1, "each segment has one complete batch"
     assert len(topic.files("*.damaged")) == (name == segments_that_do_not_continue_the_log.__name__)
 
 
-def test_a_log_that_ends_before_its_start_offset_begins_again_there(tmp_path: Path) -> None:
-    """A loss of power has taken the last record, after a client had deleted all of them."""
+def test_log_that_ends_before_its_start_offset_restarts_there(tmp_path: Path) -> None:
+    """A power loss drops the last record after a client has deleted all records."""
     settings = {"log.initial.task.delay.ms": "0", "log.retention.check.interval.ms": "50"}
     with Cluster(OURS, tmp_path, settings=settings) as cluster:
         [node] = cluster.nodes
         topic = Topic(node, "emptied").create({**ROLLING, "file.delete.delay.ms": 0})
         write(topic, b"abc")
         delete_records(topic, 3)
-        wait_until(lambda: len(topic.files("*.log*")) == 1, TIMEOUT_S, "the start offset is saved, and old segments go")
+        wait_until(lambda: len(topic.files("*.log*")) == 1, TIMEOUT_S, "the old segments are deleted")
         node.kill()
         corruption.truncate(topic.files("*2.log")[0], 0)
         assert topic.files("*.snapshot")
@@ -119,7 +121,7 @@ def test_a_log_that_ends_before_its_start_offset_begins_again_there(tmp_path: Pa
         assert topic.fetch(3)["high_watermark"] == 4
 
 
-def test_a_follower_drops_what_its_leader_has_deleted(tmp_path: Path) -> None:
+def test_follower_drops_records_that_its_leader_deleted(tmp_path: Path) -> None:
     cluster = Cluster(OURS, tmp_path, 2)
     leader, follower = cluster.nodes
     for node in cluster.nodes:
@@ -132,7 +134,7 @@ def test_a_follower_drops_what_its_leader_has_deleted(tmp_path: Path) -> None:
         write(topic, b"cde")
         delete_records(topic, 4)
         replica = Topic(follower, topic.name)
-        assert replica.files("*2.snapshot"), "a clean stop leaves a snapshot of the producers"
+        assert replica.files("*2.snapshot"), "a clean shutdown leaves a producer snapshot"
         follower.start()
         wait_until(lambda: len(topic.partitions()[0]["isr_nodes"]) == 2, TIMEOUT_S, "the follower is in sync")
         assert [int(path.stem) for path in replica.files("*.log")] == [4]

@@ -1,4 +1,4 @@
-"""The metrics that dashboards for Apache Kafka read: what clients do is counted, on brokers that really serve."""
+"""Real brokers count client activity in the metrics that dashboards for Apache Kafka read."""
 
 import urllib.error
 import urllib.request
@@ -13,11 +13,11 @@ from tests.support.processes import free_ports, wait_until
 TOPIC, GROUP = "fruit", "shop"
 RECORDS = 50
 SIZE = 100
-PATIENCE = 60
+TIMEOUT_S = 60
 
 
 class Served:
-    """Three brokers that have taken and given some records, which are in the topic's only partition."""
+    """Three brokers on which some records were produced to, and consumed from, a single-partition topic."""
 
     def __init__(self, cluster: Cluster, ports: dict[int, int]) -> None:
         self.cluster = cluster
@@ -27,12 +27,12 @@ class Served:
         return f"http://{node.host}:{self._ports[node.number]}/metrics"
 
     def values(self, name: str, **labels: str) -> list[float]:
-        """Of the samples with that name, and exactly these labels, at all nodes that run."""
+        """Return the values of the samples with this name and exactly these labels, from all running nodes."""
         found = []
         for node in self.cluster.nodes:
             if node.process.alive:
-                with urllib.request.urlopen(self.url(node)) as answer:
-                    families = text_string_to_metric_families(answer.read().decode())
+                with urllib.request.urlopen(self.url(node)) as response:
+                    families = text_string_to_metric_families(response.read().decode())
                 samples = [sample for family in families for sample in family.samples]
                 found += [sample.value for sample in samples if (sample.name, sample.labels) == (name, labels)]
         return found
@@ -53,7 +53,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
         for _ in range(RECORDS):
             producer.produce(TOPIC, b"x" * SIZE)
-        assert producer.flush(PATIENCE) == 0
+        assert producer.flush(TIMEOUT_S) == 0
         cluster.wait_for_topic(TOPIC)
         settings = {"bootstrap.servers": cluster.bootstrap, "group.id": GROUP, "auto.offset.reset": "earliest"}
         consumer = confluent_kafka.Consumer({**settings, "enable.auto.commit": False})
@@ -61,7 +61,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         try:
             read = 0
             while read < RECORDS:
-                read += len(consumer.consume(RECORDS, PATIENCE))
+                read += len(consumer.consume(RECORDS, TIMEOUT_S))
             consumer.commit(asynchronous=False)
             yield Served(cluster, ports)
         finally:
@@ -77,7 +77,9 @@ def test_records_and_bytes_are_counted_by_topic(served: Served) -> None:
     everything = served.sum(f"{prefix}bytesin_total")
     assert everything == written + served.sum(f"{prefix}bytesin_total", topic="__consumer_offsets")
     wait_until(
-        lambda: served.sum(f"{prefix}replicationbytesin_total") == 2 * everything, PATIENCE, "both followers have it"
+        lambda: served.sum(f"{prefix}replicationbytesin_total") == 2 * everything,
+        TIMEOUT_S,
+        "both followers have fetched all bytes",
     )
     assert served.sum(f"{prefix}replicationbytesout_total") >= 2 * everything
     assert served.sum(f"{prefix}failedproducerequests_total") == 0
@@ -88,10 +90,10 @@ def test_requests_are_timed(served: Served) -> None:
     for request in ("Produce", "FetchConsumer", "FetchFollower", "Fetch", "JoinGroup"):
         assert served.sum(f"{name}_count", request=request) >= 1, request
         assert served.sum(name, request=request, quantile="0.99") > 0, request
-    assert served.sum(f"{name}_sum", request="Produce") < PATIENCE * 1000
+    assert served.sum(f"{name}_sum", request="Produce") < TIMEOUT_S * 1000
 
 
-def test_logs_and_groups_are_shown(served: Served) -> None:
+def test_log_and_group_metrics(served: Served) -> None:
     partition = {"topic": TOPIC, "partition": "0"}
     assert served.values("kafka_log_log_logendoffset", **partition) == [RECORDS] * 3
     assert min(served.values("kafka_log_log_size", **partition)) > RECORDS * SIZE
@@ -100,27 +102,27 @@ def test_logs_and_groups_are_shown(served: Served) -> None:
     assert served.sum("kafka_coordinator_group_groupmetadatamanager_numoffsets") == 1
 
 
-def test_a_broker_that_dies_is_seen_by_the_others(served: Served) -> None:
+def test_broker_failure_shows_in_other_brokers_metrics(served: Served) -> None:
     under_replicated = "kafka_server_replicamanager_underreplicatedpartitions"
     fenced = "kafka_controller_kafkacontroller_fencedbrokercount"
     assert served.sum("kafka_controller_kafkacontroller_activecontrollercount") == 1
     assert served.sum("kafka_server_replicamanager_partitioncount") == 6
-    wait_until(lambda: served.sum(under_replicated) == 0, PATIENCE, "all replicas are in sync")
+    wait_until(lambda: served.sum(under_replicated) == 0, TIMEOUT_S, "all replicas are in sync")
     node = served.cluster.nodes[0]
     node.kill()
-    wait_until(lambda: served.sum(under_replicated) == 2, PATIENCE, "others lead its partitions")
-    wait_until(lambda: served.values(fenced) == [1, 1], PATIENCE, "both controllers know")
+    wait_until(lambda: served.sum(under_replicated) == 2, TIMEOUT_S, "two partitions are under-replicated")
+    wait_until(lambda: served.values(fenced) == [1, 1], TIMEOUT_S, "both controllers report the fenced broker")
     assert served.sum("kafka_server_replicamanager_leadercount") == 2
     assert served.sum("kafka_server_replicamanager_atminisrpartitioncount") == 2
     assert served.sum("kafka_controller_kafkacontroller_offlinepartitionscount") == 0
     node.start()
     served.cluster.serving()
-    wait_until(lambda: served.sum(under_replicated) == 0, PATIENCE, "it has caught up")
+    wait_until(lambda: served.sum(under_replicated) == 0, TIMEOUT_S, "the broker has caught up")
     assert served.sum("kafka_server_replicamanager_isrexpands_total") >= 2
     assert served.sum("kafka_controller_controllerstats_uncleanleaderelections_total") == 0
 
 
-def test_nothing_else_is_served(served: Served) -> None:
+def test_other_paths_and_methods_are_rejected(served: Served) -> None:
     url = served.url(served.cluster.nodes[1])
     for request, status in (
         (urllib.request.Request(f"{url}/more"), 404),

@@ -1,4 +1,4 @@
-"""Clients that log in with tokens (OAUTHBEARER): librdkafka, kafka-python, aiokafka and Kafka's own Java client."""
+"""OAUTHBEARER authentication with librdkafka, kafka-python, aiokafka and Kafka's Java client."""
 
 import asyncio
 import subprocess
@@ -16,7 +16,7 @@ from kafka.net.sasl.oauth import AbstractTokenProvider
 from tests.support.kafka import OURS, java, why_no_apache
 from tests.support.kafka_tokens import PACKAGE, TokenNode
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ def write(settings: dict[str, Any]) -> None:
     errors: list[object] = []
     producer = Producer({"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", **settings})
     producer.produce("t", b"a", on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert errors == [None]
 
 
@@ -51,7 +51,7 @@ def test_kafka_python(node: TokenNode) -> None:
         sasl_oauth_token_provider=Provider(),
     )
     try:
-        assert producer.send("t", b"a").get(PATIENCE).topic == "t"
+        assert producer.send("t", b"a").get(TIMEOUT_S).topic == "t"
     finally:
         producer.close()
 
@@ -74,7 +74,7 @@ def test_aiokafka(node: TokenNode) -> None:
         finally:
             await producer.stop()
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
 @pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())

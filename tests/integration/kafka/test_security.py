@@ -1,4 +1,4 @@
-"""Listeners with TLS and logins, as Kafka's settings describe them, for librdkafka; and nodes that show each other certificates or log in."""
+"""TLS and SASL listeners configured with Kafka's settings, for librdkafka clients and between nodes."""
 
 import sys
 import uuid
@@ -13,12 +13,13 @@ from confluent_kafka import admin as administration
 from confluent_kafka.admin import AdminClient
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 HOST = "127.0.0.1"
+PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 
 
 class Secured:
-    """Two nodes. Clients log in at SASL_SSL; the nodes show each other certificates, and the controllers ask for a password too."""
+    """Two nodes. Clients use SASL_SSL, the nodes use mutual TLS, and the controllers also require a password."""
 
     def __init__(self, folder: Path) -> None:
         authority = trustme.CA()
@@ -56,9 +57,9 @@ class Secured:
                 listener.name.outside.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512
                 sasl.mechanism.controller.protocol=PLAIN
                 listener.name.controller.sasl.enabled.mechanisms=PLAIN
-                listener.name.controller.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \\
+                listener.name.controller.plain.sasl.jaas.config={PLAIN_MODULE} \\
                     required username="node" password="hidden" user_node="hidden";
-                listener.name.outside.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \\
+                listener.name.outside.plain.sasl.jaas.config={PLAIN_MODULE} \\
                     required user_alice="secret" user_root="secret";
                 """
             )
@@ -94,12 +95,12 @@ def write(settings: dict[str, Any], topic: str = "guarded") -> None:
     errors: list[object] = []
     producer = Producer(settings)
     producer.produce(topic, b"a", on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert errors == [None]
 
 
 def allow(secured: Secured, user: str) -> None:
-    """Let the user write, and make topics. Returns when both brokers know that, and all earlier changes."""
+    """Allow the user to write and create the topic. Wait until both brokers have applied all changes so far."""
     acls: Any = administration
     rights = [(acls.ResourceType.TOPIC, "guarded", "WRITE"), (acls.ResourceType.TOPIC, "guarded", "CREATE")]
     entries = [
@@ -116,8 +117,8 @@ def allow(secured: Secured, user: str) -> None:
     ]
     admin = AdminClient(secured.client(sasl_username="root"))
     for created in admin.create_acls(entries).values():
-        created.result(PATIENCE)
-    # both must replicate a topic that follows these entries in the metadata log
+        created.result(TIMEOUT_S)
+    # As a barrier, both brokers must replicate a topic that follows these ACLs in the metadata log.
     write(secured.client(sasl_username="root"), f"barrier-{uuid.uuid4()}")
 
 
@@ -126,31 +127,31 @@ def test_plain(secured: Secured) -> None:
     write(secured.client())
 
 
-def test_who_was_not_allowed(secured: Secured) -> None:
+def test_write_without_acl_is_denied(secured: Secured) -> None:
     allow(secured, "alice")
     errors: list[Any] = []
     producer = Producer(secured.client())
     producer.produce("other", b"a", on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert [error.code() for error in errors] == [KafkaError.TOPIC_AUTHORIZATION_FAILED]
 
 
 def test_scram(secured: Secured) -> None:
     admin = AdminClient(secured.client(sasl_username="root"))
-    scram: Any = administration  # Its types don't export the names below.
+    scram: Any = administration  # The type stubs do not export the names below.
     info = scram.ScramCredentialInfo(scram.ScramMechanism.SCRAM_SHA_512, 4096)
     change = scram.UserScramCredentialUpsertion("bob", info, b"password", b"salt")
-    admin.alter_user_scram_credentials([change])["bob"].result(PATIENCE)
+    admin.alter_user_scram_credentials([change])["bob"].result(TIMEOUT_S)
     allow(secured, "bob")
     write(secured.client(sasl_mechanism="SCRAM-SHA-512", sasl_username="bob", sasl_password="password"))
 
 
-def test_the_wrong_password(secured: Secured) -> None:
+def test_wrong_password_is_rejected(secured: Secured) -> None:
     reasons: list[str] = []
     settings = secured.client(sasl_password="wrong")
     settings["error_cb"] = lambda error: reasons.append(str(error))
     admin = AdminClient(settings)
     with pytest.raises(KafkaException):
         admin.list_topics(timeout=3)
-    wait_until(lambda: admin.poll(0.1) >= 0 and bool(reasons), PATIENCE, "the client says why")
+    wait_until(lambda: admin.poll(0.1) >= 0 and bool(reasons), TIMEOUT_S, "the client reports the error")
     assert any("Invalid username or password" in reason for reason in reasons)

@@ -1,4 +1,7 @@
-"""Kafka's own command-line tools against a cluster of three nodes: ours, or Apache Kafka with QUORATE_TEST_KIND=apache (to test the tests)."""
+"""Kafka's command-line tools against a three-node cluster.
+
+QUORATE_TEST_KIND=apache runs the tests against Apache Kafka, to validate the tests themselves.
+"""
 
 import json
 import os
@@ -11,7 +14,7 @@ from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
-PATIENCE = 60
+TIMEOUT_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -28,14 +31,14 @@ def topic(tools: Tools, name: str, *options: str) -> str:
 
 
 def produce(tools: Tools, name: str, count: int) -> None:
-    """Records 0, 1, 2, …"""
+    """Produce records with the values 0, 1, 2 and so on."""
     load = ("--topic", name, "--num-records", str(count), "--payload-monotonic", "--throughput", "-1")
     settings = ("--producer-props", f"bootstrap.servers={tools.bootstrap}", "acks=all")
     assert f"{count} records sent" in tools.run("org.apache.kafka.tools.ProducerPerformance", *load, *settings)
 
 
 def fields(line: str) -> dict[str, str]:
-    """Of ``Topic: x	Partition: 0	Leader: 1 …``."""
+    """Parse a line of tab-separated ``Name: value`` fields, as TopicCommand prints them."""
     return dict(re.findall(r"(\w+): ?([^\t]*?)\s*(?:\t|$)", line))
 
 
@@ -52,7 +55,7 @@ def test_topics(tools: Tools) -> None:
     assert "does not exist as expected" in tools.admin("TopicCommand", "--describe", "--topic", "nope", status=1)
     tools.admin("TopicCommand", "--delete", "--topic", "t")
     wait_until(
-        lambda: "t" not in tools.admin("TopicCommand", "--list").splitlines(), PATIENCE, "the deleted topic is gone"
+        lambda: "t" not in tools.admin("TopicCommand", "--list").splitlines(), TIMEOUT_S, "the deleted topic is gone"
     )
 
 
@@ -65,16 +68,16 @@ def test_configs(tools: Tools) -> None:
     assert done == f"Completed updating config for topic {name}."
 
     def described(*texts: str) -> set[bool]:
-        """The tool asks any broker, which may not have learned of the last change yet."""
+        """Return which texts are shown. The tool may query a broker that has not applied the last change yet."""
         shown = tools.admin("ConfigCommand", *entity, "--describe")
         return {text in shown for text in texts}
 
     retention = "retention.ms=60000 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:retention.ms=60000"
-    wait_until(lambda: described(retention, "cleanup.policy=compact,delete") == {True}, PATIENCE, "both are shown")
+    wait_until(lambda: described(retention, "cleanup.policy=compact,delete") == {True}, TIMEOUT_S, "both are shown")
     tools.admin("ConfigCommand", *entity, "--alter", "--delete-config", "retention.ms")
-    wait_until(lambda: described("retention.ms") == {False}, PATIENCE, "the deleted setting is gone")
-    refused = tools.admin("ConfigCommand", *entity, "--alter", "--add-config", "retention.ms=soon", status=1)
-    assert "InvalidConfigurationException" in refused
+    wait_until(lambda: described("retention.ms") == {False}, TIMEOUT_S, "the deleted setting is gone")
+    error = tools.admin("ConfigCommand", *entity, "--alter", "--add-config", "retention.ms=soon", status=1)
+    assert "InvalidConfigurationException" in error
     assert "min.insync.replicas" in tools.admin(
         "ConfigCommand", "--entity-type", "brokers", "--entity-name", "1", "--describe", "--all"
     )
@@ -86,7 +89,7 @@ def test_consumer_groups_and_offsets(tools: Tools) -> None:
     consumed = tools.admin(
         "consumer.ConsoleConsumer", "--topic", name, "--group", "g", "--from-beginning", "--max-messages", "50"
     )
-    # it also says what is new, and how many there were
+    # The tool also prints notices and a record count.
     assert [line for line in consumed.splitlines() if line.isdigit()] == [str(number) for number in range(50)]
     assert "g" in tools.admin("consumer.group.ConsumerGroupCommand", "--list").splitlines()
 
@@ -131,7 +134,7 @@ def test_reassignment_and_election(tools: Tools, tmp_path: Path) -> None:
     assert "Successfully started partition reassignment for moving-0" in started
     wait_until(
         lambda: "is completed" in tools.admin("reassign.ReassignPartitionsCommand", *file, "--verify"),
-        PATIENCE,
+        TIMEOUT_S,
         "the reassignment is completed",
     )
     elected = tools.admin("LeaderElectionCommand", "--election-type", "preferred", "--topic", name, "--partition", "0")

@@ -1,6 +1,8 @@
-"""Unmodified clients that find their master through our sentinels, over a planned switchover and over a crash: redis-py (both kinds), go-redis, ioredis, Jedis.
+"""Unmodified clients find their master through Quorate sentinels across a planned switchover and a crash.
 
-Each is a process of its own that writes throughout (clients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows what they lose with the original.
+The clients are redis-py (blocking and asyncio), go-redis, ioredis and Jedis. Each is a separate process that writes
+continuously (see clients/). They share one fleet and its two failovers. QUORATE_TEST_SENTINEL=redis shows how many
+writes they lose with redis-sentinel.
 """
 
 import os
@@ -22,11 +24,11 @@ PROGRAMS = Path(__file__).with_name("clients")
 BUILD = ROOT / "build"
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 WRITES = 200
-"""Before, between and after the failovers, by each client."""
+"""The number of writes that each client makes before, between and after the failovers."""
 
 
 def build(folder: str, command: list[str]) -> Path:
-    """Run ``command`` in a copy of that folder of programs; skips the test where it fails."""
+    """Run ``command`` in a copy of the client's directory. Skip the test if the build fails."""
     if shutil.which(command[0]) is None:
         pytest.skip(f"{command[0]} is not installed")
     target = BUILD / f"sentinel-{folder}"
@@ -65,15 +67,15 @@ CLIENTS: dict[str, Callable[[], list[str]]] = {
 }
 
 
-class Running:
-    """One client at work."""
+class RunningClient:
+    """A running client process."""
 
     def __init__(self, name: str, command: list[str], folder: Path, addresses: str) -> None:
         self.name = name
         self.out = folder / name
         self.process = ServerProcess([*command, str(self.out), f"{name}:", addresses], folder / f"{name}.output")
         self.lost_when_planned: list[str] = []
-        self.stood_still: dict[str, float] = {}
+        self.longest_stall: dict[str, float] = {}
 
     def lines(self) -> list[tuple[int, float]]:
         if not self.out.exists():
@@ -81,21 +83,21 @@ class Running:
         rows = [line.split() for line in self.out.read_text().split("\n")[:-1]]
         return [(int(number), float(at)) for number, at in rows]
 
-    def writes(self, more_than: int) -> None:
+    def wait_for_writes(self, more_than: int) -> None:
         def enough() -> bool:
-            assert self.process.alive, f"{self.name} ended: {self.process.output()[-2000:]}"
+            assert self.process.alive, f"{self.name} exited: {self.process.output()[-2000:]}"
             return len(self.lines()) >= more_than + WRITES
 
         wait_until(enough, TIMEOUT_S, f"{self.name} writes")
 
 
-Clients = dict[str, Running | str]
-"""By name; a text says why one cannot run."""
+Clients = dict[str, RunningClient | str]
+"""The clients by name. A string is the reason why that client cannot run."""
 
 
 @pytest.fixture(scope="module")
 def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
-    """All clients after both failovers."""
+    """Yield all clients after both failovers."""
     if reason := why_no(REDIS):
         pytest.skip(reason)
     BUILD.mkdir(exist_ok=True)
@@ -110,7 +112,7 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
     with ThreadPoolExecutor() as threads:
         commands = dict(zip(CLIENTS, threads.map(command, CLIENTS.values()), strict=True))
     found: Clients = {}
-    running: list[Running] = []
+    running: list[RunningClient] = []
     try:
         with Fleet(folder / "fleet", [KIND] * 3, down_after_ms=1000) as fleet:
             first = fleet.ready()
@@ -119,54 +121,54 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
                 if isinstance(made, str):
                     found[name] = made
                     continue
-                one = found[name] = Running(name, made, folder, addresses)
+                one = found[name] = RunningClient(name, made, folder, addresses)
                 running.append(one)
                 one.process.start()
             for one in running:
-                one.writes(0)
+                one.wait_for_writes(0)
             assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
-            second = over(fleet, first, running, "planned")
-            compare(second, running)
+            second = await_failover(fleet, first, running, "planned")
+            record_lost_writes(second, running)
             fleet.ready()
             second.kill()
-            over(fleet, second, running, "crash")
+            await_failover(fleet, second, running, "crash")
             yield found
     finally:
         for one in running:
             one.process.kill()
 
 
-def over(fleet: Fleet, old: DataServer, running: list[Running], what: str) -> DataServer:
-    """Every client writes on after the switch; the new master."""
+def await_failover(fleet: Fleet, old: DataServer, running: list[RunningClient], what: str) -> DataServer:
+    """Wait until every client writes again after the failover, and return the new master."""
     began = time.time()
     new = fleet.switched(old)
-    # the original demotes the old master only 11 s later, and clients write there until then
+    # redis-sentinel demotes the old master only after 11 s, and clients write to it until then.
     wait_until(lambda: not old.process.alive or old.follows(new.address), TIMEOUT_S, "the old master is demoted")
     for one in running:
-        one.writes(len(one.lines()))
+        one.wait_for_writes(len(one.lines()))
         times = [at for _, at in one.lines() if at > began - 1]
-        one.stood_still[what] = max(after - before for before, after in pairwise(times))
+        one.longest_stall[what] = max(after - before for before, after in pairwise(times))
     return new
 
 
-def compare(master: DataServer, running: list[Running]) -> None:
+def record_lost_writes(master: DataServer, running: list[RunningClient]) -> None:
     acknowledged = {one.name: [f"{one.name}:{number}" for number, _ in one.lines()] for one in running}
     with client(*master.address, socket_timeout=60.0) as connection:
-        there: set[Any] = set(connection.scan_iter(count=10_000))
+        present: set[Any] = set(connection.scan_iter(count=10_000))
     for one in running:
-        one.lost_when_planned = [key for key in acknowledged[one.name] if key not in there]
+        one.lost_when_planned = [key for key in acknowledged[one.name] if key not in present]
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", CLIENTS)
-def test_client(clients: Clients, name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """It went on by itself both times, and the planned switchover lost none of its acknowledged writes."""
+def test_client_survives_both_failovers(clients: Clients, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """The client recovered from both failovers, and the planned one lost none of its acknowledged writes."""
     one = clients[name]
     if isinstance(one, str):
         pytest.skip(one)
-    assert set(one.stood_still) == {"planned", "crash"}
+    assert set(one.longest_stall) == {"planned", "crash"}
     with capsys.disabled():
         if os.environ.get("QUORATE_TEST_SENTINEL"):
-            print(f"\n{KIND}, {name}: {len(one.lost_when_planned)} lost, stood still {one.stood_still}")  # noqa: T201
+            print(f"\n{KIND}, {name}: {len(one.lost_when_planned)} lost, longest stall {one.longest_stall}")  # noqa: T201
     if KIND == OURS:
         assert not one.lost_when_planned, f"{len(one.lost_when_planned)} lost: {one.lost_when_planned[:5]}"

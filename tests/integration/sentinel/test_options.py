@@ -1,4 +1,4 @@
-"""The directives of sentinel.conf have their effect in real processes."""
+"""The directives of sentinel.conf take effect in real processes."""
 
 import os
 import socket
@@ -29,7 +29,7 @@ def running(sentinel: SentinelNode) -> Iterator[SentinelNode]:
         sentinel.kill()
 
 
-def test_the_port_and_its_users(tmp_path: Path) -> None:
+def test_connection_and_acl_directives(tmp_path: Path) -> None:
     (tmp_path / "users.acl").write_text("user listener on >secret +@all\n")
     (tmp_path / "included.conf").write_text("tcp-backlog 77\nmaxclients 4\ntimeout 3\n")
     lines = [
@@ -45,7 +45,7 @@ def test_the_port_and_its_users(tmp_path: Path) -> None:
             with pytest.raises(redis.AuthenticationError):
                 sentinel.execute("AUTH", user, "wrong")
         assert len(sentinel.execute("ACL", "LOG")) == 1
-        sentinel.pause()  # so that no connection times out before the last one has come
+        sentinel.pause()  # Otherwise a connection could time out before the last one is opened.
         connections = [stack.enter_context(socket.create_connection(sentinel.address, TIMEOUT_S)) for _ in range(5)]
         sentinel.resume()
         assert b"max number of clients" in connections[-1].recv(100)
@@ -53,9 +53,9 @@ def test_the_port_and_its_users(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(bool(why_no_namespaces()), reason=why_no_namespaces())
-def test_the_log_goes_to_syslog(tmp_path: Path) -> None:
+def test_syslog_directives(tmp_path: Path) -> None:
     lines = ["syslog-enabled yes", "syslog-ident watcher", "syslog-facility local3", "sentinel monitor m 127.0.0.1 1 1"]
-    # in its own mount namespace, the sentinel finds the test's socket as /var/run/syslog
+    # In its own mount namespace, the sentinel sees the test's socket as /var/run/syslog.
     prefix = ["unshare", "--mount", "sh", "-c", f'mount --bind {tmp_path} /var/run && exec "$@"', "sh"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as syslog:
         syslog.bind(str(tmp_path / "syslog"))
@@ -70,7 +70,7 @@ def test_the_log_goes_to_syslog(tmp_path: Path) -> None:
         assert message.startswith(LOCAL3_WARNING + b"watcher[%d]: " % sentinel.process.pid)
 
 
-def test_tls_towards_clients_and_servers(tmp_path: Path) -> None:
+def test_tls_directives(tmp_path: Path) -> None:
     authority = trustme.CA()
     (tmp_path / "trusted").mkdir()
     ca = tmp_path / "trusted" / "ca.pem"
@@ -110,7 +110,7 @@ def test_tls_towards_clients_and_servers(tmp_path: Path) -> None:
                 assert (link.getpeercert() or {})["serialNumber"].lstrip("0") == calling.serial  # type: ignore[union-attr]
 
 
-def test_sentinels_log_in_and_announce_themselves(tmp_path: Path) -> None:
+def test_sentinel_authentication_and_announcement(tmp_path: Path) -> None:
     lines = [
         "user peer on >between &* +@all",
         "sentinel sentinel-user peer",
@@ -138,7 +138,7 @@ def test_sentinels_log_in_and_announce_themselves(tmp_path: Path) -> None:
         assert second.execute("SENTINEL", "SET", MASTER_NAME, "notification-script", "/bin/true") == "OK"
 
 
-def test_a_master_that_reloads_its_data_is_replaced_with_renamed_commands(tmp_path: Path) -> None:
+def test_rebooting_master_is_replaced_with_renamed_commands(tmp_path: Path) -> None:
     lines = [
         f"sentinel master-reboot-down-after-period {MASTER_NAME} 100",
         f"sentinel parallel-syncs {MASTER_NAME} 2",
@@ -154,12 +154,12 @@ def test_a_master_that_reloads_its_data_is_replaced_with_renamed_commands(tmp_pa
         wait_until(lambda: all(each.follows(master.address) for each in fleet.servers[1:]), TIMEOUT_S, "replication")
         with master.client() as client:
             client.mset({f"key{number}": os.urandom(2000) for number in range(1000)})
-        wait_until(lambda: bool(master.try_execute("SAVE")), TIMEOUT_S, "no replica's transfer is in the way")
+        wait_until(lambda: bool(master.try_execute("SAVE")), TIMEOUT_S, "no full sync blocks SAVE")
         sentinel.start()
         fleet.ready()
         events = stack.enter_context(sentinel.events())
         master.kill()
-        with master.config.open("a") as config:  # it answers -LOADING for minutes
+        with master.config.open("a") as config:  # The master will reply -LOADING for minutes.
             config.write("key-load-delay 100000\nloading-process-events-interval-bytes 1024\n")
         master.start(wait=False)
         assert fleet.switched(master) is not master

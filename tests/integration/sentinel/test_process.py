@@ -1,4 +1,4 @@
-"""`quorate sentinel` as a process: its scripts, TLS, state, metrics, and how it starts and ends."""
+"""``quorate sentinel`` as a process: scripts, TLS, saved state, metrics, start-up and shutdown."""
 
 import json
 import os
@@ -24,15 +24,17 @@ def sentinel(folder: Path, *lines: str) -> SentinelNode:
     return SentinelNode(folder, OURS, lines)
 
 
-def test_scripts_hear_of_a_failover(tmp_path: Path) -> None:
+def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
     script = tmp_path / "script.py"
     script.write_text(
-        f"#!{sys.executable}\nimport json, sys\nopen({str(tmp_path / 'said')!r}, 'a').write(json.dumps(sys.argv[1:]) + chr(10))\n"
+        f"#!{sys.executable}\nimport json, sys\nopen({str(tmp_path / 'said')!r}, 'a').write(json.dumps(sys.argv[1:]) "
+        "+ chr(10))\n"
     )
     script.chmod(0o755)
+    (tmp_path / "said").touch()
     lines = [f"sentinel {name} {MASTER_NAME} {script}" for name in ("notification-script", "client-reconfig-script")]
 
-    def said() -> list[list[str]]:
+    def script_calls() -> list[list[str]]:
         return [json.loads(line) for line in (tmp_path / "said").read_text().splitlines()]
 
     with Fleet(tmp_path, [OURS], replicas=1, down_after_ms=500, lines=lambda kind: lines) as fleet:
@@ -40,12 +42,17 @@ def test_scripts_hear_of_a_failover(tmp_path: Path) -> None:
         old.kill()
         new = fleet.switched(old)
         moved = [old.host, str(old.port), new.host, str(new.port)]
-        wait_until(lambda: ["+switch-master", " ".join([MASTER_NAME, *moved])] in said(), TIMEOUT_S, "the script runs")
-        assert ["+odown", f"master {MASTER_NAME} {old.host} {old.port} #quorum 1/1"] in said()
-        wait_until(lambda: [MASTER_NAME, "leader", "start", *moved] in said(), TIMEOUT_S, "the other script runs")
+        wait_until(
+            lambda: ["+switch-master", " ".join([MASTER_NAME, *moved])] in script_calls(), TIMEOUT_S, "the script runs"
+        )
+        odown = ["+odown", f"master {MASTER_NAME} {old.host} {old.port} #quorum 1/1"]
+        wait_until(lambda: odown in script_calls(), TIMEOUT_S, "the script runs for +odown")
+        wait_until(
+            lambda: [MASTER_NAME, "leader", "start", *moved] in script_calls(), TIMEOUT_S, "the other script runs"
+        )
 
 
-def test_the_program_in_the_documentation(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text = snippet("sentinel.md", "from redis.sentinel")
     with Fleet(tmp_path, [OURS] * 3, replicas=1) as fleet:
         fleet.ready()
@@ -55,15 +62,19 @@ def test_the_program_in_the_documentation(tmp_path: Path, capsys: pytest.Capture
     assert capsys.readouterr().out == "10\n"
 
 
-def test_who_is_gone_for_good_is_forgotten(tmp_path: Path) -> None:
-    lines = [f"sentinel forget-{who}-after-milliseconds {MASTER_NAME} 100" for who in ("replicas", "sentinels")]
+def test_dead_replicas_and_sentinels_are_evicted(tmp_path: Path) -> None:
+    lines = [f"sentinel forget-{role}-after-milliseconds {MASTER_NAME} 100" for role in ("replicas", "sentinels")]
     with Fleet(tmp_path, [OURS] * 3, replicas=1, down_after_ms=500, lines=lambda kind: lines) as fleet:
         fleet.ready()
         fleet.servers[1].kill()
         fleet.sentinels[2].kill()
         for one in fleet.sentinels[:2]:
-            wait_until(lambda one=one: (len(one.replicas()), len(one.sentinels())) == (0, 1), TIMEOUT_S, "two are gone")  # type: ignore[misc]
-        # two are left, of which one is no majority
+            wait_until(
+                lambda one=one: (len(one.replicas()), len(one.sentinels())) == (0, 1),  # type: ignore[misc]
+                TIMEOUT_S,
+                "the dead replica and sentinel are evicted",
+            )
+        # Two sentinels are left, and one of them is not a majority.
         fleet.sentinels[1].kill()
         wait_until(lambda: "s_down" in fleet.sentinels[0].sentinels()[0]["flags"], TIMEOUT_S, "the other is down")
         with fleet.sentinels[0].events() as events:
@@ -72,7 +83,7 @@ def test_who_is_gone_for_good_is_forgotten(tmp_path: Path) -> None:
         assert len(fleet.sentinels[0].sentinels()) == 1
 
 
-def test_a_redis_sentinel_goes_on_with_what_ours_wrote_and_the_other_way_round(tmp_path: Path) -> None:
+def test_saved_state_is_interchangeable_with_redis_sentinel(tmp_path: Path) -> None:
     with Fleet(tmp_path, [OURS] * 3, replicas=2, down_after_ms=500) as fleet:
         old = fleet.ready()
         old.kill()
@@ -88,7 +99,9 @@ def test_a_redis_sentinel_goes_on_with_what_ours_wrote_and_the_other_way_round(t
             assert node.master_address() == new.address
             assert len(node.sentinels()) == 2
             wait_until(
-                lambda: node.execute("SENTINEL", "CKQUORUM", MASTER_NAME).startswith("OK 3"), TIMEOUT_S, "quorum"
+                lambda: str(node.try_execute("SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK 3"),
+                TIMEOUT_S,
+                "quorum",
             )
 
 
@@ -128,14 +141,14 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
         "ssl_keyfile": f"{certificates}/key.pem",
     }
 
-    def asked(node: SentinelNode, *words: str) -> object:
+    def execute(node: SentinelNode, *words: str) -> object:
         with client(*node.address, **options) as connection:
             return connection.execute_command(*words)
 
     def agreed(node: SentinelNode) -> Callable[[], bool]:
         def condition() -> bool:
             try:
-                return str(asked(node, "SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK 2")
+                return str(execute(node, "SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK 2")
             except (redis.RedisError, OSError):
                 return False
 
@@ -149,19 +162,22 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
             wait_until(agreed(node), TIMEOUT_S, f"{node.kind} finds the other sentinel")
         with pytest.raises((redis.RedisError, OSError)):
             nodes[0].execute("PING")
-        with pytest.raises((redis.RedisError, ssl.SSLError, OSError)), client(*nodes[0].address, ssl=True, ssl_ca_certs=f"{certificates}/ca.pem") as other:  # fmt: skip
+        with (
+            pytest.raises((redis.RedisError, ssl.SSLError, OSError)),
+            client(*nodes[0].address, ssl=True, ssl_ca_certs=f"{certificates}/ca.pem") as other,
+        ):
             other.ping()
     finally:
         for one in (*nodes, server):
             one.kill()
 
 
-def test_prometheus_finds_the_masters(tmp_path: Path) -> None:
+def test_metrics_report_the_masters(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Fleet(tmp_path, [OURS], replicas=1, lines=lambda kind: [f"sentinel metrics-port {port}"]) as fleet:
         master = fleet.ready()
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
-            lines = answer.read().decode().splitlines()
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+            lines = response.read().decode().splitlines()
         label = f'{{master="{MASTER_NAME}"}}'
         assert f"quorate_sentinel_master_replicas_usable{label} 1.0" in lines
         assert f"quorate_sentinel_master_s_down{label} 0.0" in lines
@@ -169,32 +185,32 @@ def test_prometheus_finds_the_masters(tmp_path: Path) -> None:
         assert any(line.startswith("quorate_sentinel_master_address") and f":{master.port}" in line for line in lines)
 
 
-def test_it_starts_in_the_background_and_ends_by_shutdown(tmp_path: Path) -> None:
+def test_daemonize_log_rotation_and_shutdown(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel", "daemonize yes", "pidfile the.pid", "logfile log.txt", "loglevel notice")
     (other,) = free_ports(1)
     done = subprocess.run([*node.command(), "--port", str(other)], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
     node.port = other
     pid = node.folder / "the.pid"
-    wait_until(node.responds, TIMEOUT_S, "it answers")
+    wait_until(node.responds, TIMEOUT_S, "the sentinel responds")
     number = int(pid.read_text())
     assert os.getsid(number) == number
     log = node.folder / "log.txt"
     assert f"{number}:X " in log.read_text()
-    # a program that rotates logs has moved the file
+    # Simulate log rotation.
     log.rename(node.folder / "log.1")
     assert node.execute("SENTINEL", "MONITOR", "m", "127.0.0.1", "1", "1") == "OK"
     assert "# +monitor master m 127.0.0.1 1 quorum 1" in log.read_text()
     with node.client() as connection, pytest.raises(redis.ConnectionError):
         connection.execute_command("SHUTDOWN")
-    wait_until(lambda: not pid.exists(), TIMEOUT_S, "it has ended")
+    wait_until(lambda: not pid.exists(), TIMEOUT_S, "the sentinel has exited")
 
 
-def test_what_cannot_be_saved_is_told(tmp_path: Path) -> None:
+def test_failed_save_is_reported(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel")
     node.start()
     try:
-        # as a file that is mounted alone: it can be written, but not replaced
+        # Make the path impossible to replace, as it is when a single file is bind-mounted.
         os.unlink(node.config)
         node.config.mkdir()
         with pytest.raises(redis.ResponseError, match="Failed to save config file"):

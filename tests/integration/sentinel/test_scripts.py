@@ -1,4 +1,4 @@
-"""Scripts of a sentinel, as real programs: arguments, retries, the time limit, the queue, and nothing inherited."""
+"""Sentinel scripts as real processes: arguments, retries, the time limit, the queue, and descriptor inheritance."""
 
 import asyncio
 import socket
@@ -53,7 +53,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     made.loop.close()
 
 
-def test_a_script_gets_its_arguments_and_no_connection(bench: Bench) -> None:
+def test_script_gets_its_arguments_and_inherits_no_socket(bench: Bench) -> None:
     with socket.socket() as held:
         held.set_inheritable(True)
         bench.scripts.schedule(bench.script('echo "$1|$2" > said; ls -l /proc/$$/fd > open'), ["+odown", "master m 1"])
@@ -63,7 +63,7 @@ def test_a_script_gets_its_arguments_and_no_connection(bench: Bench) -> None:
     assert [event.split()[0] for event in bench.events] == ["+script-child", "-script-child"]
 
 
-def test_status_1_and_signals_are_tried_again_and_others_are_not(bench: Bench) -> None:
+def test_only_exit_status_1_and_signals_are_retried(bench: Bench) -> None:
     path = bench.script('echo x >> tries; case $(wc -l < tries) in 1) exit 1;; 2) kill -9 $$;; 3) exit "$1";; esac')
     bench.scripts.schedule(path, ["3"])
     bench.done()
@@ -71,13 +71,13 @@ def test_status_1_and_signals_are_tried_again_and_others_are_not(bench: Bench) -
     assert bench.events[-1] == f"-script-error {path} 0 3"
 
 
-def test_a_program_that_is_missing_is_told(bench: Bench) -> None:
+def test_missing_script_is_reported(bench: Bench) -> None:
     bench.scripts.schedule("/nowhere", [])
     bench.done()
     assert bench.events[-1] == "-script-error /nowhere 0 2"
 
 
-def test_one_that_hangs_is_killed_after_ten_tries(bench: Bench) -> None:
+def test_hanging_script_is_killed_and_dropped_after_ten_attempts(bench: Bench) -> None:
     bench.parameters.script_max_runtime = 1
     path = bench.script("exec sleep 1000")
     bench.scripts.schedule(path, [])
@@ -86,7 +86,7 @@ def test_one_that_hangs_is_killed_after_ten_tries(bench: Bench) -> None:
     assert bench.events[-1] == f"-script-error {path} 9 0"
 
 
-def test_some_run_at_once_and_the_oldest_of_too_many_is_forgotten(bench: Bench) -> None:
+def test_concurrency_is_limited_and_a_full_queue_drops_the_oldest(bench: Bench) -> None:
     path = bench.script('while ! [ -e go ]; do sleep 0.01; done; echo "$1" >> said')
     for number in range(QUEUED_MAX + 1):
         bench.scripts.schedule(path, [str(number)])
@@ -98,5 +98,5 @@ def test_some_run_at_once_and_the_oldest_of_too_many_is_forgotten(bench: Bench) 
     assert (last["argv"], last["flags"], last["run-delay"]) == ([path, str(QUEUED_MAX)], "scheduled", 0)
     (bench.folder / "go").touch()
     bench.done()
-    said = {int(line) for line in (bench.folder / "said").read_text().split()}
-    assert said == set(range(QUEUED_MAX + 1)) - {RUNNING_MAX}
+    executed = {int(line) for line in (bench.folder / "said").read_text().split()}
+    assert executed == set(range(QUEUED_MAX + 1)) - {RUNNING_MAX}

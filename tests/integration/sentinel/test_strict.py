@@ -1,4 +1,4 @@
-"""``consistency strict`` over real servers whose CONFIG REWRITE fails. tests/unit/sentinel has more cases on simulated servers."""
+"""``consistency strict`` with real servers whose CONFIG REWRITE fails. tests/simulation/sentinel has more cases."""
 
 import shutil
 from pathlib import Path
@@ -22,7 +22,7 @@ def written(fleet: Fleet) -> None:
         assert connection.wait(1, 4000) == 1
 
 
-def test_a_write_error_holds_up_the_failover(kind: str, tmp_path: Path) -> None:
+def test_write_error_blocks_the_failover(kind: str, tmp_path: Path) -> None:
     fleet = strict(tmp_path, kind)
     (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
     folder = tmp_path / "etc"
@@ -30,7 +30,7 @@ def test_a_write_error_holds_up_the_failover(kind: str, tmp_path: Path) -> None:
     replica.process.command = server_command(kind, replica.config.rename(folder / "server.conf"))
     with fleet:
         written(fleet)
-        shutil.rmtree(folder)  # a write error that root gets, too
+        shutil.rmtree(folder)  # This causes a write error even for root.
         old.kill()
         wait_until(
             lambda: "cannot save its fence" in sentinel.log() or sentinel.master_address() != old.address,
@@ -42,7 +42,7 @@ def test_a_write_error_holds_up_the_failover(kind: str, tmp_path: Path) -> None:
         assert fleet.switched(old).execute("GET", "key") == "value"
 
 
-def test_a_server_without_a_file_is_warned_of_early_and_promoted(kind: str, tmp_path: Path) -> None:
+def test_server_without_a_config_file_is_promoted_with_an_early_warning(kind: str, tmp_path: Path) -> None:
     fleet = strict(tmp_path, kind)
     (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
     settings = f"--port {replica.port} --bind {replica.host} --replicaof {old.host} {old.port}"

@@ -1,4 +1,4 @@
-"""Planned failovers of real servers whose access list forbids CLIENT PAUSE. tests/unit/sentinel has the same on simulated servers."""
+"""Planned failovers of real servers whose ACL denies CLIENT PAUSE. tests/simulation/sentinel has the same cases."""
 
 import re
 import threading
@@ -11,17 +11,17 @@ from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fle
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", [REDIS, VALKEY])]
 
 
-def watched(folder: Path, kind: str, rights: str) -> Fleet:
+def monitored_fleet(folder: Path, kind: str, permissions: str) -> Fleet:
     if reason := why_no(kind):
         pytest.skip(reason)
     lines = [f"sentinel auth-user {MASTER_NAME} watcher", f"sentinel auth-pass {MASTER_NAME} secret"]
-    settings = {"user": f"watcher on >secret &* +@all {rights}"}
+    settings = {"user": f"watcher on >secret &* +@all {permissions}"}
     return Fleet(folder, [OURS], 1, kind, down_after_ms=6000, settings=settings, lines=lambda _kind: lines)
 
 
-@pytest.mark.parametrize("rights", ["-client|pause", "-client -config"])
-def test_no_write_is_lost_and_no_data_is_copied(kind: str, rights: str, tmp_path: Path) -> None:
-    with watched(tmp_path, kind, rights) as fleet:
+@pytest.mark.parametrize("permissions", ["-client|pause", "-client -config"])
+def test_switchover_loses_no_write_and_needs_no_full_sync(kind: str, permissions: str, tmp_path: Path) -> None:
+    with monitored_fleet(tmp_path, kind, permissions) as fleet:
         old, counts = fleet.ready(), []
 
         def write() -> None:
@@ -39,8 +39,8 @@ def test_no_write_is_lost_and_no_data_is_copied(kind: str, rights: str, tmp_path
         assert new.info("stats")["sync_full"] == 0
 
 
-def test_the_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> None:
-    with watched(tmp_path, kind, "-client|pause") as fleet, fleet.sentinels[0].events() as events:
+def test_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> None:
+    with monitored_fleet(tmp_path, kind, "-client|pause") as fleet, fleet.sentinels[0].events() as events:
         old = fleet.ready()
         fleet.servers[1].pause()
         assert old.execute("INCR", "count") == 1
@@ -52,7 +52,7 @@ def test_the_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> No
 
 
 def test_lost_offsets_are_logged(kind: str, tmp_path: Path) -> None:
-    with watched(tmp_path, kind, "") as fleet:
+    with monitored_fleet(tmp_path, kind, "") as fleet:
         old, sentinel = fleet.ready(), fleet.sentinels[0]
         old.execute("ACL", "SETUSER", "watcher", "off")
         old.execute("CLIENT", "KILL", "USER", "watcher")

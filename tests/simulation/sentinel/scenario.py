@@ -1,4 +1,4 @@
-"""Three production sentinels, a master and its replicas on a virtual network without faults, for tests of what happens in which order."""
+"""Three real sentinels, a master and its replicas on a fault-free virtual network, for tests of event order."""
 
 from collections.abc import Callable
 from typing import Any
@@ -12,7 +12,7 @@ from quorate.simulation.sentinel import options
 from quorate.simulation.sentinel.redis import RedisServer
 from quorate.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 
-CALM = {
+FAULT_FREE = {
     "sentinels": 3,
     "replicas": 2,
     "quorum": 2,
@@ -35,16 +35,16 @@ CALM = {
     "think": 10 * MILLISECOND,
 }
 FIRST = FIRST_SERVER
-"""The first master; its replicas have the numbers after it."""
+"""The ID of the initial master. Its replicas have the following IDs."""
 
 
 class Scenario:
-    """All know one another when it begins."""
+    """A deployment in which discovery is already complete."""
 
     def __init__(self, seed: int = 1, **changes: object) -> None:
-        self.world = World(seed, options.complete(seed, {**CALM, **changes}), False)
+        self.world = World(seed, options.complete(seed, {**FAULT_FREE, **changes}), False)
         self.events: list[tuple[int, int, str]] = []
-        """Time, sentinel, event with its text."""
+        """The (time, sentinel, event text) of every event."""
         note = self.world.note
 
         def noted(kind: str, sid: int, text: str = "") -> None:
@@ -56,14 +56,14 @@ class Scenario:
         for sid in self.world.member_ids:
             self.world.start(sid)
         self.world.start_writers()
-        self.until(lambda: not self.world.disagreement() and self._acquainted())
-        self.run_until(SECOND)
+        self.until(lambda: not self.world.disagreement() and self._discovery_complete())
+        self.run_for(SECOND)
 
     @property
     def now(self) -> int:
         return self.world.scheduler.now
 
-    def _acquainted(self) -> bool:
+    def _discovery_complete(self) -> bool:
         sentinels = self.world.sentinels
         return all(len(self.master(sid).sentinels) == len(sentinels) - 1 for sid in sentinels)
 
@@ -80,7 +80,7 @@ class Scenario:
         assert server is not None
         return server
 
-    def ask(self, sid: int, *words: str | int) -> Value:
+    def execute(self, sid: int, *words: str | int) -> Value:
         """Send a command to a sentinel over another sentinel's connection, and wait for the reply."""
         others = self.master(2 if sid == 1 else 1).sentinels
         replies: list[Value] = []
@@ -88,21 +88,21 @@ class Scenario:
         self.until(lambda: replies)
         return replies[0]
 
-    def run_until(self, duration: int) -> None:
-        """For ``duration`` nanoseconds."""
+    def run_for(self, duration: int) -> None:
+        """Run the simulation for ``duration`` nanoseconds."""
         end = self.now + duration
         self.world.scheduler.at(end, lambda: None)
         while self.now < end:
             self._step()
 
-    def until(self, condition: Callable[[], Any], patience: int = 60 * SECOND) -> None:
-        limit = self.now + patience
+    def until(self, condition: Callable[[], Any], timeout: int = 60 * SECOND) -> None:
+        limit = self.now + timeout
         while not condition():
-            assert self.now < limit, f"not within {patience / SECOND:g} s: {self.world.disagreement()}"
+            assert self.now < limit, f"not within {timeout / SECOND:g} s: {self.world.disagreement()}"
             self._step()
 
     def until_switched(self, dead: int) -> None:
-        """Until all but ``dead``, the old master, have another one."""
+        """Run until every process except the old master ``dead`` agrees on a new master."""
         self.until(lambda: self.world.leader() != dead and not self.world.disagreement(dead))
 
     def _step(self) -> None:
@@ -112,10 +112,10 @@ class Scenario:
     def kill(self, sid: int) -> None:
         self.world.kill(sid, powered=True)
 
-    def told(self, sid: int, since: int = 0) -> list[str]:
-        """The names of the events of one sentinel, without those that depend on its view alone."""
+    def event_names(self, sid: int, since: int = 0) -> list[str]:
+        """Return the names of one sentinel's events, except those that depend only on its local view."""
         names = [text.split(" ")[0] for at, of, text in self.events if of == sid and at >= since]
-        return [name for name in names if "link-reconnection" not in name and name not in _OWN_VIEW]
+        return [name for name in names if "link-reconnection" not in name and name not in _LOCAL_EVENTS]
 
 
-_OWN_VIEW = ("+role-change", "-role-change", "+sdown", "-sdown", "+odown", "-odown")
+_LOCAL_EVENTS = ("+role-change", "-role-change", "+sdown", "-sdown", "+odown", "-odown")

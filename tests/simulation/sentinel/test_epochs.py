@@ -1,4 +1,4 @@
-"""An epoch beyond the bound is refused, logged and never saved. After an epoch at the bound, failovers go on."""
+"""An epoch above the bound is rejected, logged and never saved. Failovers still work after an epoch at the bound."""
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
@@ -16,10 +16,10 @@ def bound(scenario: Scenario) -> int:
 
 
 def claim(scenario: Scenario, field: str, epoch: int) -> None:
-    """Sentinel 1 hears of ``epoch`` in the name of sentinel 2."""
+    """Send ``epoch`` to sentinel 1 on behalf of sentinel 2."""
     monitor, sender = scenario.monitor(1), scenario.monitor(2).config.my_id
     if field == "vote":
-        monitor.is_master_down(f"10.0.0.{FIRST}", 6379, epoch, sender, lambda *_answer: None)
+        monitor.is_master_down(f"10.0.0.{FIRST}", 6379, epoch, sender, lambda *_reply: None)
     else:
         current, config = (epoch, 0) if field == "current" else (0, epoch)
         monitor.hello(f"10.0.0.2,26379,{sender},{current},mymaster,10.0.0.{FIRST},6379,{config}".encode())
@@ -32,38 +32,38 @@ def saved(scenario: Scenario, sid: int) -> set[int]:
 
 @pytest.mark.parametrize("field", FIELDS)
 @pytest.mark.parametrize("excess", [1, 1 << 61])
-def test_an_epoch_beyond_the_bound_is_refused(field: str, excess: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_epoch_above_the_bound_is_rejected(field: str, excess: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     epoch = bound(scenario) + excess
     claim(scenario, field, epoch)
     claim(scenario, field, epoch)
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     assert [saved(scenario, sid) for sid in ALL] == [{0}] * 3
     assert caplog.text.count(f"invalid epoch {epoch} ") == 1
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
 
 
-def test_a_refused_candidate_gets_an_answer_without_a_vote() -> None:
+def test_rejected_candidate_gets_a_reply_without_a_vote() -> None:
     scenario = Scenario(writers=0)
     request = ("SENTINEL", "is-master-down-by-addr", f"10.0.0.{FIRST}", 6379, 2 * bound(scenario), "a" * 40)
-    assert scenario.ask(1, *request) == [0, b"*", 0]
+    assert scenario.execute(1, *request) == [0, b"*", 0]
 
 
 @pytest.mark.parametrize("field", FIELDS)
 @pytest.mark.parametrize("behind_ms", [0, 10_000])
-def test_failovers_go_on_after_an_epoch_at_the_bound(field: str, behind_ms: int) -> None:
+def test_failover_works_after_an_epoch_at_the_bound(field: str, behind_ms: int) -> None:
     scenario = Scenario(writers=0)
     scenario.world.machines[3].wall_offset_ms = -behind_ms
     epoch = bound(scenario)
     claim(scenario, field, epoch)
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     assert all(scenario.master(sid).config_epoch > epoch for sid in ALL)
 
 
-def test_a_forced_failover_without_a_majority_may_leap_from_the_bound() -> None:
+def test_forced_failover_without_a_majority_can_leap_from_the_bound() -> None:
     scenario = Scenario(writers=0)
     epoch = bound(scenario)
     claim(scenario, "current", epoch)
@@ -78,13 +78,13 @@ def test_a_forced_failover_without_a_majority_may_leap_from_the_bound() -> None:
 
 
 @pytest.mark.parametrize("wall_ms", [0, 1_800_000_000_000])
-def test_the_bound_outgrows_the_longest_leap(wall_ms: int) -> None:
+def test_bound_grows_faster_than_the_longest_leap(wall_ms: int) -> None:
     assert highest_epoch(wall_ms + FORCED_VOTE_TIMEOUT // MILLISECOND) > highest_epoch(wall_ms) + 1 + EPOCH_LEAP[1]
 
 
-def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest.LogCaptureFixture) -> None:
+def test_reply_above_the_bound_does_not_block_the_election(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
-    # sentinel 3 is broken: it answers for ever that it leads a failover
+    # Sentinel 3 is faulty: it always replies that it is leading a failover.
     broken = scenario.master(3)
     broken.failover_state, broken.requesting_votes, broken.failover_epoch = "select_slave", True, 2 * bound(scenario)
     scenario.kill(FIRST)
@@ -92,13 +92,13 @@ def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest
     assert "in the reply of '10.0.0.3:26379'" in caplog.text
 
 
-def test_a_saved_epoch_beyond_the_bound_is_logged_at_the_start(caplog: pytest.LogCaptureFixture) -> None:
+def test_saved_epoch_above_the_bound_is_logged_at_startup(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     epoch = 2 * bound(scenario)
     scenario.monitor(1).epochs.adopt(epoch, scenario.master(1))
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     scenario.kill(1)
     scenario.world.start(1)
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     assert f"invalid epoch {epoch} in the saved state" in caplog.text
     assert saved(scenario, 2) == {0}

@@ -1,4 +1,4 @@
-"""Failovers on a virtual network without faults: events in the original's order, one failover for one failure, and nothing lost that must not be."""
+"""Failovers on a fault-free virtual network: Redis's event order, one failover per failure, and no avoidable loss."""
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
@@ -25,7 +25,7 @@ LEADER = [
     "+slave",
     "+slave",
 ]
-"""As redis-sentinel 7.0.15 has them."""
+"""The leader's events, in the order of redis-sentinel 7.0.15."""
 OBSERVER = ["+new-epoch", "+vote-for-leader", "+config-update-from", "+switch-master", "+slave", "+slave"]
 
 
@@ -33,21 +33,21 @@ def leader(scenario: Scenario) -> int:
     return next(sid for _, sid, text in scenario.events if text.startswith("+elected-leader"))
 
 
-def test_after_a_crash_one_sentinel_leads_and_the_others_follow() -> None:
+def test_leader_and_observer_events_after_a_crash() -> None:
     scenario = Scenario()
     died = scenario.now
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
-    assert scenario.now - died < 800 * MILLISECOND  # down-after is 500
-    scenario.run_until(10 * SECOND)
+    assert scenario.now - died < 800 * MILLISECOND  # down-after-milliseconds is 500.
+    scenario.run_for(10 * SECOND)
     first = leader(scenario)
-    assert scenario.told(first, died) == LEADER
+    assert scenario.event_names(first, died) == LEADER
     for other in {1, 2, 3} - {first}:
-        assert scenario.told(other, died) == OBSERVER
+        assert scenario.event_names(other, died) == OBSERVER
     assert {scenario.master(sid).config_epoch for sid in (1, 2, 3)} == {1}
 
 
-def test_the_texts_describe_the_instance_and_its_master() -> None:
+def test_event_texts_name_the_instance_and_its_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
@@ -60,94 +60,94 @@ def test_the_texts_describe_the_instance_and_its_master() -> None:
     assert f"+slave slave 10.0.0.{other}:6379 10.0.0.{other} 6379 @ mymaster 10.0.0.{new} 6379" in texts
 
 
-def test_a_master_that_comes_back_becomes_a_replica_soon() -> None:
+def test_returning_master_is_demoted_quickly() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     scenario.world.start(FIRST)
-    # the original takes 10 s
+    # redis-sentinel takes 10 s.
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
-def test_the_new_master_may_die_at_once() -> None:
+def test_immediate_failure_of_the_new_master_is_handled() -> None:
     scenario = Scenario(replicas=3)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST)
     second = scenario.world.leader()
-    scenario.run_until(20 * MILLISECOND)
+    scenario.run_for(20 * MILLISECOND)
     scenario.kill(second)
     scenario.until(lambda: scenario.world.leader() not in (FIRST, second), 3 * SECOND)
 
 
-def test_a_planned_failover_loses_nothing_and_has_the_same_events() -> None:
+def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     scenario = Scenario(writers=3)
-    asked = scenario.now
+    requested_at = scenario.now
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     assert scenario.monitor(1).failover(scenario.master(1)) == "INPROG Failover already in progress"
     assert scenario.master(1).flags & FORCE_FAILOVER
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), 2 * SECOND)
-    assert scenario.told(1, asked) == LEADER
-    scenario.run_until(SECOND)
+    assert scenario.event_names(1, requested_at) == LEADER
+    scenario.run_for(SECOND)
     kept = scenario.world.redis_disks[scenario.world.leader()].data
     written = [key for writer in scenario.world.writers for key in writer.acknowledged]
     assert len(written) > 100
     assert [key for key in written if key not in kept] == []
 
 
-def test_without_a_good_replica_there_is_no_failover() -> None:
+def test_no_failover_without_a_good_replica() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST + 1)
-    scenario.run_until(SECOND)
+    scenario.run_for(SECOND)
     assert scenario.monitor(1).failover(scenario.master(1)) == "NOGOODSLAVE No suitable replica to promote"
 
 
 @pytest.mark.parametrize("seed", range(2, 8))
-def test_one_failure_costs_one_failover(seed: int) -> None:
+def test_one_failure_causes_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
-    scenario.run_until(10 * SECOND)
+    scenario.run_for(10 * SECOND)
     assert len(scenario.world.invariants.addresses) == 2
 
 
-def test_after_a_pause_a_sentinel_only_watches() -> None:
+def test_paused_sentinel_enters_tilt_mode() -> None:
     scenario = Scenario()
     scenario.world.machines[1].pause(scenario.now + 3 * SECOND)
-    scenario.run_until(4 * SECOND)
+    scenario.run_for(4 * SECOND)
     monitor = scenario.monitor(1)
     assert monitor.tilt.active
     assert "+tilt #tilt mode entered" in {text for _, sid, text in scenario.events if sid == 1}
-    answers: list[tuple[int, str, int]] = []
+    replies: list[tuple[int, str, int]] = []
     scenario.kill(FIRST)
-    scenario.run_until(SECOND)
-    monitor.is_master_down(f"10.0.0.{FIRST}", 6379, 0, "*", lambda *answer: answers.append(answer))
-    assert answers == [(0, "*", 0)]
+    scenario.run_for(SECOND)
+    monitor.is_master_down(f"10.0.0.{FIRST}", 6379, 0, "*", lambda *reply: replies.append(reply))
+    assert replies == [(0, "*", 0)]
     scenario.until(lambda: not monitor.tilt.active, 31 * SECOND)
 
 
-def test_a_sentinel_votes_once_in_an_epoch_and_after_it_is_on_disk() -> None:
+def test_sentinel_votes_once_per_epoch_after_saving() -> None:
     scenario = Scenario()
     monitor = scenario.monitor(1)
     second, third = scenario.master(1).sentinels
-    answers: list[tuple[int, str, int]] = []
+    replies: list[tuple[int, str, int]] = []
     address = f"10.0.0.{FIRST}"
-    monitor.is_master_down(address, 6379, 5, second, lambda *answer: answers.append(answer))
-    monitor.is_master_down(address, 6379, 5, third, lambda *answer: answers.append(answer))
-    assert answers == []
-    scenario.until(lambda: len(answers) == 2)
-    assert answers == [(0, second, 5), (0, second, 5)]
-    monitor.is_master_down(address, 6379, 4, third, lambda *answer: answers.append(answer))
-    assert answers[2] == (0, second, 5)
+    monitor.is_master_down(address, 6379, 5, second, lambda *reply: replies.append(reply))
+    monitor.is_master_down(address, 6379, 5, third, lambda *reply: replies.append(reply))
+    assert replies == []
+    scenario.until(lambda: len(replies) == 2)
+    assert replies == [(0, second, 5), (0, second, 5)]
+    monitor.is_master_down(address, 6379, 4, third, lambda *reply: replies.append(reply))
+    assert replies[2] == (0, second, 5)
 
 
-def test_a_replica_that_was_away_is_pointed_to_the_new_master() -> None:
+def test_returning_replica_is_pointed_to_the_new_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST + 1)
-    scenario.run_until(SECOND)
+    scenario.run_for(SECOND)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() == FIRST + 2)
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     scenario.world.start(FIRST + 1)
-    # the original waits for the failover-timeout
+    # redis-sentinel waits for the failover-timeout.
     scenario.until(lambda: not scenario.world.disagreement(FIRST), 4 * SECOND)
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}

@@ -1,4 +1,4 @@
-"""Production sentinels over simulated Redis servers under faults. See ``support.simulating``."""
+"""Real sentinels that monitor simulated Redis servers under injected faults, with fixed seeds."""
 
 import pytest
 from tests.support.simulating import found_again, passed
@@ -21,10 +21,10 @@ PROBES = (
     "fault: stranger",
     "lost what was acknowledged",
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""The probes that the fixed seeds must hit to give meaningful coverage."""
 
 
-def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+def test_fixed_seeds_pass_and_hit_every_probe() -> None:
     totals = passed("sentinel", range(1, FIXED + 1))
     assert totals.seeds == FIXED
     assert [name for name in PROBES if name not in totals.probes] == []
@@ -32,16 +32,16 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 3])
-def test_a_master_that_is_given_by_name_under_resolver_faults(seed: int) -> None:
+def test_master_by_host_name_under_resolver_faults(seed: int) -> None:
     result = SIMULATION.run(seed, {"hostnames": True, "enabled": ["resolver", "crash", "reset"], "faults": 20})
     assert not result.failure
     assert "fault: resolver" in result.probes
 
 
-def test_runs_that_once_failed() -> None:
+def test_regression_seeds() -> None:
     found_again("sentinel")
 
 
-def test_one_seed_gives_one_run() -> None:
+def test_runs_are_deterministic() -> None:
     traced = SIMULATION.run(2, None, True)
-    assert traced.digest == SIMULATION.run(2).digest, "a trace changes the run"
+    assert traced.digest == SIMULATION.run(2).digest, "tracing changed the run"

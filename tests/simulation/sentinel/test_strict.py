@@ -1,4 +1,4 @@
-"""``consistency strict`` on a virtual network: single ways in which a failover could lose what WAIT promised, or never end."""
+"""``consistency strict`` on a virtual network: failovers that could stall or lose writes that WAIT confirmed."""
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
@@ -15,15 +15,15 @@ def lost(scenario: Scenario) -> list[bytes]:
     ]
 
 
-def goes_on(scenario: Scenario, patience: int = 15 * SECOND) -> None:
-    """Until WAIT promises writes again."""
+def wait_for_writes(scenario: Scenario, timeout: int = 15 * SECOND) -> None:
+    """Run until WAIT acknowledges writes again."""
     promised = scenario.world.writers[0].promised
     before = len(promised)
-    scenario.until(lambda: len(promised) > before + 10, patience)
+    scenario.until(lambda: len(promised) > before + 10, timeout)
 
 
-def chosen(scenario: Scenario, sentinel: int) -> int:
-    """Ask for a failover. The server that is chosen."""
+def start_failover(scenario: Scenario, sentinel: int) -> int:
+    """Request a failover, and return the ID of the selected replica."""
     master = scenario.master(sentinel)
     assert scenario.monitor(sentinel).failover(master) == ""
     scenario.until(lambda: master.promoted)
@@ -37,32 +37,32 @@ def cut(scenario: Scenario, one: int, other: int) -> None:
     network.block(machines[other], machines[one])
 
 
-def test_strict_waits_for_a_replica_that_may_hold_more() -> None:
+def test_failover_waits_for_a_replica_that_may_be_ahead() -> None:
     scenario = Scenario(strict=True)
-    scenario.run_until(2 * SECOND)
+    scenario.run_for(2 * SECOND)
     scenario.world.machines[FIRST + 1].pause(scenario.now + 8 * SECOND)
     scenario.kill(FIRST)
-    scenario.run_until(5 * SECOND)
+    scenario.run_for(5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert "-failover-abort-no-good-slave" in {text.split()[0] for _, _, text in scenario.events}
     scenario.until(lambda: scenario.world.leader() != FIRST)
 
 
-def test_strict_waits_for_a_replica_that_left_long_ago() -> None:
-    """It could come back to the old master, and acknowledge its writes."""
+def test_failover_waits_for_a_long_disconnected_replica() -> None:
+    """That replica could reconnect to the old master and acknowledge its writes."""
     scenario = Scenario(strict=True)
     scenario.kill(FIRST + 1)
-    scenario.run_until(5 * SECOND)
+    scenario.run_for(5 * SECOND)
     scenario.kill(FIRST)
-    scenario.run_until(5 * SECOND)
+    scenario.run_for(5 * SECOND)
     assert scenario.world.leader() == FIRST
-    assert scenario.server(FIRST + 2).master == scenario.world.address(FIRST), "fenced for nothing"
-    assert scenario.ask(1, "SENTINEL", "SET", "mymaster", "consistency", "default") == "OK"
-    assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
+    assert scenario.server(FIRST + 2).master == scenario.world.address(FIRST), "the replica was fenced needlessly"
+    assert scenario.execute(1, "SENTINEL", "SET", "mymaster", "consistency", "default") == "OK"
+    assert scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
     scenario.until(lambda: scenario.world.leader() == FIRST + 2, 5 * SECOND)
 
 
-def test_a_fence_outlives_a_restart() -> None:
+def test_fence_is_persisted() -> None:
     scenario = Scenario(strict=True)
     scenario.world.event_triggers["+selected-slave"] = lambda sid: scenario.world.scheduler.after(0, scenario.kill, sid)
     scenario.kill(FIRST)
@@ -73,17 +73,17 @@ def test_a_fence_outlives_a_restart() -> None:
 
 
 @pytest.mark.parametrize("step", ["+selected-slave", "+promoted-slave", "+slave-reconf-sent"])
-def test_strict_goes_on_when_its_leader_dies_and_the_master_stays_dead(step: str) -> None:
+def test_failover_completes_after_its_leader_dies(step: str) -> None:
     scenario = Scenario(strict=True)
     world = scenario.world
     world.event_triggers[step] = lambda sid: world.scheduler.after(0, scenario.kill, sid)
     scenario.kill(FIRST)
     scenario.until(lambda: not world.event_triggers)
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert lost(scenario) == []
 
 
-def test_a_replica_that_was_left_fenced_gets_its_master_back() -> None:
+def test_replica_left_fenced_is_reattached() -> None:
     scenario = Scenario(strict=True)
     master = scenario.master(1)
     replica = next(iter(master.replicas.values()))
@@ -92,107 +92,107 @@ def test_a_replica_that_was_left_fenced_gets_its_master_back() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 20 * SECOND)
 
 
-def test_a_late_hello_does_not_take_a_confirmation_back() -> None:
+def test_stale_hello_does_not_revoke_a_confirmation() -> None:
     scenario = Scenario(strict=True, replicas=1)
     for new in (FIRST + 1, FIRST):
-        assert chosen(scenario, 1) == new
-        scenario.run_until(3 * SECOND)
+        assert start_failover(scenario, 1) == new
+        scenario.run_for(3 * SECOND)
     for sid in (2, 3):
         my_id = scenario.monitor(sid).config.my_id
         scenario.monitor(1).hello(f"10.0.0.{sid},26379,{my_id},0,mymaster,10.0.0.{FIRST},6379,0".encode())
     assert scenario.master(1).confirmed()
 
 
-def test_a_replica_that_restarts_empty_is_not_promoted() -> None:
+def test_replica_that_restarts_empty_is_not_promoted() -> None:
     scenario = Scenario(strict=True, keeps_data=False)
-    replica = chosen(scenario, 1)
+    replica = start_failover(scenario, 1)
     scenario.until(lambda: scenario.master(1).handover == FENCED)
     scenario.kill(replica)
-    scenario.run_until(SECOND)
+    scenario.run_for(SECOND)
     scenario.world.start(replica)
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert lost(scenario) == []
 
 
-def test_a_replica_that_restarts_from_an_older_snapshot_is_not_promoted() -> None:
-    """Redis keeps the replication id in a snapshot."""
+def test_replica_that_restarts_from_an_older_snapshot_is_not_promoted() -> None:
+    """Redis stores the replication ID in its snapshot."""
     scenario = Scenario(strict=True, replicas=1)
     history = scenario.server(FIRST + 1).backlog
     saved = history.id, history.offset
-    goes_on(scenario)
+    wait_for_writes(scenario)
     scenario.kill(FIRST)
     scenario.kill(FIRST + 1)
     scenario.world.start(FIRST + 1)
     scenario.server(FIRST + 1).backlog.replace(*saved)
     scenario.server(FIRST + 1).resumable = True
-    scenario.run_until(5 * SECOND)
+    scenario.run_for(5 * SECOND)
     assert scenario.world.leader() == FIRST
 
 
-def test_a_replica_that_has_restarted_and_caught_up_is_promoted() -> None:
+def test_restarted_replica_is_promoted_after_catching_up() -> None:
     scenario = Scenario(strict=True, replicas=1, sync_delay=500 * MILLISECOND)
     scenario.kill(FIRST + 1)
     scenario.world.start(FIRST + 1)
-    scenario.run_until(3 * SECOND)
+    scenario.run_for(3 * SECOND)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
     assert lost(scenario) == []
 
 
-def test_a_fenced_master_that_restarts_empty_gives_way_to_a_replica() -> None:
+def test_fenced_master_that_restarts_empty_is_replaced() -> None:
     scenario = Scenario(strict=True, keeps_data=False, think=100 * MILLISECOND)
-    chosen(scenario, 1)
+    start_failover(scenario, 1)
     scenario.until(lambda: scenario.world.redis_disks[FIRST].master)
     scenario.kill(1)
     scenario.kill(FIRST)
-    scenario.run_until(100 * MILLISECOND)
+    scenario.run_for(100 * MILLISECOND)
     scenario.world.start(FIRST)
-    goes_on(scenario, 40 * SECOND)
+    wait_for_writes(scenario, 40 * SECOND)
     assert lost(scenario) == []
 
 
-def test_a_fenced_master_is_reinstated_if_all_servers_restart() -> None:
-    """No replica can show that it has everything, and no server is a master."""
+def test_fenced_master_is_reinstated_if_all_servers_restart() -> None:
+    """No replica can prove that it has all writes, and no server is a master."""
     scenario = Scenario(strict=True, think=100 * MILLISECOND)
-    chosen(scenario, 1)
+    start_failover(scenario, 1)
     scenario.until(lambda: scenario.world.redis_disks[FIRST].master)
     for sid in (1, *scenario.world.servers):
         scenario.kill(sid)
     for sid in scenario.world.servers:
         scenario.world.start(sid)
-    goes_on(scenario, 60 * SECOND)
+    wait_for_writes(scenario, 60 * SECOND)
     assert (scenario.world.leader(), lost(scenario)) == (FIRST, [])
 
 
-def test_sentinels_that_restart_while_the_master_is_dead_replace_it() -> None:
+def test_restarted_sentinels_replace_a_dead_master() -> None:
     scenario = Scenario(strict=True)
     for sid in (1, 2, 3, FIRST):
         scenario.kill(sid)
     for sid in (1, 2, 3):
         scenario.world.start(sid)
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert lost(scenario) == []
 
 
 @pytest.mark.parametrize("seed", range(1, 5))
-def test_of_two_branches_the_one_with_a_follower_wins(seed: int) -> None:
-    """A promotion that its leader never heard of makes one branch. The old master makes the other when it is taken back."""
+def test_branch_with_a_replica_wins(seed: int) -> None:
+    """A promotion whose reply the leader never receives creates one branch. The reinstated master creates the other."""
     scenario = Scenario(seed, strict=True, residents=True)
     following = min((1, 2, 3), key=lambda sid: scenario.monitor(sid)._machines[scenario.master(sid)]._election._rank())
     leader = 2 if following == 1 else 1
-    replica = chosen(scenario, leader)
+    replica = start_failover(scenario, leader)
     scenario.until(lambda: scenario.server(replica).master is None)
     cut(scenario, leader, replica)
     scenario.until(lambda: scenario.server(FIRST).master is None)
     cut(scenario, following, FIRST)
-    goes_on(scenario)
+    wait_for_writes(scenario)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST)
     assert lost(scenario) == []
 
 
 def fail_over_with_full_disks(scenario: Scenario, patch: pytest.MonkeyPatch, leader: bool, others: int) -> None:
-    """The master dies. After the election, the saves of the ``leader`` and of so many ``others`` fail."""
+    """Kill the master. After the election, saves fail on the leader (if ``leader``) and on ``others`` peers."""
     world = scenario.world
 
     def fill(elected: int) -> None:
@@ -207,32 +207,33 @@ def fail_over_with_full_disks(scenario: Scenario, patch: pytest.MonkeyPatch, lea
 
 
 @pytest.mark.parametrize(("sentinels", "leader", "others"), [(3, False, 2), (3, True, 1), (1, True, 0)])
-def test_the_new_master_gets_no_replica_until_a_majority_has_saved_it(
+def test_new_master_gets_no_replica_until_a_majority_has_saved_it(
     sentinels: int, leader: bool, others: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scenario = Scenario(strict=True, sentinels=sentinels, quorum=sentinels // 2 + 1)
     fail_over_with_full_disks(scenario, monkeypatch, leader, others)
-    scenario.run_until(20 * SECOND)  # beyond the failover-timeout, when every sentinel repairs replicas
+    # This exceeds the failover-timeout, after which every sentinel reconfigures replicas.
+    scenario.run_for(20 * SECOND)
     assert {scenario.server(sid).master for sid in (FIRST + 1, FIRST + 2)} == {
         None,
         (FENCE_ADDRESS.host, FENCE_ADDRESS.port),
     }
     monkeypatch.undo()
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert lost(scenario) == []
 
 
-def test_a_leader_that_cannot_save_still_tells_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_that_cannot_save_still_announces_the_new_master(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = Scenario(strict=True)
     fail_over_with_full_disks(scenario, monkeypatch, leader=True, others=0)
-    goes_on(scenario, 3 * SECOND)
+    wait_for_writes(scenario, 3 * SECOND)
     assert lost(scenario) == []
 
 
-def test_a_single_sentinel_points_the_replicas_right_after_its_save() -> None:
+def test_single_sentinel_reconfigures_replicas_right_after_saving() -> None:
     scenario = Scenario(strict=True, sentinels=1, quorum=1, disk_latency=30 * MILLISECOND)
     scenario.kill(FIRST)
-    scenario.until(lambda: "+slave-reconf-sent" in scenario.told(1))
+    scenario.until(lambda: "+slave-reconf-sent" in scenario.event_names(1))
     promoted_at = next(at for at, _, text in scenario.events if text.startswith("+promoted-slave"))
     assert scenario.now - promoted_at < 900 * MILLISECOND
     saved = scenario.world.disks[1].disks[0].read("sentinel.conf").decode()
@@ -243,40 +244,40 @@ DISK_FULL = "ERR Rewriting config file: No space left on device"
 
 
 @pytest.mark.parametrize("denied", [set(), {b"CLIENT|KILL"}], ids=["in the transaction", "alone"])
-def test_a_fence_that_could_not_be_written_does_not_count(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
+def test_unsaved_fence_does_not_count(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(strict=True)
     replica = scenario.server(FIRST + 1)
     replica.rewrite_error, replica.denied = DISK_FULL, denied
     scenario.kill(FIRST)
-    scenario.run_until(5 * SECOND)
+    scenario.run_for(5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert f"writes: 10.0.0.{FIRST + 1}:6379 cannot save its fence ({DISK_FULL})" in caplog.text
     scenario.until(lambda: replica.master == scenario.world.address(FIRST), SECOND)
     replica.rewrite_error = ""
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert lost(scenario) == []
 
 
 @pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["paused", "demoted first"])
-def test_a_master_that_could_not_write_its_fence_stays(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
+def test_master_that_cannot_save_its_fence_stays_master(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(strict=True)
     scenario.server(FIRST).rewrite_error, scenario.server(FIRST).denied = DISK_FULL, denied
-    chosen(scenario, 1)
+    start_failover(scenario, 1)
     scenario.until(lambda: not scenario.master(1).failover_state)
-    goes_on(scenario, 3 * SECOND)
+    wait_for_writes(scenario, 3 * SECOND)
     assert (scenario.world.leader(), lost(scenario)) == (FIRST, [])
     assert f"stays the master of mymaster: it cannot save its fence ({DISK_FULL})" in caplog.text
 
 
 @pytest.mark.parametrize("error", [DISK_FULL, ""])
-def test_a_master_is_asked_again_if_its_answer_about_the_fence_is_lost(error: str) -> None:
+def test_fence_is_retried_if_its_reply_is_lost(error: str) -> None:
     scenario = Scenario(strict=True)
     scenario.server(FIRST).rewrite_error = error
-    chosen(scenario, 1)
+    start_failover(scenario, 1)
     scenario.until(lambda: scenario.server(FIRST).master)
     scenario.master(1).link.drop()
     scenario.until(lambda: not scenario.master(1).failover_state)
-    goes_on(scenario, 3 * SECOND)
+    wait_for_writes(scenario, 3 * SECOND)
     assert (scenario.world.leader() == FIRST) == bool(error)
 
 
@@ -291,7 +292,7 @@ def test_a_master_is_asked_again_if_its_answer_about_the_fence_is_lost(error: st
         "NOPERM",
     ],
 )
-def test_servers_that_never_save_are_failed_over_with_a_warning(
+def test_servers_that_can_never_save_fail_over_with_a_warning(
     error: str, planned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     scenario = Scenario(strict=True)
@@ -301,22 +302,22 @@ def test_servers_that_never_save_are_failed_over_with_a_warning(
         else:
             scenario.server(sid).rewrite_error = error
     if planned:
-        chosen(scenario, 1)
+        start_failover(scenario, 1)
     else:
         scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
-    goes_on(scenario)
+    wait_for_writes(scenario)
     assert f"10.0.0.{FIRST if planned else FIRST + 1}:6379 cannot save its role ({error}" in caplog.text
 
 
-def test_an_operators_promotion_does_not_replace_the_handover() -> None:
-    """The leader cannot reach the old master, which goes on taking writes."""
+def test_manual_promotion_does_not_bypass_the_handover() -> None:
+    """The leader cannot reach the old master, which keeps accepting writes."""
     scenario = Scenario(strict=True)
     cut(scenario, 1, FIRST)
-    chosen(scenario, 1)
+    start_failover(scenario, 1)
     master = scenario.master(1)
     assert master.promoted is not None
     assert master.promoted.link.send(None, "REPLICAOF", "NO", "ONE")
     scenario.monitor(1).heartbeat.request_info(master.promoted)
     scenario.until(lambda: master.config_epoch or not master.failover_state)
-    assert "+promoted-slave" not in scenario.told(1)
+    assert "+promoted-slave" not in scenario.event_names(1)

@@ -1,4 +1,4 @@
-"""Planned failovers with few rights and with mixed versions, and the report of the writes that an old master loses."""
+"""Planned failovers with restricted permissions and mixed versions, and the log of writes that an old master loses."""
 
 import re
 
@@ -11,21 +11,21 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 REPLICAS = (FIRST + 1, FIRST + 2)
 
 
-def without(rights: str) -> Scenario:
+def without(permissions: str) -> Scenario:
     scenario = Scenario(writers=2)
     for sid in scenario.world.servers:
-        scenario.server(sid).denied = set(rights.encode().split())
+        scenario.server(sid).denied = set(permissions.encode().split())
     return scenario
 
 
 def switch(scenario: Scenario, *words: str) -> int:
-    assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster", *words) == "OK"
+    assert scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster", *words) == "OK"
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), 3 * SECOND)
     return scenario.world.leader()
 
 
 def check_writes(scenario: Scenario) -> None:
-    """Writes go on, and the master has every acknowledged one."""
+    """Check that writes continue, and that the master has every acknowledged write."""
     writers = scenario.world.writers
     before = len(writers[0].acknowledged)
     scenario.until(lambda: len(writers[0].acknowledged) > before + 10, 5 * SECOND)
@@ -33,51 +33,53 @@ def check_writes(scenario: Scenario) -> None:
     assert [key for writer in writers for key in writer.acknowledged if key not in kept] == []
 
 
-@pytest.mark.parametrize("rights", ["CLIENT|PAUSE", "CLIENT", "CLIENT|PAUSE CONFIG", "CONFIG", "CLIENT|KILL"])
-def test_missing_rights_lose_no_write(rights: str) -> None:
-    scenario = without(rights)
+@pytest.mark.parametrize("permissions", ["CLIENT|PAUSE", "CLIENT", "CLIENT|PAUSE CONFIG", "CONFIG", "CLIENT|KILL"])
+def test_missing_permissions_lose_no_write(permissions: str) -> None:
+    scenario = without(permissions)
     new = switch(scenario)
     check_writes(scenario)
-    assert not any("+convert-to-slave" in scenario.told(sid) for sid in (1, 2, 3)), "the old master needed a repair"
-    if "CONFIG" not in rights:
+    assert not any("+convert-to-slave" in scenario.event_names(sid) for sid in (1, 2, 3)), (
+        "the old master was demoted late"
+    )
+    if "CONFIG" not in permissions:
         assert scenario.world.redis_disks[FIRST].master == scenario.world.address(new)
 
 
 @pytest.mark.parametrize("second", [("NO", "ONE"), (f"10.0.0.{REPLICAS[0]}", "6379")])
-def test_servers_that_have_left_the_master_are_not_chosen(second: tuple[str, str]) -> None:
+def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
     scenario = without("")
-    for sid, whom in zip(REPLICAS, (("NO", "ONE"), second), strict=True):
-        assert scenario.master(1).replicas[f"10.0.0.{sid}:6379"].link.send(None, "REPLICAOF", *whom)
-    scenario.run_until(2 * SECOND)
-    assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
-    scenario.run_until(SECOND)
+    for sid, target in zip(REPLICAS, (("NO", "ONE"), second), strict=True):
+        assert scenario.master(1).replicas[f"10.0.0.{sid}:6379"].link.send(None, "REPLICAOF", *target)
+    scenario.run_for(2 * SECOND)
+    assert scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
+    scenario.run_for(SECOND)
     check_writes(scenario)
-    assert "-failover-abort-no-good-slave" in scenario.told(1)
+    assert "-failover-abort-no-good-slave" in scenario.event_names(1)
 
 
-@pytest.mark.parametrize("rights", ["", "CLIENT|PAUSE"])
-@pytest.mark.parametrize("trouble", ["lags", "dies"])
-def test_the_master_stays_if_the_replica_does_not_catch_up(rights: str, trouble: str) -> None:
-    scenario = without(rights)
+@pytest.mark.parametrize("permissions", ["", "CLIENT|PAUSE"])
+@pytest.mark.parametrize("fault", ["lags", "dies"])
+def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: str) -> None:
+    scenario = without(permissions)
     old = scenario.server(FIRST)
-    if trouble == "lags":
+    if fault == "lags":
         for session in old.sessions:
-            session.online = False  # the connection stays, and the stream stalls
-        scenario.run_until(200 * MILLISECOND)
+            session.online = False  # The connection stays open, but the stream stalls.
+        scenario.run_for(200 * MILLISECOND)
     master = scenario.master(1)
     assert scenario.monitor(1).failover(master) == ""
     scenario.until(lambda: master.handover)
-    if trouble == "dies":
+    if fault == "dies":
         for sid in REPLICAS:
             scenario.kill(sid)
-    scenario.until(lambda: "-failover-abort-slave-timeout" in scenario.told(1), SECOND)
+    scenario.until(lambda: "-failover-abort-slave-timeout" in scenario.event_names(1), SECOND)
     old.drop_replicas()
     check_writes(scenario)
     assert scenario.world.leader() == FIRST
 
 
 @pytest.mark.parametrize(("version", "stays"), [("7.0.15", True), ("6.2.14", False)])
-def test_a_closed_stream_counts_as_complete_only_before_redis_7(version: str, stays: bool) -> None:
+def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, stays: bool) -> None:
     scenario = without("CLIENT|PAUSE")
     old, master = scenario.server(FIRST), scenario.master(1)
     old.version = version
@@ -89,7 +91,7 @@ def test_a_closed_stream_counts_as_complete_only_before_redis_7(version: str, st
     assert (scenario.world.leader() == FIRST) == stays
 
 
-def test_the_master_stays_if_it_can_neither_pause_nor_follow(caplog: pytest.LogCaptureFixture) -> None:
+def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
@@ -97,19 +99,19 @@ def test_the_master_stays_if_it_can_neither_pause_nor_follow(caplog: pytest.LogC
     check_writes(scenario)
 
 
-@pytest.mark.parametrize(("word", "rights"), [("COORDINATED", ""), ("coordinated", "CLIENT|PAUSE FAILOVER")])
-def test_coordinated_is_a_planned_failover(word: str, rights: str) -> None:
-    scenario = without(rights)
+@pytest.mark.parametrize(("word", "permissions"), [("COORDINATED", ""), ("coordinated", "CLIENT|PAUSE FAILOVER")])
+def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
+    scenario = without(permissions)
     for wrong in (("mymaster", "soon"), ("mymaster", word, word), ("unknown", word)):
-        assert str(scenario.ask(1, "SENTINEL", "FAILOVER", *wrong)).startswith("ERR ")
-    assert "+try-failover" not in scenario.told(1)
+        assert str(scenario.execute(1, "SENTINEL", "FAILOVER", *wrong)).startswith("ERR ")
+    assert "+try-failover" not in scenario.event_names(1)
     switch(scenario, word)
     check_writes(scenario)
 
 
 @pytest.mark.parametrize("older", REPLICAS)
 @pytest.mark.parametrize("version", ["7.0.15", "7.2.4"])
-def test_the_replica_that_most_servers_can_copy_is_chosen(
+def test_replica_with_the_most_compatible_rdb_version_is_selected(
     older: int, version: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     scenario = Scenario(writers=0)
@@ -119,7 +121,7 @@ def test_the_replica_that_most_servers_can_copy_is_chosen(
     assert (f"10.0.0.{FIRST}:6379 (redis 7.0.15) cannot load" in caplog.text) == (version != "7.0.15")
 
 
-def test_the_priority_counts_before_the_version(caplog: pytest.LogCaptureFixture) -> None:
+def test_priority_takes_precedence_over_version(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     preferred = scenario.server(FIRST + 2)
     preferred.version, preferred.priority = "8.2.0", 1
@@ -128,12 +130,12 @@ def test_the_priority_counts_before_the_version(caplog: pytest.LogCaptureFixture
 
 
 @pytest.mark.parametrize("number", ["", "7.\N{SUPERSCRIPT TWO}", "7." + "1" * 5000], ids=["empty", "sign", "long"])
-def test_an_unreadable_version_excludes_no_replica(number: str) -> None:
+def test_unparsable_version_excludes_no_replica(number: str) -> None:
     assert can_load_rdb("redis 6.2.14", f"redis {number}")
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_the_offsets_that_a_returning_master_had_alone_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(seed, writers=0)
     old = scenario.server(FIRST)
     shared = old.backlog.offset
@@ -148,11 +150,11 @@ def test_the_offsets_that_a_returning_master_had_alone_are_logged(seed: int, cap
     scenario.until(write_until_demoted)
     last = old.backlog.offset
     scenario.until(lambda: not scenario.world.disagreement())
-    scenario.run_until(SECOND)
+    scenario.run_for(SECOND)
     assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
 
 
-def test_a_connection_that_is_lost_at_the_demotion_leaves_a_master() -> None:
+def test_connection_loss_during_demotion_leaves_a_master() -> None:
     scenario = without("CLIENT|PAUSE")
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     scenario.until(lambda: scenario.server(FIRST).master)

@@ -1,4 +1,4 @@
-/** A new node of Apache Kafka: formats its folders as kafka-storage.sh does, and serves, in one start of Java instead of two. */
+/** Formats the directories of a new Apache Kafka node as kafka-storage.sh does, and starts it in the same JVM. */
 public class Broker {
     public static void main(String[] arguments) throws Exception {
         String config = arguments[0];

@@ -30,7 +30,7 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** What a Java program does with Kafka: each step prints one line, which the test knows. */
+/** Exercises the Java producer, consumer and admin clients. Each step prints one line, which the test checks. */
 public class Client {
     private static final String TOPIC = "java";
     private static final int EACH = 20;
@@ -156,14 +156,14 @@ public class Client {
         while (!admin.listPartitionReassignments().reassignments().get().isEmpty()) {
             Thread.yield();
         }
-        // any broker answers, and it may not have learned of the reassignment yet
+        // Any broker may respond, including one that has not applied the reassignment yet.
         int replicas;
         do {
             replicas = admin.describeTopics(List.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().get(0).replicas().size();
         } while (replicas > others.size());
         tell("moved", replicas);
         tell("log directories", admin.describeLogDirs(List.of(1, 2, 3)).allDescriptions().get().size());
-        // static members do not leave when they are closed
+        // Static members do not leave the group when they are closed.
         admin.removeMembersFromConsumerGroup("java-group", new RemoveMembersFromConsumerGroupOptions()).all().get();
         admin.deleteConsumerGroups(List.of("java-group")).all().get();
         admin.deleteTopics(List.of(TOPIC)).all().get();

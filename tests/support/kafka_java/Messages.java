@@ -1,5 +1,5 @@
-// Reads Kafka messages with Kafka's own classes and writes them again. Each line of the input is KIND KEY VERSION HEX, with KIND request, response, or a record's class;
-// each line of the output is the message in hex as Kafka writes it, or what went wrong.
+// Parses Kafka messages with Kafka's own classes and serializes them again. Each input line is KIND KEY VERSION HEX,
+// where KIND is request, response or a record's class. Each output line is the serialized message in hex, or an error.
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;

@@ -10,8 +10,8 @@ import java.util.List;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /**
- * Runs Kafka's command-line tools one after another in one warm Java: a line of standard input is a main class and its arguments, with tabs between them. The answer is
- * what the tool printed, then a line with NUL and its exit status.
+ * Runs Kafka's command-line tools one after another in a single JVM. Each line of standard input is a main class and
+ * its arguments, separated by tabs. The response is the tool's output, followed by a line with NUL and the exit status.
  */
 public class Tools {
     private static class Exited extends RuntimeException {}
@@ -22,7 +22,7 @@ public class Tools {
     private static final List<Runnable> endings = new ArrayList<>();
 
     private static void exit(int code, String message) {
-        // a tool may catch the exception and exit again: what counts is the first time
+        // A tool may catch the exception and exit again. Only the first status counts.
         if (printed == null) {
             status = code;
             end();

@@ -1,4 +1,4 @@
-"""A sentinel whose time, disk and clients' connections are in the test's hands. Monitor, commands and connections are the real ones."""
+"""A sentinel with a fake clock, disk and client connections. The monitor, commands and handlers are the real ones."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ from quorate.sentinel.server.pubsub import Channels
 
 
 class FakeConnection:
-    """A client and its connection: what it sends, and what it was sent."""
+    """A fake client connection, which sends requests and records the replies."""
 
     certificate = b""
 
@@ -23,11 +23,11 @@ class FakeConnection:
         self.peer = (host, 50000)
         self.local = ("127.0.0.1", 26379)
         self.sent = b""
-        """Since it was looked at last."""
+        """The bytes that the server has written since the last ``read_replies``."""
         self.open = True
         self.reading = True
         self.unread = 0
-        """Bytes that the client does not take."""
+        """The number of bytes that the client has not read."""
         self.handler: Client = bench.clients.accept()
         self._bench = bench
         self._replies = ReplyParser()
@@ -59,16 +59,16 @@ class FakeConnection:
     def queued(self) -> int:
         return self.unread
 
-    # ---- the client
+    # ---- The client's side
 
     def send(self, *requests: str | bytes) -> None:
-        """Requests as lines, all in one piece; bytes as they are."""
-        assert self.open, "it was closed"
-        assert self.reading, "nothing is read from it"
+        """Send the requests in one chunk. Strings are split into words and encoded, and bytes are sent unchanged."""
+        assert self.open, "the connection is closed"
+        assert self.reading, "the server has paused reading"
         self.handler.received(b"".join(one if isinstance(one, bytes) else command(*one.split(" ")) for one in requests))
 
     def read_replies(self) -> list[Value]:
-        """What came since this was asked last."""
+        """Return the replies that have arrived since the last call."""
         data, self.sent = self.sent, b""
         return self._replies.feed(data)
 
@@ -84,7 +84,7 @@ class Bench:
         self.config.my_id = "f" * 40
         self.config.masters["m"] = MasterConfig("m", "10.0.0.1", 6379, 2)
         self.saves: list[Callable[[str], None]] = []
-        """Saves that are under way; call one with an empty text to finish it."""
+        """The callbacks of pending saves. Call one with an empty string to complete it."""
         self.channels = Channels()
         self.monitor = Monitor(
             self.env,
@@ -105,6 +105,6 @@ class Bench:
         return FakeConnection(self, host)
 
     def saved(self) -> None:
-        """The disk has everything."""
+        """Complete all pending saves."""
         while self.saves:
             self.saves.pop(0)("")

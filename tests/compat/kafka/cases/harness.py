@@ -1,4 +1,7 @@
-"""One cluster of two nodes, Apache Kafka's or ours, as the cases of this folder see it: the same topics on the same brokers, asked by raw requests."""
+"""The harness for the cases in this directory.
+
+It sends raw requests to a two-node cluster of Apache Kafka or Quorate. Both have the same topics on the same brokers.
+"""
 
 import re
 import struct
@@ -14,13 +17,13 @@ from tests.support.kafka import Cluster
 from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import wait_until
 
-PATIENCE = 60
+TIMEOUT_S = 60
 NOW = int(time.time() * 1000)
-"""Of all records: the same for both clusters, and young enough for the retention."""
+"""The timestamp of all records. It is the same for both clusters, and recent enough to survive retention."""
 NO_ID = UUID(int=0)
 UNKNOWN_ID = UUID(int=1 << 100)
 LENGTH_AT, LENGTH_FROM, CRC_AT, CRC_FROM, ATTRIBUTES_AT, RECORDS_AT = 8, 12, 17, 21, 21, 61
-"""Places in a batch; its length and its checksum cover what comes FROM there on."""
+"""Byte positions in a batch. The length and the checksum cover the bytes from their ``_FROM`` position on."""
 CODECS: dict[int, Callable[[bytes], Any]] = {
     1: cramjam.gzip.compress,
     2: cramjam.snappy.compress_raw,
@@ -36,17 +39,17 @@ TOPICS = {
     "validated": ([[1]], {"max.decompressed.message.bytes": "1000"}),
     "a.b": ([[1]], {}),
 }
-"""Name to the replicas of each partition and configs. ``moved`` is led by broker 2 since its leader epoch 1."""
+"""Each topic's replicas per partition, and its configs. Broker 2 leads ``moved`` from leader epoch 1 on."""
 
 
 class Case(NamedTuple):
-    """``codes``: the error codes in the answer other than 0, in order; they show that the case is about what it says."""
+    """A request to compare. ``codes`` are the expected nonzero error codes in order, which validate the case itself."""
 
     name: str
     codes: tuple[int, ...]
-    ask: Callable[["Place"], Any]
+    run: Callable[["Harness"], Any]
     ours: tuple[int, ...] | None = None
-    """The codes of our answer, if it is another one on purpose."""
+    """Quorate's error codes, if its response differs on purpose."""
 
 
 def batch(
@@ -56,7 +59,7 @@ def batch(
     codec: int = 0,
     producer: tuple[int, int, int] = (-1, -1, -1),
 ) -> bytearray:
-    """A record batch; ``producer``: id, epoch, first sequence number."""
+    """Build a record batch. ``producer`` is (producer ID, epoch, base sequence)."""
     builder = DefaultRecordBatchBuilder(2, 0, False, *producer, 1 << 20)
     for offset, value in enumerate(values):
         builder.append(offset, at, key, value, [])
@@ -68,14 +71,14 @@ def batch(
     return data
 
 
-def patched(data: bytearray, place: int, form: str, value: int) -> bytearray:
-    """``value`` at ``place``, and the checksum right again."""
-    struct.pack_into(form, data, place, value)
+def patched(data: bytearray, position: int, form: str, value: int) -> bytearray:
+    """Write ``value`` at ``position``, and recompute the checksum."""
+    struct.pack_into(form, data, position, value)
     struct.pack_into(">I", data, CRC_AT, calc_crc32c(bytes(data[CRC_FROM:])))
     return data
 
 
-class Place:
+class Harness:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self._wires: dict[int, Wire] = {}
@@ -91,15 +94,15 @@ class Place:
         return self._wires[node]
 
     def request(self, api: str, version: int, node: int = 1, **fields: Any) -> Any:
-        """The answer's fields, or "closed" if the connection was closed instead."""
+        """Return the response's fields, or "closed" if the broker closed the connection instead."""
         try:
             return self.wire(node).request(api, version, **fields)
         except ConnectionError:
-            self.forget(node)
+            self.discard(node)
             return "closed"
 
-    def forget(self, node: int = 1) -> None:
-        """Of a connection that is over."""
+    def discard(self, node: int = 1) -> None:
+        """Discard a closed connection."""
         self._wires.pop(node).close()
 
     def id(self, topic: str) -> UUID:
@@ -108,7 +111,7 @@ class Place:
             self._ids[topic] = found["topic_id"]
         return self._ids[topic]
 
-    # ---- requests that many cases make
+    # ---- Common requests
 
     def produce(
         self,
@@ -125,15 +128,15 @@ class Place:
     def fetch(
         self, topic: str, offset: int = 0, partition: int = 0, version: int = 12, node: int = 1, **fields: Any
     ) -> Any:
-        asked = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": 1 << 20, **fields}
-        topics = [{"topic": topic, "partitions": [asked]}]
+        entry = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": 1 << 20, **fields}
+        topics = [{"topic": topic, "partitions": [entry]}]
         return self.request("Fetch", version, node, max_wait_ms=0, min_bytes=0, topics=topics)
 
     def offsets(
         self, topic: str, timestamp: int, partition: int = 0, version: int = 7, node: int = 1, epoch: int = -1
     ) -> Any:
-        asked = {"partition_index": partition, "timestamp": timestamp, "current_leader_epoch": epoch}
-        topics = [{"name": topic, "partitions": [asked]}]
+        entry = {"partition_index": partition, "timestamp": timestamp, "current_leader_epoch": epoch}
+        topics = [{"name": topic, "partitions": [entry]}]
         return self.request("ListOffsets", version, node, replica_id=-1, isolation_level=0, topics=topics)
 
     def create(self, *topics: Fields, version: int = 7, validate_only: bool = False) -> Any:
@@ -142,22 +145,22 @@ class Place:
         )
 
     def prepare(self) -> None:
-        """Make TOPICS, with some records in ``events`` and ``moved``."""
+        """Create TOPICS, and write some records to ``events`` and ``moved``."""
         created = self.create(
             *(topic(name, assignments=replicas, configs=configs) for name, (replicas, configs) in TOPICS.items())
         )
-        assert {answer["error_code"] for answer in created["topics"]} == {0}, created
+        assert {response["error_code"] for response in created["topics"]} == {0}, created
         for name, (replicas, _) in TOPICS.items():
             for partition, (leader, *_) in enumerate(replicas):
-                self.until_led(name, partition, leader)
+                self.wait_for_leader(name, partition, leader)
         assert codes(self.produce("events", batch(b"a", b"b", b"c"))) == ()
         assert codes(self.produce("events", batch(b"d", at=NOW + 5))) == ()
         assert codes(self.produce("moved", batch(b"a", b"b"))) == ()
         self.move()
         assert codes(self.produce("moved", batch(b"c"), node=2)) == ()
 
-    def until_led(self, name: str, partition: int, leader: int) -> None:
-        """Wait until its leader serves it, and every node says so."""
+    def wait_for_leader(self, name: str, partition: int, leader: int) -> None:
+        """Wait until ``leader`` serves the partition and every node reports it as the leader."""
 
         def condition() -> bool:
             for node in (1, 2):
@@ -166,7 +169,7 @@ class Place:
                     return False
             return codes(self.offsets(name, -1, partition, node=leader)) == ()
 
-        wait_until(condition, PATIENCE, f"{leader} leads {name}-{partition}")
+        wait_until(condition, TIMEOUT_S, f"{leader} leads {name}-{partition}")
 
     def move(self) -> None:
         partitions = [{"partition_index": 0, "replicas": [2, 1]}]
@@ -175,11 +178,11 @@ class Place:
 
         def condition() -> bool:
             chosen = [{"topic": "moved", "partitions": [0]}]
-            answer = self.request("ElectLeaders", 1, election_type=0, topic_partitions=chosen, timeout_ms=30_000)
-            return codes(answer) in ((), (84,))
+            response = self.request("ElectLeaders", 1, election_type=0, topic_partitions=chosen, timeout_ms=30_000)
+            return codes(response) in ((), (84,))
 
-        wait_until(condition, PATIENCE, "the preferred leader leads")
-        self.until_led("moved", 0, 2)
+        wait_until(condition, TIMEOUT_S, "the preferred leader leads")
+        self.wait_for_leader("moved", 0, 2)
 
 
 def topic(
@@ -190,7 +193,7 @@ def topic(
     configs: Mapping[str, str | None] | None = None,
     first: int = 0,
 ) -> Fields:
-    """Of a CreateTopics request."""
+    """Return a topic entry for a CreateTopics request."""
     return {
         "name": name,
         "num_partitions": partitions,
@@ -202,28 +205,28 @@ def topic(
     }
 
 
-def codes(answer: Any) -> tuple[int, ...]:
-    """The error codes other than 0 in an answer, in order."""
+def codes(response: Any) -> tuple[int, ...]:
+    """Return the nonzero error codes of a response, in order."""
     found: list[int] = []
 
-    def look(value: Any) -> None:
+    def visit(value: Any) -> None:
         if isinstance(value, dict):
             for key, item in value.items():
                 if key.endswith("error_code") and item:
                     found.append(item)
                 else:
-                    look(item)
+                    visit(item)
         elif isinstance(value, list | tuple):
             for item in value:
-                look(item)
+                visit(item)
 
-    look(answer)
+    visit(response)
     return tuple(found)
 
 
 TIME = re.compile(r"-?\d{12,}")
-"""In texts: milliseconds."""
-DRAWN = {
+"""A timestamp in milliseconds inside a string."""
+VOLATILE_FIELDS = {
     "cluster_id",
     "port",
     "controller_id",
@@ -238,22 +241,22 @@ DRAWN = {
     "usable_bytes",
     "session_id",
 }
-"""Fields that every cluster, or every moment, has its own values of: only whether there is one can be compared."""
+"""Fields whose values differ between clusters or over time. Only their presence is compared."""
 
 
-def shape(value: Any, key: str = "") -> Any:
-    """What two clusters must have in common. A tuple holds answers in their order."""
+def normalize(value: Any, key: str = "") -> Any:
+    """Return the part of a response that must be equal on both clusters. A tuple holds responses in order."""
     if isinstance(value, dict):
-        # no client reads where the log starts in an answer that says no
+        # No client reads the log start offset of an error response.
         left_out = "log_start_offset" if value.get("error_code") else ""
-        return {name: shape(item, name) for name, item in value.items() if name != left_out}
+        return {name: normalize(item, name) for name, item in value.items() if name != left_out}
     if isinstance(value, tuple):
-        return [shape(item) for item in value]
+        return [normalize(item) for item in value]
     if isinstance(value, list):
-        shapes = [shape(item) for item in value]
-        # the original's order is that of its hash tables
-        return sorted(shapes, key=repr) if shapes and isinstance(shapes[0], dict) else shapes
-    if (key in DRAWN and value) or (isinstance(value, UUID) and value.int):
+        normalized = [normalize(item) for item in value]
+        # Apache Kafka returns entries in hash table order.
+        return sorted(normalized, key=repr) if normalized and isinstance(normalized[0], dict) else normalized
+    if (key in VOLATILE_FIELDS and value) or (isinstance(value, UUID) and value.int):
         return f"some {type(value).__name__}"
     if key.startswith("log_append_time") and value > 0 and abs(value - NOW) > 5:
         return "a time"
@@ -263,7 +266,7 @@ def shape(value: Any, key: str = "") -> Any:
 
 
 def differences(ours: Any, theirs: Any, path: str = "") -> list[str]:
-    """Where two shapes differ, each with both values."""
+    """Return the paths at which two normalized responses differ, each with both values."""
     if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys():
         return [line for key in ours for line in differences(ours[key], theirs[key], f"{path}.{key}")]
     if isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):

@@ -1,9 +1,9 @@
-"""The first thing that a client asks: which versions there are."""
+"""ApiVersions requests, which a client sends first, and malformed requests."""
 
 import struct
 from typing import Any
 
-from tests.compat.kafka.cases.harness import Case, Place
+from tests.compat.kafka.cases.harness import Case, Harness
 
 API_VERSIONS = 18
 
@@ -12,35 +12,35 @@ def _frame(key: int, version: int, body: bytes = b"", flexible: bool = True) -> 
     return struct.pack(">hhih", key, version, 7, 1) + b"c" + (b"\0" if flexible else b"") + body
 
 
-def by_hand(frame: bytes) -> Any:
-    """The bytes of the answer, after which the connection must still be usable, or "closed"."""
+def raw_request(frame: bytes) -> Any:
+    """Return a case that yields the raw response or "closed". After a response, the connection must still work."""
 
-    def ask(place: Place) -> Any:
-        wire = place.wire()
+    def run(harness: Harness) -> Any:
+        wire = harness.wire()
         try:
             wire.send_frame(frame)
-            answer = wire.frame()
+            response = wire.frame()
         except ConnectionError:
-            place.forget()
+            harness.discard()
             return "closed"
-        return [answer, place.request("Metadata", 9, topics=[])]
+        return [response, harness.request("Metadata", 9, topics=[])]
 
-    return ask
+    return run
 
 
-def named(software: bytes, version: bytes) -> Any:
-    """ApiVersions 3, with what the client says of itself."""
+def api_versions(software: bytes, version: bytes) -> Any:
+    """Return an ApiVersions v3 request with the client's software name and version."""
     compact = b"".join(bytes([len(text) + 1]) + text for text in (software, version))
-    return by_hand(_frame(API_VERSIONS, 3, compact + b"\0"))
+    return raw_request(_frame(API_VERSIONS, 3, compact + b"\0"))
 
 
 CASES = [
-    Case("versions: one that does not exist", (), by_hand(_frame(API_VERSIONS, 99))),
-    Case("versions: a flexible header that is none", (), by_hand(_frame(API_VERSIONS, 99, flexible=False))),
-    Case("versions: no name of the software", (), named(b"", b"")),
-    Case("versions: a name with a blank", (), named(b"my client!", b"1")),
-    Case("versions: a name that begins with a dash", (), named(b"-a", b"1")),
-    Case("an unknown request", (), by_hand(_frame(999, 0))),
-    Case("a version that does not exist", (), by_hand(_frame(3, 99))),
-    Case("a request that ends too early", (), by_hand(_frame(3, 9, b"\x05"))),
+    Case("versions: unsupported version", (), raw_request(_frame(API_VERSIONS, 99))),
+    Case("versions: non-flexible header", (), raw_request(_frame(API_VERSIONS, 99, flexible=False))),
+    Case("versions: empty software name", (), api_versions(b"", b"")),
+    Case("versions: a name with a space", (), api_versions(b"my client!", b"1")),
+    Case("versions: a name that begins with a dash", (), api_versions(b"-a", b"1")),
+    Case("an unknown request", (), raw_request(_frame(999, 0))),
+    Case("a version that does not exist", (), raw_request(_frame(3, 99))),
+    Case("a truncated request", (), raw_request(_frame(3, 9, b"\x05"))),
 ]

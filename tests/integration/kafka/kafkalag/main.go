@@ -1,8 +1,9 @@
-// Prints how far a consumer group is behind, as kafka_exporter and Burrow find it out: with Sarama, from committed offsets and the logs' ends.
+// Prints a consumer group's lag as kafka_exporter and Burrow compute it: with Sarama, from the committed offsets and
+// the log end offsets.
 //
 //	kafkalag HOST:PORT[,HOST:PORT…] GROUP TOPIC
 //
-// A line for each partition: its number, the committed offset, the log's end, and the members of the group.
+// Each output line has a partition, its committed offset, its log end offset, and the number of group members.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Writes one new key after the other through redis-py's asyncio client, and notes each acknowledged write: its number and the time.
+"""Writes new keys through redis-py's asyncio client, and logs the number and time of each acknowledged write.
 
 python -m tests.integration.sentinel.clients.asynchronous OUT PREFIX HOST:PORT,HOST:PORT
 """
@@ -15,8 +15,8 @@ from redis.asyncio.sentinel import Sentinel
 
 async def main(path: str, prefix: str, addresses: str) -> None:
     out = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    places = [(host, int(port)) for host, _, port in (one.rpartition(":") for one in addresses.split(","))]
-    client: redis.asyncio.Redis = Sentinel(places, socket_timeout=2.0).master_for("mymaster")
+    sentinels = [(host, int(port)) for host, _, port in (one.rpartition(":") for one in addresses.split(","))]
+    client: redis.asyncio.Redis = Sentinel(sentinels, socket_timeout=2.0).master_for("mymaster")
     for number in count():
         try:
             await client.set(f"{prefix}{number}", "x")

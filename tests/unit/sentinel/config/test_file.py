@@ -1,4 +1,4 @@
-"""sentinel.conf: what is read, which mistakes are told, and that a rewritten file says the same."""
+"""Parsing sentinel.conf, reporting its errors, and rewriting it without changing its meaning."""
 
 from pathlib import Path
 from random import Random
@@ -25,28 +25,28 @@ def loaded(tmp_path: Path, text: str, options: str = "") -> ConfigFile:
     return load(written(tmp_path, text), options)
 
 
-def said(text: str) -> set[str]:
+def directives(text: str) -> set[str]:
     return {line for line in text.splitlines() if line and not line.startswith("#")}
 
 
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"])), max_size=5))
-def test_quoted_words_are_read_as_they_were(values: list[str]) -> None:
+def test_quoted_words_round_trip(values: list[str]) -> None:
     line = " ".join(map(quoted, values))
     assert words(line) == values
     assert "\n" not in line
 
 
 @pytest.mark.parametrize("line", ['a "b', "a 'b", 'a "b"c', 'a b"', '"a\\'])
-def test_unbalanced_quotes_are_refused(line: str) -> None:
+def test_unbalanced_quotes_are_rejected(line: str) -> None:
     with pytest.raises(ValueError, match="unbalanced"):
         words(line)
 
 
-def test_escapes_are_those_of_redis() -> None:
+def test_escapes_match_redis() -> None:
     assert words(r""" "a\x41\n\q\"" 'x\'y\n' p"q r" "" """) == ['aA\nq"', r"x'y\n", "pq r", ""]
 
 
-def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
+def test_line_order_does_not_matter(tmp_path: Path) -> None:
     config = loaded(
         tmp_path,
         f"""
@@ -70,7 +70,7 @@ def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "mistake"),
+    ("line", "message"),
     [
         ("sentinel monitor m 127.0.0.1 6379 0", "Quorum must be 1 or greater"),
         ("sentinel monitor m 127.0.0.1 66666 1", "from 0 to 65535"),
@@ -90,16 +90,17 @@ def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
         ('requirepass "a', "unbalanced quotes"),
     ],
 )
-def test_a_mistake_is_told_with_file_and_line(tmp_path: Path, line: str, mistake: str) -> None:
-    with pytest.raises(ConfigError, match=mistake) as told:
+def test_error_reports_file_and_line(tmp_path: Path, line: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message) as caught:
         loaded(tmp_path, f"sentinel monitor k 127.0.0.1 6379 1\n\n{line}\n")
-    assert f"{tmp_path}/sentinel.conf:3: " in str(told.value) or "/nowhere" in str(told.value)
+    assert f"{tmp_path}/sentinel.conf:3: " in str(caught.value) or "/nowhere" in str(caught.value)
 
 
 def test_rewriting_keeps_lines_and_adds_state(tmp_path: Path) -> None:
     text = (
         "# mine\n\nport   5000\nsentinel monitor a 127.0.0.1 1 2\nsentinel  parallel-syncs a 1\n"
-        "# b's\nSentinel monitor b 127.0.0.1 2 2\nsentinel known-replica b 127.0.0.1 22\nsentinel known-replica b 127.0.0.1 23\n"
+        "# b's\nSentinel monitor b 127.0.0.1 2 2\nsentinel known-replica b 127.0.0.1 22\nsentinel known-replica b "
+        "127.0.0.1 23\n"
     )
     file = loaded(tmp_path, text)
     config = file.config
@@ -124,9 +125,35 @@ def test_rewriting_keeps_lines_and_adds_state(tmp_path: Path) -> None:
     assert again.masters == config.masters
 
 
-NAMES = ["port", "bind", "user", "dir", "include", "loglevel", "requirepass", "save", "a.b", "nonsense", *(f"sentinel {name}" for name in (
-    "monitor", "known-replica", "known-sentinel", "rename-command", "consistency", "myid", "current-epoch", "announce-ip", "auth-pass", "parallel-syncs", "config-epoch", "",
-))]  # fmt: skip
+NAMES = [
+    "port",
+    "bind",
+    "user",
+    "dir",
+    "include",
+    "loglevel",
+    "requirepass",
+    "save",
+    "a.b",
+    "nonsense",
+    *(
+        f"sentinel {name}"
+        for name in (
+            "monitor",
+            "known-replica",
+            "known-sentinel",
+            "rename-command",
+            "consistency",
+            "myid",
+            "current-epoch",
+            "announce-ip",
+            "auth-pass",
+            "parallel-syncs",
+            "config-epoch",
+            "",
+        )
+    ),
+]
 VALUES = [
     "m",
     "1",
@@ -154,7 +181,7 @@ VALUES = [
 
 @given(st.sampled_from(NAMES), st.lists(st.sampled_from(VALUES), max_size=4))
 @settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_any_line_is_understood_for_good_or_refused(tmp_path: Path, name: str, values: list[str]) -> None:
+def test_any_line_round_trips_or_is_rejected(tmp_path: Path, name: str, values: list[str]) -> None:
     path = tmp_path / "sentinel.conf"
     text = f"sentinel monitor m 127.0.0.1 1 1\n{' '.join([name, *values])}\n"
     path.write_bytes(text.encode("utf-8", "surrogateescape"))
@@ -170,7 +197,7 @@ def test_any_line_is_understood_for_good_or_refused(tmp_path: Path, name: str, v
 
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_whatever_changes_is_read_again_as_it_is(tmp_path: Path, seed: int) -> None:
+def test_random_changes_round_trip(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     file = loaded(tmp_path, "sentinel monitor a 127.0.0.1 1 2\n# note\nsentinel monitor b 127.0.0.1 2 2\n")
     config = file.config
@@ -197,7 +224,7 @@ def test_whatever_changes_is_read_again_as_it_is(tmp_path: Path, seed: int) -> N
     assert "# note\n" in file.render(config)
 
 
-def test_included_masters_get_their_state_in_the_main_file(tmp_path: Path) -> None:
+def test_included_masters_save_state_in_the_main_file(tmp_path: Path) -> None:
     written(tmp_path, "sentinel monitor m 127.0.0.1 1 2\nsentinel parallel-syncs m 5\n", "masters.conf")
     file = loaded(tmp_path, f"include {tmp_path}/masters.conf\n")
     file.config.masters["m"].port = 2
@@ -206,12 +233,12 @@ def test_included_masters_get_their_state_in_the_main_file(tmp_path: Path) -> No
     assert (again.port, again.parallel_syncs) == (2, 1)
 
 
-def test_files_that_include_one_another_are_refused(tmp_path: Path) -> None:
+def test_include_cycle_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="include one another"):
         loaded(tmp_path, f"include {tmp_path}/sentinel.conf\n")
 
 
-def test_state_lives_in_a_file_of_its_own(tmp_path: Path) -> None:
+def test_state_file_overrides_the_main_file(tmp_path: Path) -> None:
     text = "sentinel state-config-file state.conf\nsentinel monitor m 127.0.0.1 1 2\nsentinel config-epoch m 3\n"
     text += f"dir {tmp_path}\nsentinel known-replica m 127.0.0.1 5\n"
     written(
@@ -222,15 +249,15 @@ def test_state_lives_in_a_file_of_its_own(tmp_path: Path) -> None:
     master = file.config.masters["m"]
     assert (file.config.my_id, master.port, master.config_epoch, len(master.replicas)) == (ID, 9, 7, 1)
     master.port = 10
-    assert "sentinel monitor m 127.0.0.1 10 2" in said(file.render(file.config))
+    assert "sentinel monitor m 127.0.0.1 10 2" in directives(file.render(file.config))
 
 
-def test_the_state_file_must_be_another_one(tmp_path: Path) -> None:
+def test_state_file_must_differ_from_the_main_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="must differ from the main config file"):
         loaded(tmp_path, f"sentinel state-config-file {tmp_path}/sentinel.conf\n")
 
 
-def test_options_of_the_command_line_come_last_but_do_not_undo_a_failover(tmp_path: Path) -> None:
+def test_command_line_overrides_settings_but_not_a_failover(tmp_path: Path) -> None:
     config = loaded(
         tmp_path,
         "port 1\nsentinel monitor m 127.0.0.1 9 2\n",
@@ -239,7 +266,7 @@ def test_options_of_the_command_line_come_last_but_do_not_undo_a_failover(tmp_pa
     assert (config.port, config.masters["m"].port, config.masters["n"].port) == (2, 9, 1)
 
 
-def test_what_somebody_wrote_meanwhile_stays(tmp_path: Path) -> None:
+def test_rewrite_keeps_external_edits(tmp_path: Path) -> None:
     file = loaded(tmp_path, "sentinel monitor m 127.0.0.1 1 2\n")
     written(tmp_path, "# a note\nsentinel monitor m 127.0.0.1 1 2\n")
     file.reload()

@@ -1,4 +1,4 @@
-"""Globs match as Redis's do, and no pattern takes long."""
+"""Glob patterns match as in Redis, and no pattern is slow."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from quorate.sentinel.protocol.glob import GlobPattern
         ("a**b", ["ab", "axb"], ["a"]),
         ("?", ["a", "\n"], ["", "ab"]),
         ("[-+]sdown", ["+sdown", "-sdown"], ["sdown"]),
-        # a range up to the bracket, so the set goes on
+        # The bracket is the end of a range, so the character class continues.
         ("[+-]sdown", ["A", "s"], ["+sdown", "-sdown", "a"]),
         ("[a-c]", ["a", "b", "c"], ["d", "-"]),
         ("[c-a]", ["b"], ["d"]),
@@ -40,5 +40,5 @@ def test_case_can_be_ignored() -> None:
     assert not GlobPattern(b"Sent*").matches(b"sENTINEL")
 
 
-def test_many_stars_take_no_longer() -> None:
+def test_many_stars_do_not_cause_backtracking() -> None:
     assert not GlobPattern(b"a*" * 1000 + b"b").matches(b"a" * 20_000)

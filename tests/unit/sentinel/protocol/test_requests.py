@@ -1,4 +1,4 @@
-"""Requests, whole and in pieces, and the limits that protect a port."""
+"""Parsing of complete and fragmented requests, and the size limits that protect the server."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from quorate.sentinel.protocol.requests import BYTES_MAX, RequestParser
 from quorate.sentinel.protocol.resp import ProtocolError, command
 
 
-def test_requests_are_read_however_the_stream_is_cut() -> None:
+def test_requests_are_parsed_in_any_fragmentation() -> None:
     stream = command("SENTINEL", "masters") + b"PING\r\n" + b"*0\r\n\r\n" + command("SET", b"\r\n", 5) + b'ping "a b"\n'
     expected = [[b"SENTINEL", b"masters"], [b"PING"], [b"SET", b"\r\n", b"5"], [b"ping", b"a b"]]
     for size in (1, 2, 5, len(stream)):
@@ -29,14 +29,14 @@ def test_requests_are_read_however_the_stream_is_cut() -> None:
         (b"*1\r\n$" + b"1" * 70000, "too big bulk count string"),
     ],
 )
-def test_what_is_no_request_is_refused_as_redis_does(data: bytes, message: str) -> None:
+def test_malformed_request_gets_the_redis_error(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError) as caught:
         RequestParser().feed(command("PING") + data)
     assert str(caught.value) == message
     assert caught.value.requests == [[b"PING"]]
 
 
-def test_a_client_that_has_not_logged_in_sends_short_requests() -> None:
+def test_unauthenticated_requests_have_lower_limits() -> None:
     for data, what in ((b"*11\r\n", "multibulk"), (b"*1\r\n$20000\r\n", "bulk")):
         requests = RequestParser()
         requests.trusted = False
@@ -44,7 +44,7 @@ def test_a_client_that_has_not_logged_in_sends_short_requests() -> None:
             requests.feed(data)
 
 
-def test_many_arguments_are_bounded_together() -> None:
+def test_total_argument_size_is_bounded() -> None:
     requests = RequestParser()
     requests.feed(b"*1000\r\n" + (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 20)
     with pytest.raises(ProtocolError):
@@ -52,6 +52,6 @@ def test_many_arguments_are_bounded_together() -> None:
     assert requests.buffered_bytes < 2 * BYTES_MAX
 
 
-def test_inline_commands_have_quotes() -> None:
+def test_inline_commands_support_quotes() -> None:
     assert RequestParser().feed(b' a\tb  "\\x41\\n\\"\\q" x\n') == [[b"a", b"b", b'A\n"q', b"x"]]
     assert RequestParser().feed(b"'a\\'b\\n' \xff\n\"\"\n") == [[b"a'b\\n", b"\xff"], [b""]]

@@ -1,4 +1,4 @@
-"""RESP in both directions, whole and in pieces, with their limits."""
+"""RESP encoding, and parsing of complete and fragmented replies within the size limits."""
 
 import pytest
 
@@ -31,13 +31,13 @@ VALUES: list[tuple[Value, bytes, bytes]] = [
 ]
 
 
-@pytest.mark.parametrize(("value", "two", "three"), VALUES)
-def test_a_value_has_its_form_in_both_protocols(value: Value, two: bytes, three: bytes) -> None:
-    assert encode(value) == two
-    assert encode(value, 3) == three
+@pytest.mark.parametrize(("value", "resp2", "resp3"), VALUES)
+def test_encoding_in_resp2_and_resp3(value: Value, resp2: bytes, resp3: bytes) -> None:
+    assert encode(value) == resp2
+    assert encode(value, 3) == resp3
 
 
-def test_replies_are_read_however_the_stream_is_cut() -> None:
+def test_replies_are_parsed_in_any_fragmentation() -> None:
     values: list[Value] = [
         "OK",
         b"a\r\nb",
@@ -57,7 +57,7 @@ def test_replies_are_read_however_the_stream_is_cut() -> None:
         assert [type(value) for value in read] == [type(value) for value in values]
 
 
-def test_attributes_are_passed_over() -> None:
+def test_attributes_are_skipped() -> None:
     assert ReplyParser().feed(b"|1\r\n+ttl\r\n:5\r\n*2\r\n:1\r\n|1\r\n+a\r\n:1\r\n:2\r\n") == [[1, 2]]
 
 
@@ -76,12 +76,12 @@ def test_attributes_are_passed_over() -> None:
         b"+" + b"x" * 70000,
     ],
 )
-def test_what_is_no_reply_is_refused(data: bytes) -> None:
+def test_malformed_reply_is_rejected(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         ReplyParser().feed(data)
 
 
-def test_a_reply_of_many_small_values_is_bounded() -> None:
+def test_total_reply_size_is_bounded() -> None:
     replies = ReplyParser(bytes_max=1000)
     replies.feed(b"*1000\r\n" + b":1\r\n" * 240)
     with pytest.raises(ProtocolError):

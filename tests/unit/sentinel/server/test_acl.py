@@ -1,5 +1,7 @@
-"""Access rules: what they allow, how they are told, and that a wrong one changes nothing. (The texts of errors are compared with Redis's own,
-tests/compat/sentinel/test_commands.py.)"""
+"""ACL rules: what they allow, how they are listed, and that an invalid rule changes nothing.
+
+tests/compat/sentinel/test_commands.py compares the error messages with those of Redis.
+"""
 
 import pytest
 from tests.unit.sentinel.client_bench import Bench
@@ -13,13 +15,13 @@ from quorate.sentinel.server.users import Users
 
 
 def user(rules: str) -> User:
-    made = Users(SentinelConfig()).change("u", rules.split())
-    assert Users(SentinelConfig()).change("u", made.rules()).rules() == made.rules()
-    return made
+    acl_user = Users(SentinelConfig()).change("u", rules.split())
+    assert Users(SentinelConfig()).change("u", acl_user.rules()).rules() == acl_user.rules()
+    return acl_user
 
 
-def allowed(made: User, *, arguments: list[bytes]) -> set[str]:
-    return {name for name, command in ALL.items() if made.denial(command, arguments) is None}
+def allowed(acl_user: User, *, arguments: list[bytes]) -> set[str]:
+    return {name for name, command in ALL.items() if acl_user.denial(command, arguments) is None}
 
 
 @pytest.mark.parametrize(
@@ -35,57 +37,57 @@ def allowed(made: User, *, arguments: list[bytes]) -> set[str]:
         ("+ping|y", set(), "-@all +ping|y"),
     ],
 )
-def test_rules_for_commands(rules: str, commands: set[str], shown: str) -> None:
-    made = user(f"allchannels {rules}")
-    assert allowed(made, arguments=[b"X"]) == commands
-    assert made.selectors[0].commands == shown.split()
+def test_command_rules(rules: str, commands: set[str], shown: str) -> None:
+    acl_user = user(f"allchannels {rules}")
+    assert allowed(acl_user, arguments=[b"X"]) == commands
+    assert acl_user.selectors[0].commands == shown.split()
 
 
-def test_everything_but_what_is_dangerous() -> None:
+def test_dangerous_category_can_be_excluded() -> None:
     found = allowed(user("allchannels +@all -@dangerous"), arguments=[])
     assert {"ping", "subscribe", "client|setname", "hello"} <= found
     assert not {"sentinel|remove", "shutdown", "acl|setuser", "info", "client|kill"} & found
 
 
 def test_channels() -> None:
-    made = user("+@pubsub &a* &+sdown")
-    assert made.denial(ALL["subscribe"], [b"abc", b"+sdown"]) is None
-    assert made.denial(ALL["subscribe"], [b"abc", b"-sdown"]) == ("channel", "-sdown")
-    assert made.denial(ALL["psubscribe"], [b"a*"]) is None
-    assert made.denial(ALL["psubscribe"], [b"ab*"]) == ("channel", "ab*")
-    assert made.denial(ALL["publish"], [b"b", b"a"]) == ("channel", "b")
-    assert made.denial(ALL["punsubscribe"], [b"b"]) is None
-    assert made.may_subscribe([b"a"], [b"a*"])
-    assert not made.may_subscribe([b"a"], [b"*"])
+    acl_user = user("+@pubsub &a* &+sdown")
+    assert acl_user.denial(ALL["subscribe"], [b"abc", b"+sdown"]) is None
+    assert acl_user.denial(ALL["subscribe"], [b"abc", b"-sdown"]) == ("channel", "-sdown")
+    assert acl_user.denial(ALL["psubscribe"], [b"a*"]) is None
+    assert acl_user.denial(ALL["psubscribe"], [b"ab*"]) == ("channel", "ab*")
+    assert acl_user.denial(ALL["publish"], [b"b", b"a"]) == ("channel", "b")
+    assert acl_user.denial(ALL["punsubscribe"], [b"b"]) is None
+    assert acl_user.may_subscribe([b"a"], [b"a*"])
+    assert not acl_user.may_subscribe([b"a"], [b"*"])
 
 
-def test_a_command_needs_one_selector_that_allows_all_of_it() -> None:
-    made = user("+ping (+subscribe &a) (+publish &b)")
-    assert made.denial(ALL["ping"], []) is None
-    assert made.denial(ALL["subscribe"], [b"a"]) is None
-    assert made.denial(ALL["subscribe"], [b"b"]) == ("channel", "b")
-    assert made.denial(ALL["info"], []) == ("command", "info")
-    assert str(made) == (
+def test_one_selector_must_allow_the_whole_command() -> None:
+    acl_user = user("+ping (+subscribe &a) (+publish &b)")
+    assert acl_user.denial(ALL["ping"], []) is None
+    assert acl_user.denial(ALL["subscribe"], [b"a"]) is None
+    assert acl_user.denial(ALL["subscribe"], [b"b"]) == ("channel", "b")
+    assert acl_user.denial(ALL["info"], []) == ("command", "info")
+    assert str(acl_user) == (
         "user u off resetchannels -@all +ping (resetchannels &a -@all +subscribe) (resetchannels &b -@all +publish)"
     )
 
 
 def test_passwords() -> None:
-    made = user("on >a >b")
-    assert made.accepts(b"a")
-    assert made.accepts(b"b")
-    assert not made.accepts(b"c")
-    made.apply("<a")
-    assert not made.accepts(b"a")
-    made.apply("nopass")
-    assert made.accepts(b"anything")
-    made.apply(">c")
-    assert not made.accepts(b"anything")
-    made.apply("off")
-    assert not made.accepts(b"c")
+    acl_user = user("on >a >b")
+    assert acl_user.accepts(b"a")
+    assert acl_user.accepts(b"b")
+    assert not acl_user.accepts(b"c")
+    acl_user.apply("<a")
+    assert not acl_user.accepts(b"a")
+    acl_user.apply("nopass")
+    assert acl_user.accepts(b"anything")
+    acl_user.apply(">c")
+    assert not acl_user.accepts(b"anything")
+    acl_user.apply("off")
+    assert not acl_user.accepts(b"c")
 
 
-def test_a_wrong_rule_changes_nothing() -> None:
+def test_invalid_rule_changes_nothing() -> None:
     users = Users(SentinelConfig())
     users.change("u", ["on", "+ping"])
     with pytest.raises(RuleError, match="Error in ACL SETUSER modifier 'nonsense': Syntax error"):
@@ -93,7 +95,7 @@ def test_a_wrong_rule_changes_nothing() -> None:
     assert str(users.by_name["u"]) == "user u on resetchannels -@all +ping"
 
 
-def test_users_of_the_configuration() -> None:
+def test_users_from_the_configuration() -> None:
     config = SentinelConfig(requirepass="p", users={"u": ["on", ">x", "(+ping", "~a)"]})
     users = Users(config)
     assert not users.open
@@ -108,7 +110,7 @@ def test_users_of_the_configuration() -> None:
         Users(SentinelConfig(users={"u": ["nonsense"]}))
 
 
-def test_the_acl_file_is_taken_whole_or_not_at_all() -> None:
+def test_acl_file_is_loaded_atomically() -> None:
     users = Users(SentinelConfig(aclfile="users.acl"))
     assert users.load("user default on nopass ~* &* +@all\n\nuser u on +ping\n") == ""
     before = users.text()
@@ -124,7 +126,7 @@ def test_the_acl_file_is_taken_whole_or_not_at_all() -> None:
     assert users.text() == before
 
 
-def test_refusals_are_logged_and_repeated_ones_counted() -> None:
+def test_denials_are_logged_and_repeats_are_counted() -> None:
     bench = Bench(SentinelConfig(acllog_max_len=2))
     admin, client = bench.client(), bench.client()
     admin.execute("acl setuser u on >x +ping")

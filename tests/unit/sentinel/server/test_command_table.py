@@ -1,4 +1,4 @@
-"""The table of commands: complete, and in step with what is there to run them."""
+"""The command table is complete and consistent with the handlers."""
 
 from tests.unit.sentinel.client_bench import Bench
 
@@ -7,12 +7,12 @@ from quorate.sentinel.protocol.resp import ReplyError
 from quorate.sentinel.server.command_table import ALL, COMMANDS
 
 
-def test_every_command_can_be_run() -> None:
+def test_every_command_has_a_handler() -> None:
     containers = {name for name, command in COMMANDS.items() if command.subcommands}
     assert set(HANDLERS) == set(ALL) - containers | {"command"}
 
 
-def test_clients_count_15_commands_and_72_names() -> None:
+def test_command_count_and_list_sizes() -> None:
     client = Bench().client()
     count, names = client.execute("command count", "command list")
     assert count == 15
@@ -20,7 +20,7 @@ def test_clients_count_15_commands_and_72_names() -> None:
     assert len(names) == 72
 
 
-def test_newer_names_are_understood_though_not_listed() -> None:
+def test_newer_commands_work_although_unlisted() -> None:
     client = Bench().client()
     old = client.execute("sentinel master m", "sentinel get-master-addr-by-name m", "sentinel masters")
     assert client.execute("sentinel primary m", "sentinel get-primary-addr-by-name m", "sentinel primaries") == old
@@ -49,7 +49,7 @@ def test_help_and_docs_come_from_the_table() -> None:
     }
 
 
-def test_info_has_the_sections_of_a_sentinel() -> None:
+def test_info_has_the_sentinel_sections() -> None:
     client = Bench().client()
     (text,) = client.execute("info")
     assert isinstance(text, bytes)

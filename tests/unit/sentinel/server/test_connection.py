@@ -1,4 +1,4 @@
-"""A client's connection: the order of answers, what holds them back, and every way in which it ends."""
+"""Client connections: reply order, backpressure, and every way in which a connection closes."""
 
 import pytest
 from tests.unit.sentinel.client_bench import Bench
@@ -12,7 +12,7 @@ from quorate.sentinel.server.responses import CommandResult
 VOTE = "sentinel is-master-down-by-addr 10.0.0.1 6379 7 " + "a" * 40
 
 
-def test_a_vote_is_answered_when_it_is_durable_and_holds_back_what_follows() -> None:
+def test_vote_reply_waits_for_the_save_and_blocks_later_requests() -> None:
     bench = Bench()
     bench.env.go(100)
     bench.saved()
@@ -27,7 +27,7 @@ def test_a_vote_is_answered_when_it_is_durable_and_holds_back_what_follows() -> 
     assert voter.reading
 
 
-def test_an_answer_for_a_client_that_is_gone_is_dropped() -> None:
+def test_reply_to_a_closed_connection_is_dropped() -> None:
     bench = Bench()
     voter = bench.client()
     voter.send(VOTE)
@@ -37,7 +37,7 @@ def test_an_answer_for_a_client_that_is_gone_is_dropped() -> None:
     assert voter.read_replies() == []
 
 
-def test_each_answer_has_the_protocol_of_its_moment() -> None:
+def test_each_reply_uses_the_protocol_of_its_request() -> None:
     client = Bench().client()
     client.send(
         "sentinel get-master-addr-by-name x",
@@ -51,12 +51,12 @@ def test_each_answer_has_the_protocol_of_its_moment() -> None:
     assert b"\r\n_\r\n" in client.sent
 
 
-def test_nothing_is_run_for_a_client_that_does_not_read() -> None:
+def test_requests_wait_while_writing_is_paused() -> None:
     bench = Bench()
     client = bench.client()
     client.handler.writing_paused()
     assert not client.reading
-    client.handler.received(command("PING"))  # it was on its way
+    client.handler.received(command("PING"))  # This request was already in flight.
     assert client.read_replies() == []
     client.handler.writing_resumed()
     bench.env.go()
@@ -64,16 +64,16 @@ def test_nothing_is_run_for_a_client_that_does_not_read() -> None:
     assert client.reading
 
 
-def test_dear_requests_of_one_client_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expensive_requests_do_not_starve_other_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     greedy, other = bench.client(), bench.client()
     run = dispatch.run
 
-    def dear(client: Client, request: list[bytes]) -> CommandResult:
+    def expensive(client: Client, request: list[bytes]) -> CommandResult:
         bench.env.spend(8)
         return run(client, request)
 
-    monkeypatch.setattr(bench.clients, "dispatch", dear)
+    monkeypatch.setattr(bench.clients, "dispatch", expensive)
     beats: list[int] = []
     bench.env.call_soon(lambda: beats.append(len(greedy.read_replies())))
     greedy.send(*[f"ping {number}" for number in range(50)])
@@ -85,12 +85,12 @@ def test_dear_requests_of_one_client_leave_room_for_others(monkeypatch: pytest.M
     bench.env.go(1000)
     assert other.read_replies() == [b"other"]
     assert [*range(beats[0], 50)] == [
-        int(str(answer, "ascii")) for answer in greedy.read_replies() if isinstance(answer, bytes)
+        int(str(reply, "ascii")) for reply in greedy.read_replies() if isinstance(reply, bytes)
     ]
     assert greedy.reading
 
 
-def test_a_subscriber_that_does_not_read_is_dropped() -> None:
+def test_slow_subscriber_is_disconnected() -> None:
     bench = Bench()
     greedy, slow = bench.client(), bench.client()
     for client in (greedy, slow):
@@ -104,19 +104,19 @@ def test_a_subscriber_that_does_not_read_is_dropped() -> None:
     assert not slow.open
 
 
-def test_events_come_before_the_answer_of_the_command_that_caused_them() -> None:
+def test_events_precede_the_reply_of_their_command() -> None:
     bench = Bench()
     client = bench.client()
     client.execute("hello 3", "psubscribe +monitor")
     client.send("sentinel monitor n 10.0.0.2 1 1")
     bench.saved()
-    event, answer = client.read_replies()
+    event, reply = client.read_replies()
     assert isinstance(event, Push)
     assert event == [b"pmessage", b"+monitor", b"+monitor", b"master n 10.0.0.2 1 quorum 1"]
-    assert answer == "OK"
+    assert reply == "OK"
 
 
-def test_a_channel_and_a_pattern_bring_one_message_each() -> None:
+def test_each_matching_subscription_gets_a_message() -> None:
     bench = Bench()
     client, other = bench.client(), bench.client()
     client.execute("subscribe +sdown -sdown", "psubscribe ?sdown *")
@@ -133,10 +133,10 @@ def test_a_channel_and_a_pattern_bring_one_message_each() -> None:
     assert (bench.channels.channels, bench.channels.patterns) == (0, 0)
 
 
-# ---- how it ends
+# ---- Closing connections
 
 
-def test_a_request_that_stays_incomplete_ends_the_connection() -> None:
+def test_incomplete_request_times_out() -> None:
     bench = Bench()
     late, silent = bench.client(), bench.client()
     late.send(b"*1\r\n$4\r\nPI")
@@ -146,7 +146,7 @@ def test_a_request_that_stays_incomplete_ends_the_connection() -> None:
     assert [late.open, silent.open] == [False, True]
 
 
-def test_a_steady_stream_may_be_cut_anywhere() -> None:
+def test_steady_fragmented_stream_does_not_time_out() -> None:
     bench = Bench()
     client = bench.client()
     client.send(b"PI")
@@ -156,7 +156,7 @@ def test_a_steady_stream_may_be_cut_anywhere() -> None:
         assert client.read_replies() == ["PONG"]
 
 
-def test_idle_clients_are_closed_if_there_is_a_timeout_but_no_subscribers() -> None:
+def test_idle_timeout_spares_subscribers() -> None:
     bench = Bench(SentinelConfig(timeout_s=10))
     idle, busy, subscriber = bench.client(), bench.client(), bench.client()
     subscriber.execute("subscribe x")
@@ -166,7 +166,7 @@ def test_idle_clients_are_closed_if_there_is_a_timeout_but_no_subscribers() -> N
     assert [idle.open, busy.open, subscriber.open] == [False, True, True]
 
 
-def test_what_breaks_the_protocol_is_answered_in_its_turn() -> None:
+def test_protocol_error_is_reported_after_earlier_replies() -> None:
     bench = Bench()
     client = bench.client()
     client.send("ping", b"*1\r\n:1\r\n", "ping")
@@ -174,7 +174,7 @@ def test_what_breaks_the_protocol_is_answered_in_its_turn() -> None:
     assert not client.open
 
 
-def test_there_are_no_more_clients_than_allowed() -> None:
+def test_maxclients_is_enforced() -> None:
     bench = Bench(SentinelConfig(max_clients=1))
     first, second = bench.client(), bench.client()
     assert second.read_replies() == [ReplyError("ERR max number of clients reached")]
@@ -186,18 +186,18 @@ def test_there_are_no_more_clients_than_allowed() -> None:
     assert bench.client().execute("client id") == [2]
 
 
-def test_protected_mode_wants_a_password_from_other_machines() -> None:
+def test_protected_mode_requires_a_password_from_remote_hosts() -> None:
     bench = Bench(SentinelConfig(protected_mode=True))
-    stranger = bench.client("10.0.0.9")
-    (refusal,) = stranger.read_replies()
-    assert isinstance(refusal, ReplyError)
-    assert refusal.code == "DENIED"
-    assert not stranger.open
+    remote = bench.client("10.0.0.9")
+    (error,) = remote.read_replies()
+    assert isinstance(error, ReplyError)
+    assert error.code == "DENIED"
+    assert not remote.open
     assert bench.client().execute("acl setuser default >x") == ["OK"]
     assert bench.client("10.0.0.9").execute("auth x", "ping") == ["OK", "PONG"]
 
 
-def test_a_pause_holds_all_commands_until_it_ends() -> None:
+def test_client_pause_delays_all_commands() -> None:
     bench = Bench()
     client, other = bench.client(), bench.client()
     assert client.execute("client pause 1000", "ping") == ["OK"]
@@ -208,14 +208,14 @@ def test_a_pause_holds_all_commands_until_it_ends() -> None:
     assert (client.read_replies(), other.read_replies()) == (["PONG"], ["PONG"])
 
 
-def test_clients_can_be_killed_and_the_one_that_asks_gets_its_answer() -> None:
+def test_client_kill_replies_before_closing_the_caller() -> None:
     bench = Bench()
     client, other = bench.client(), bench.client()
     assert client.execute("client kill type normal skipme no") == [2]
     assert (client.open, other.open) == (False, False)
 
 
-def test_without_its_user_a_client_has_to_go() -> None:
+def test_acl_change_disconnects_affected_clients() -> None:
     bench = Bench()
     admin, one, two = bench.client(), bench.client(), bench.client()
     admin.execute("acl setuser one on nopass allcommands allchannels", "acl setuser two on nopass allcommands &a*")
@@ -228,7 +228,7 @@ def test_without_its_user_a_client_has_to_go() -> None:
     assert admin.open
 
 
-def test_shutdown_goes_without_an_answer() -> None:
+def test_shutdown_sends_no_reply() -> None:
     bench = Bench()
     ended: list[bool] = []
     bench.clients.process.shut_down = lambda: ended.append(True)  # type: ignore[method-assign]

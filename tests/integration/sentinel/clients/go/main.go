@@ -1,4 +1,4 @@
-// Writes one new key after the other through go-redis's failover client, and notes each acknowledged write: its number and the time.
+// Writes new keys through go-redis's failover client, and logs the number and time of each acknowledged write.
 //
 //	sentinelgo OUT PREFIX HOST:PORT,HOST:PORT
 package main

@@ -5,7 +5,10 @@ import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.exceptions.JedisException;
 
-/** Writes one new key after the other through Jedis, and notes each acknowledged write: its number and the time. Arguments: OUT PREFIX HOST:PORT,HOST:PORT */
+/**
+ * Writes new keys through Jedis, and logs the number and time of each acknowledged write.
+ * Arguments: OUT PREFIX HOST:PORT,HOST:PORT
+ */
 public class Writer {
     public static void main(String[] arguments) throws Exception {
         var sentinels = Arrays.stream(arguments[2].split(",")).map(HostAndPort::from).collect(Collectors.toSet());

@@ -1,4 +1,4 @@
-// Writes one new key after the other through ioredis, and notes each acknowledged write: its number and the time.
+// Writes new keys through ioredis, and logs the number and time of each acknowledged write.
 //   node writer.mjs OUT PREFIX HOST:PORT,HOST:PORT
 import { openSync, writeSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -1,0 +1,53 @@
+"""Replica selection, SENTINEL SET and hello validation in a running monitor."""
+
+from tests.simulation.sentinel.scenario import FIRST, Scenario
+
+from quorate.sentinel.commands.sentinel_set import set_options
+from quorate.sentinel.monitor.replica_selection import candidates
+
+
+def test_replicas_are_ranked_by_priority_then_offset() -> None:
+    scenario = Scenario(replicas=3)
+    master = scenario.master(1)
+    first, second, third = master.replicas.values()
+    for replica, priority, offset in ((first, 100, 9), (second, 10, 5), (third, 10, 7)):
+        replica.priority, replica.offset = priority, offset
+    monitor = scenario.monitor(1)
+    assert candidates(master, monitor.parameters, monitor.env.now()) == [third, second, first]
+    third.priority = 0
+    second.has_master_data = False
+    assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
+
+
+def test_options_before_an_invalid_one_are_applied() -> None:
+    scenario = Scenario()
+    replies: list[str] = []
+    set_options(
+        scenario.monitor(1), scenario.master(1), ["quorum", "3", "quorum", "x", "parallel-syncs", "7"], replies.append
+    )
+    scenario.until(lambda: replies)
+    assert replies == ["ERR Invalid argument 'x' for SENTINEL SET 'quorum'"]
+    config = scenario.master(1).config
+    assert (config.quorum, config.parallel_syncs) == (3, 1)
+
+
+def test_malformed_hello_is_ignored() -> None:
+    scenario = Scenario()
+    monitor = scenario.monitor(1)
+    known = dict(scenario.master(1).sentinels)
+    id_ = "ab" * 20
+    for payload in (
+        "",
+        "a,b,c",
+        f"10.0.0.9,26379,{id_},0,other,10.0.0.{FIRST},6379,0",
+        f"10.0.0.9,26379,short,0,mymaster,10.0.0.{FIRST},6379,0",
+        f"10.0.0.9,99999,{id_},0,mymaster,10.0.0.{FIRST},6379,0",
+        f"10.0.0.9,26379,{id_},-1,mymaster,10.0.0.{FIRST},6379,0",
+        f"10.0.0.9,26379,{id_},{'9' * 40},mymaster,10.0.0.{FIRST},6379,0",
+        f"a\nb,26379,{id_},0,mymaster,10.0.0.{FIRST},6379,0",
+        f"10.0.0.9,26379,{id_},0,mymaster,,0,7",
+    ):
+        monitor.hello(payload.encode())
+    assert scenario.master(1).sentinels == known
+    monitor.hello(f"10.0.0.9,26379,{id_},0,mymaster,10.0.0.{FIRST},6379,0".encode())
+    assert set(scenario.master(1).sentinels) == {*known, id_}
