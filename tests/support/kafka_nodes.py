@@ -1,4 +1,4 @@
-"""Kafka nodes of ours in virtual time: real nodes, simulated machines, disks and network, and clients that ask and wait."""
+"""Quorate's Kafka nodes in virtual time: real nodes on simulated machines, disks and network, and a blocking client."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -23,7 +23,7 @@ CONTROLLER_PORT = 9093
 
 
 class Client:
-    """A runtime.environment.Handler: asks one node."""
+    """A client connection to one node. It implements ``common.environment.Handler``."""
 
     def __init__(self, nodes: "Nodes", node: int, port: int = PORT) -> None:
         self.nodes = nodes
@@ -32,7 +32,7 @@ class Client:
         self._correlation = 0
         self.close_reason = ""
         self.responses: dict[int, bytes] = {}
-        """Frames by their correlation ids."""
+        """The response frames, by correlation id."""
         nodes.client_env.connect(nodes.address(node), port, self, 1000)
         nodes.until(lambda: self._connection is not None or bool(self.close_reason))
 
@@ -62,29 +62,29 @@ class Client:
         self._connection.write(frame)
 
     def begin(self, api: Api, version: int, **message: Any) -> Callable[[], Message | None]:
-        """Ask, and get a function that gives the answer when it is there."""
+        """Send a request. Return a function that returns the response, or None until it has arrived."""
         self._correlation += 1
         correlation = self._correlation
         self.send(encode_request(api, version, correlation, "test", message))
 
-        def answer() -> Message | None:
+        def response() -> Message | None:
             frame = self.responses.get(correlation)
             return None if frame is None else decode_response(api, version, frame)[1]
 
-        return answer
+        return response
 
     def request(self, api: Api, version: int, **message: Any) -> Message:
-        answer = self.begin(api, version, **message)
-        self.nodes.until(lambda: answer() is not None or bool(self.close_reason))
-        found = answer()
+        response = self.begin(api, version, **message)
+        self.nodes.until(lambda: response() is not None or bool(self.close_reason))
+        found = response()
         assert found is not None, f"the connection ended: {self.close_reason}"
         return found
 
 
 class Nodes:
-    """A cluster of combined nodes, numbered from 1. ``values``: settings by Kafka's names.
+    """A cluster of ``count`` nodes with both roles, numbered from 1, and ``brokers`` further broker-only nodes.
 
-    ``brokers``: so many further nodes are brokers only.
+    ``values`` are settings under Kafka's names, with ``_`` in place of ``.``.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class Nodes:
         self.nodes: dict[int, KafkaNode] = {}
         self.ready: set[int] = set()
         self.stopped: dict[int, str] = {}
-        """Why nodes stopped by themselves."""
+        """The reason for each node that stopped by itself."""
         self._count = count
         self._starts = 0
         self._files: dict[tuple[int, str], VirtualFiles] = {}
@@ -124,7 +124,7 @@ class Nodes:
     def address(self, node: int) -> str:
         return f"10.0.0.{node}"
 
-    # ---- lives
+    # ---- node lifecycle
 
     def config(self, node: int) -> ServerConfig:
         host = self.address(node)
@@ -145,17 +145,17 @@ class Nodes:
         machine.enter(env, self._begin, node, env)
 
     def _begin(self, node: int, env: SimulatedEnvironment) -> None:
-        life = self.nodes[node] = KafkaNode(
+        started = self.nodes[node] = KafkaNode(
             env,
             partial(self._disk, node, env),
             self.config(node),
             partial(self.stopped.__setitem__, node),
             lambda: self.ready.add(node),
         )
-        life.start()
+        started.start()
 
     def files(self, node: int, folder: str = "data") -> VirtualFiles:
-        """The content of a folder that the node opens as a disk."""
+        """Return the files of a directory that the node opens as a disk."""
         if (node, folder) not in self._files:
             self._files[node, folder] = VirtualFiles(RandomStream(self.seed, f"files {node} {folder}"), folder)
         return self._files[node, folder]
@@ -177,7 +177,7 @@ class Nodes:
             disk.crash()
 
     def stop(self, node: int) -> None:
-        """A clean stop."""
+        """Shut the node down cleanly."""
         done: list[int] = []
         self.machines[node].enter(self.nodes[node].env, self.nodes[node].stop, lambda: done.append(1))  # type: ignore[arg-type]
         self.until(lambda: bool(done))
@@ -185,11 +185,11 @@ class Nodes:
 
     # ---- time
 
-    def until(self, met: Callable[[], bool], seconds: float = 60) -> None:
-        """Let time pass until ``met()``."""
+    def until(self, condition: Callable[[], bool], seconds: float = 60) -> None:
+        """Advance virtual time until ``condition()`` is true."""
         end = self.scheduler.now + int(seconds * SECOND)
-        while not met():
-            assert self.scheduler.now < end, f"not within {seconds} s"
+        while not condition():
+            assert self.scheduler.now < end, f"the condition was not met within {seconds} s"
             assert self.scheduler.step()
 
     def advance(self, seconds: float) -> None:
@@ -199,10 +199,10 @@ class Nodes:
             self.scheduler.step()
 
     def serve(self) -> None:
-        """Until all nodes are ready."""
+        """Advance virtual time until all nodes are ready."""
         self.until(lambda: len(self.ready) == len(self.nodes))
 
-    # ---- machine.Watcher
+    # ---- machine.MachineObserver
 
     def crashed(self, machine: Machine) -> None:
         raise AssertionError(f"{machine.name} crashed")

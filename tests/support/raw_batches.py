@@ -9,13 +9,13 @@ from quorate.kafka.protocol.varints import pack_varint
 
 
 def record(delta: int, time: int = 0, key: bytes = b"\2k", value: bytes = b"\2v", headers: bytes = b"\0") -> bytes:
-    """One record. ``delta`` and ``time`` are relative to the batch; the other fields are already encoded."""
+    """Return one record. ``delta`` and ``time`` are relative to the batch, and the other fields are already encoded."""
     body = b"\0" + pack_varint(time) + pack_varint(delta) + key + value + headers
     return pack_varint(len(body)) + body
 
 
 def framed(records: bytes, count: int, time: int, codec: int = 0, max_timestamp: int | None = None) -> bytearray:
-    """A batch whose header claims ``count`` records from the timestamp ``time`` on."""
+    """Return a batch whose header claims ``count`` records and has the base timestamp ``time``."""
     newest = time if max_timestamp is None else max_timestamp
     checked = struct.pack(">hiqqqhii", codec, count - 1, time, newest, -1, -1, -1, count) + compress(codec, records)
     return bytearray(struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked)

@@ -1,6 +1,7 @@
-"""Replicas of one partition in a model of their world: logs in memory, a controller that decides as Kafka's does, messages that come late or never.
+"""A model environment for the replicas of one partition.
 
-It is for tests of ``kafka.replication`` alone: whole nodes run in ``quorate simulate kafka``.
+It has in-memory logs, a controller that decides as Kafka's does, and messages that are delayed or lost. It tests
+``kafka.replication`` alone. Whole nodes run in ``quorate simulate kafka``.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,12 +15,12 @@ from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, Fo
 from quorate.kafka.replication.partition import Partition
 
 Record = tuple[int, int]
-"""(leader epoch, value)."""
+"""A record's leader epoch and value."""
 LAG = 1000
 
 
 class Epochs:
-    """As Kafka's LeaderEpochFileCache: entries of (epoch, first offset), both growing."""
+    """A model of Kafka's ``LeaderEpochFileCache``. The entries are (epoch, first offset), and both increase."""
 
     def __init__(self, entries: Sequence[tuple[int, int]] = ()) -> None:
         self.entries = list(entries)
@@ -95,14 +96,16 @@ class Log:
 
 
 class Metadata:
-    """The cluster after one change: the partition, and the broker epochs of those that are not fenced."""
+    """The metadata after one change: the partition state, and the epochs of the unfenced and the registered brokers."""
 
     def __init__(self, state: PartitionState, alive: dict[int, int], registered: dict[int, int]) -> None:
         self.state, self.alive, self.registered = state, alive, registered
 
 
 class Controller:
-    """Decides as Kafka's ReplicationControlManager and PartitionChangeBuilder, with eligible leader replicas."""
+    """A model of Kafka's ``ReplicationControlManager`` and ``PartitionChangeBuilder``, with eligible leader
+    replicas.
+    """
 
     def __init__(self, replicas: tuple[int, ...], min_isr: int) -> None:
         self.min_isr = min(min_isr, len(replicas))
@@ -120,7 +123,7 @@ class Controller:
         self._change(isr, alive, self.now.registered, ())
 
     def register(self, broker: int, clean: bool) -> int:
-        """A new incarnation; it is fenced at first. Returns its broker epoch."""
+        """Register a new incarnation, which starts fenced, and return its broker epoch."""
         epoch = len(self.history) + 1
         alive = {id: known for id, known in self.now.alive.items() if id != broker}
         isr = tuple(id for id in self.now.state.isr if id != broker)
@@ -188,9 +191,9 @@ class Broker:
         self.epoch = 1
         self.running = self.clean = True
         self.seen = -1
-        """The metadata it goes by; -1: none since it started."""
+        """The index of the metadata that the broker has applied, or -1 if it has applied none since it started."""
         self.waiting: list[tuple[int, int]] = []
-        """(end, value) of writes that were not answered yet."""
+        """The end offset and value of each write that is not acknowledged yet."""
         self.proposals: list[ProposeIsr] = []
         self.partition = self._partition()
 
@@ -200,8 +203,8 @@ class Broker:
     def alive(self, broker: int) -> int | None:
         return self.cluster.controller.history[self.seen].alive.get(broker)
 
-    def learn(self, upto: int) -> None:
-        """Metadata in which this incarnation is not registered is passed over."""
+    def apply_metadata(self, upto: int) -> None:
+        """Apply the metadata at index ``upto``, unless this incarnation is not registered in it."""
         metadata = self.cluster.controller.history[upto]
         self.seen = upto
         if metadata.registered[self.id] != self.epoch:
@@ -231,7 +234,7 @@ class Broker:
         self.settle()
 
     def crash(self, lost: int) -> None:
-        """The last ``lost`` records are gone with it."""
+        """Crash the broker, which loses its last ``lost`` records."""
         self.running = False
         self.clean = not lost
         self.seen = -1
@@ -248,18 +251,20 @@ class Broker:
 
 
 class Fetch:
-    """On its way to ``leader``, then back: ``answer`` is what ``Partition.answered`` is told, and the records."""
+    """A fetch in flight to ``leader`` and back.
+
+    ``response`` has the arguments of ``on_fetch_response`` and the records.
+    """
 
     def __init__(self, follower: Broker, leader: int, position: FetchPosition) -> None:
         self.follower, self.leader, self.position = follower, leader, position
         self.epoch, self.log_start = follower.epoch, follower.log.start_offset
         self.partition = follower.partition
-        self.answer: tuple[ErrorCode, int, int, DivergingEpoch | None, list[Record]] | None = None
+        self.response: tuple[ErrorCode, int, int, DivergingEpoch | None, list[Record]] | None = None
 
 
 class Cluster:
-    """``acknowledged``: what producers were promised, by offset. ``lossy``: the broker that lost records and is not in sync again; at most one at a time,
-    or ``min.insync.replicas=2`` promises nothing."""
+    """The brokers, the controller and the fetches in flight. ``acknowledged`` has the acknowledged values by offset."""
 
     def __init__(self, brokers: int, min_isr: int) -> None:
         self.min_isr = min_isr
@@ -270,7 +275,7 @@ class Cluster:
         self.acknowledged: dict[int, int] = {}
         self.value = 0
         for broker in self.brokers.values():
-            broker.learn(0)
+            broker.apply_metadata(0)
 
     # ---- steps
 
@@ -278,13 +283,13 @@ class Cluster:
         self.value += 1
         broker.produce(self.value, acks)
 
-    def ask(self, follower: Broker) -> None:
+    def send_fetch(self, follower: Broker) -> None:
         position = follower.partition.fetch_position()
         state = follower.partition.state
         if position is not None and state is not None:
             self.fetches.append(Fetch(follower, state.leader, position))
 
-    def arrive(self, fetch: Fetch) -> None:
+    def handle_fetch(self, fetch: Fetch) -> None:
         leader, position = self.brokers[fetch.leader], fetch.position
         log = leader.log
         if not leader.running:
@@ -307,18 +312,18 @@ class Cluster:
                 records = log.read(position.offset)[:2]
             elif diverging.out_of_range:
                 error = ErrorCode.OFFSET_OUT_OF_RANGE
-        except KafkaError as refused:
-            error = refused.code
+        except KafkaError as exception:
+            error = exception.code
         leader.settle()
-        fetch.answer = (error, log.high_watermark, log.start_offset, diverging, records)
+        fetch.response = (error, log.high_watermark, log.start_offset, diverging, records)
 
-    def answer(self, fetch: Fetch) -> None:
+    def handle_response(self, fetch: Fetch) -> None:
         self.fetches.remove(fetch)
         follower = fetch.follower
         if not follower.running or follower.partition is not fetch.partition:
             return
-        assert fetch.answer is not None
-        error, high_watermark, log_start, diverging, records = fetch.answer
+        assert fetch.response is not None
+        error, high_watermark, log_start, diverging, records = fetch.response
         action, offset = follower.partition.on_fetch_response(
             fetch.position, error, high_watermark, log_start, diverging
         )
@@ -334,14 +339,14 @@ class Cluster:
 
     def alter(self, broker: Broker, lost: bool) -> None:
         proposal = broker.proposals.pop(0)
-        answer = self.controller.alter(broker.id, proposal)
-        broker.partition.on_alter_partition(self.time, proposal, ErrorCode.REQUEST_TIMED_OUT if lost else answer)
+        response = self.controller.alter(broker.id, proposal)
+        broker.partition.on_alter_partition(self.time, proposal, ErrorCode.REQUEST_TIMED_OUT if lost else response)
         broker.settle()
 
-    # ---- judgement
+    # ---- invariants
 
     def check(self) -> None:
-        """Every leader of the newest epoch has all that was acknowledged; what is committed is the same everywhere."""
+        """Check that each leader of the newest epoch has all acknowledged records, and that committed records agree."""
         newest = self.controller.now.state
         for broker in self.brokers.values():
             if broker.running and broker.partition.leading and broker.partition.leader_epoch == newest.leader_epoch:
@@ -361,26 +366,30 @@ class Cluster:
 
 
 class Walk:
-    """A run of steps drawn at random, by names, so that a failure can be told."""
+    """A sequence of random steps. ``history`` has their names, for the failure message.
+
+    ``lossy`` is the broker that lost records and is not back in sync. There is at most one at a time, because otherwise
+    ``min.insync.replicas=2`` guarantees nothing.
+    """
 
     def __init__(self, seed: int, brokers: int = 3, min_isr: int = 2) -> None:
         self.random = Random(seed)
         self.cluster = Cluster(brokers, min_isr)
         self.lossy = 0
-        self.told: list[str] = []
+        self.history: list[str] = []
 
     def step(self) -> None:
         choices = self._choices()
         names = [name for name, _, weight in choices for _ in range(weight)]
         name = self.random.choice(names)
-        self.told.append(name)
+        self.history.append(name)
         next(act for other, act, _ in choices if other == name)()
         if self.lossy and self._in_sync(self.lossy):
             self.lossy = 0
         self.cluster.check()
 
     def settle(self) -> None:
-        """All is well from now on: all replicas get in sync, with equal logs."""
+        """Stop all faults, and check that all replicas get in sync with equal logs."""
         cluster, controller = self.cluster, self.cluster.controller
         for _ in range(100):
             for id, broker in cluster.brokers.items():
@@ -390,24 +399,24 @@ class Walk:
                     controller.unfence(id)
             for broker in cluster.brokers.values():
                 if broker.seen < len(controller.history) - 1:
-                    broker.learn(len(controller.history) - 1)
+                    broker.apply_metadata(len(controller.history) - 1)
                 while broker.proposals:
                     cluster.alter(broker, lost=False)
                 if not any(fetch.partition is broker.partition for fetch in cluster.fetches):
-                    cluster.ask(broker)
+                    cluster.send_fetch(broker)
             for fetch in cluster.fetches.copy():
-                if fetch.answer is None:
-                    cluster.arrive(fetch)
+                if fetch.response is None:
+                    cluster.handle_fetch(fetch)
             for fetch in cluster.fetches.copy():
-                cluster.answer(fetch)
+                cluster.handle_response(fetch)
             self._time()
             cluster.check()
         state = controller.now.state
-        assert sorted(state.isr) == sorted(cluster.brokers), f"not in sync in the end: {state}"
+        assert sorted(state.isr) == sorted(cluster.brokers), f"not all replicas rejoined the ISR: {state}"
         logs = [broker.log.records for broker in cluster.brokers.values()]
-        assert all(log == logs[0] for log in logs), f"different in the end: {logs}"
+        assert all(log == logs[0] for log in logs), f"the final logs differ: {logs}"
         marks = {broker.log.high_watermark for broker in cluster.brokers.values()}
-        assert marks == {len(logs[0])}, f"not all is committed in the end: {marks} of {len(logs[0])}"
+        assert marks == {len(logs[0])}, f"not all records were committed: {marks} of {len(logs[0])}"
 
     def _in_sync(self, id: int) -> bool:
         broker, now = self.cluster.brokers[id], self.cluster.controller.now
@@ -426,8 +435,8 @@ class Walk:
             if not self.lossy:
                 choices.append((f"lose {id}", lambda b=broker: self._lose(b), 1))  # type: ignore[misc]
             if broker.seen < len(controller.history) - 1:
-                choices.append((f"learn {id}", lambda b=broker: b.learn(b.seen + 1), 20))  # type: ignore[misc]
-                choices.append((f"jump {id}", lambda b=broker: b.learn(len(controller.history) - 1), 20))  # type: ignore[misc]
+                choices.append((f"learn {id}", lambda b=broker: b.apply_metadata(b.seen + 1), 20))  # type: ignore[misc]
+                choices.append((f"jump {id}", lambda b=broker: b.apply_metadata(len(controller.history) - 1), 20))  # type: ignore[misc]
             if id in controller.now.alive:
                 choices.append((f"fence {id}", lambda i=id: controller.fence(i), 1))  # type: ignore[misc]
             elif controller.now.registered[id] == broker.epoch:
@@ -436,15 +445,15 @@ class Walk:
                 choices.append((f"produce {id}", lambda b=broker: cluster.produce(b, -1), 20))  # type: ignore[misc]
                 choices.append((f"produce {id} acks=1", lambda b=broker: cluster.produce(b, 1), 20))  # type: ignore[misc]
             elif not any(f.follower is broker and f.partition is broker.partition for f in cluster.fetches):
-                choices.append((f"ask {id}", lambda b=broker: cluster.ask(b), 50))  # type: ignore[misc]
+                choices.append((f"fetch {id}", lambda b=broker: cluster.send_fetch(b), 50))  # type: ignore[misc]
             if broker.proposals:
                 choices.append((f"alter {id}", lambda b=broker: cluster.alter(b, lost=False), 20))  # type: ignore[misc]
                 choices.append((f"alter {id} lost", lambda b=broker: cluster.alter(b, lost=True), 1))  # type: ignore[misc]
         for number, fetch in enumerate(cluster.fetches):
-            if fetch.answer is None:
-                choices.append((f"arrive {number}", lambda f=fetch: cluster.arrive(f), 50))  # type: ignore[misc]
+            if fetch.response is None:
+                choices.append((f"arrive {number}", lambda f=fetch: cluster.handle_fetch(f), 50))  # type: ignore[misc]
             else:
-                choices.append((f"answer {number}", lambda f=fetch: cluster.answer(f), 50))  # type: ignore[misc]
+                choices.append((f"response {number}", lambda f=fetch: cluster.handle_response(f), 50))  # type: ignore[misc]
         return choices
 
     def _lose(self, broker: Broker) -> None:

@@ -16,9 +16,17 @@ from typing import Any
 import pytest
 from tests.support import soaking
 from tests.support.kafka_nodes import Client, Nodes
-from tests.unit.kafka.asking import create, fetch, produced
-from tests.unit.kafka.test_administration import set_elr
-from tests.unit.kafka.test_deletion_evidence import QUICK, alter, delete_topic, fail, isolate, log_of, state
+from tests.unit.kafka.client_requests import create, fetch, produce_result
+from tests.unit.kafka.cluster_operations import (
+    SHORT_INTERVALS,
+    alter_config,
+    delete_topic,
+    fail_log_dir,
+    isolate,
+    log_of,
+    partition_state,
+    set_elr,
+)
 
 from quorate.common.disk import Truncate
 from quorate.kafka.metadata.image import BROKER, TOPIC
@@ -31,7 +39,7 @@ log = logging.getLogger(__name__)
 CONTROLLER = 1
 BROKERS = [2, 3, 4]
 DIRECTORIES = ("one", "two")
-SETTINGS = QUICK | {
+SETTINGS = SHORT_INTERVALS | {
     "broker_heartbeat_interval_ms": 1000,
     "broker_session_timeout_ms": 3000,
     "log_cleaner_backoff_ms": 1000,
@@ -40,7 +48,7 @@ SETTINGS = QUICK | {
     "replica_fetch_wait_max_ms": 1500,
     "replica_high_watermark_checkpoint_interval_ms": 700,
     "replica_lag_time_max_ms": 4000,
-    "transaction_partition_verification_enable": False,  # the walk acts as the transaction coordinator
+    "transaction_partition_verification_enable": False,  # The walk acts as the transaction coordinator.
 }
 VERIFIED_AFTER = 11
 """Seconds after which a broker verifies a batch that it serves."""
@@ -52,14 +60,17 @@ class Sent:
 
     key: int
     producer: int
-    """-1 outside a transaction. Each transaction has a producer id of its own."""
+    """The producer id, or -1 outside a transaction. Each transaction has its own producer id."""
     commits: bool
     offset: int | None = None
     """None unless the record was acknowledged."""
 
 
 class Walk:
-    """One partition on three brokers. ``open``: whether each unfinished transaction will commit, by producer id."""
+    """A random walk over one partition on three brokers.
+
+    ``open`` maps the producer id of each unfinished transaction to whether it will commit.
+    """
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -78,42 +89,42 @@ class Walk:
         self.steps(usual + administration, 50)
         self.settle()
         self.verify()
-        alter(self.nodes, TOPIC, "t", "min.insync.replicas", "2")
+        alter_config(self.nodes, TOPIC, "t", "min.insync.replicas", "2")
         self.assign(BROKERS)
         for _ in range(2):
             self.settle()
             self.write(CONTROLLER)
-            self.damage(self.random.choice([*BROKERS, state(self.nodes).leader]))
+            self.damage(self.random.choice([*BROKERS, partition_state(self.nodes).leader]))
             self.steps(usual, self.random.choice((0, 4, 8)))
         self.settle()
         self.verify()
 
     def steps(self, actions: Sequence[Callable[[int], None]], number: int) -> None:
-        """Each action gets a random broker, and does nothing where it does not apply."""
+        """Run random actions. Each action gets a random broker, and does nothing if it does not apply."""
         for _ in range(number):
             self.nodes.advance(self.random.choice((0.002, 0.02, 0.3, 1, 4)))
             action, broker = self.random.choice(actions), self.random.choice(BROKERS)
-            log.info("%s %d: %s", action.__name__, broker, state(self.nodes))
+            log.info("%s %d: %s", action.__name__, broker, partition_state(self.nodes))
             action(broker)
             assert not self.nodes.stopped
 
     def reachable(self, broker: int) -> bool:
-        """Whether the broker serves clients and knows the present topic, not an earlier one of that name."""
+        """Return whether the broker serves clients and knows the current topic, not an earlier one of that name."""
         if broker not in self.nodes.ready or broker in self.isolated:
             return False
         known, present = (self.nodes.nodes[each].metadata.image.topics.get("t") for each in (broker, CONTROLLER))
         return known is not None and present is not None and known.id == present.id
 
     def request(self, node: int, api: Api, version: int, **message: Any) -> Message | None:
-        """The response, or None if the node is unreachable or takes longer than a second."""
+        """Return the response, or None if the node is unreachable or takes longer than a second."""
         if not self.reachable(node):
             return None
         log.info("  %s to %d: %.200s", api.name, node, message)
         client, scheduler = Client(self.nodes, node), self.nodes.scheduler
-        answer, deadline = client.begin(api, version, **message), scheduler.now + SECOND
+        response, deadline = client.begin(api, version, **message), scheduler.now + SECOND
         self.nodes.until(lambda: bool(client.responses) or scheduler.now > deadline)
         client.close()
-        return answer()
+        return response()
 
     # ---- producers
 
@@ -135,16 +146,16 @@ class Walk:
             header = {"attributes": TRANSACTIONAL, "producer_id": producer, "producer_epoch": 0, "base_sequence": 0}
         topics = [{"name": "t", "partition_data": [{"index": 0, "records": bytes(build(rows, **header))}]}]
         request = {"transactional_id": "walk" if header else None, "acks": -1, "timeout_ms": 300, "topic_data": topics}
-        answer = self.request(state(self.nodes).leader, Api.PRODUCE, 9, **request)
-        if answer and not produced(answer)["error_code"]:
-            for offset, value in enumerate(values, produced(answer)["base_offset"]):
+        response = self.request(partition_state(self.nodes).leader, Api.PRODUCE, 9, **request)
+        if response and not produce_result(response)["error_code"]:
+            for offset, value in enumerate(values, produce_result(response)["base_offset"]):
                 self.sent[value].offset = offset
 
     def end_transaction(self, producer: int) -> None:
         marker = {"producer_id": producer, "producer_epoch": 0, "transaction_result": self.open[producer]}
         markers = [{**marker, "coordinator_epoch": 0, "topics": [{"name": "t", "partition_indexes": [0]}]}]
-        answer = self.request(state(self.nodes).leader, Api.WRITE_TXN_MARKERS, 1, markers=markers)
-        if answer and not answer["markers"][0]["topics"][0]["partitions"][0]["error_code"]:
+        response = self.request(partition_state(self.nodes).leader, Api.WRITE_TXN_MARKERS, 1, markers=markers)
+        if response and not response["markers"][0]["topics"][0]["partitions"][0]["error_code"]:
             del self.open[producer]
 
     # ---- administration
@@ -171,7 +182,7 @@ class Walk:
         return self.random.sample(BROKERS, self.random.choice((1, 2, 2, 3)))
 
     def recreate_topic(self, _: int) -> None:
-        """A new partition needs a replica on an unfenced broker."""
+        """Delete and recreate the topic, but only if the new partition would have a replica on an unfenced broker."""
         replicas, brokers = self.some_brokers(), self.nodes.nodes[CONTROLLER].metadata.image.brokers
         if any(self.reachable(each) and not brokers[each].fenced for each in replicas):
             delete_topic(self.nodes)
@@ -196,7 +207,7 @@ class Walk:
 
     def set_min_isr(self, _: int) -> None:
         kind, name = self.random.choice(((TOPIC, "t"), (TOPIC, "t"), (BROKER, "")))
-        alter(self.nodes, kind, name, "min.insync.replicas", self.random.choice("123"))
+        alter_config(self.nodes, kind, name, "min.insync.replicas", self.random.choice("123"))
 
     def set_elr(self, _: int) -> None:
         set_elr(self.nodes, self.random.choice((0, 1, 1)))
@@ -205,9 +216,9 @@ class Walk:
         offsets = [each.offset for each in self.sent if each.offset is not None]
         if offsets:
             offset = self.random.choice(offsets[: len(offsets) // 2 + 1]) + 1
-            self.start_offset = max(self.start_offset, offset)  # a request that fails may still take effect
+            self.start_offset = max(self.start_offset, offset)  # A request that fails may still take effect.
             topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": offset}]}]
-            self.request(state(self.nodes).leader, Api.DELETE_RECORDS, 1, topics=topics, timeout_ms=300)
+            self.request(partition_state(self.nodes).leader, Api.DELETE_RECORDS, 1, topics=topics, timeout_ms=300)
 
     # ---- faults
 
@@ -240,7 +251,7 @@ class Walk:
 
     def fail_directory(self, broker: int) -> None:
         if self.reachable(broker) and broker not in self.failed:
-            fail(self.nodes, broker, self.random.choice(DIRECTORIES))
+            fail_log_dir(self.nodes, broker, self.random.choice(DIRECTORIES))
             self.failed.add(broker)
 
     def repair_directories(self, broker: int) -> None:
@@ -265,7 +276,7 @@ class Walk:
         elif kind == "shorten":
             files.execute(Truncate(path, position))
             files.sync(path)
-        else:  # a flip in the first offset of a batch can go unnoticed in a compacted log, so flip a whole field
+        else:  # A bit flip in a batch's base offset can go unnoticed in a compacted log, so invert a whole field.
             data[position : position + 8] = bytes(byte ^ 0xFF for byte in data[position : position + 8])
         self.start(broker)
 
@@ -281,26 +292,29 @@ class Walk:
             self.start(broker)
         self.nodes.serve()
         self.nodes.advance(VERIFIED_AFTER)
-        log.info("settle: %s", state(self.nodes))
+        log.info("settle: %s", partition_state(self.nodes))
         self.nodes.until(self.healthy)
 
     def healthy(self) -> bool:
-        now = state(self.nodes)
+        now = partition_state(self.nodes)
         return set(now.isr) == set(now.replicas) and not any(log_of(self.nodes, each).damaged for each in now.isr)
 
     def verify(self) -> None:
-        """Every replica serves all committed records."""
-        alter(self.nodes, TOPIC, "t", "min.insync.replicas", "1")
+        """Check that every replica serves all committed records."""
+        alter_config(self.nodes, TOPIC, "t", "min.insync.replicas", "1")
         self.nodes.advance(1)
         for producer in list(self.open):
             self.end_transaction(producer)
         assert not self.open
         self.nodes.advance(4)
-        for broker in state(self.nodes).replicas:
+        for broker in partition_state(self.nodes).replicas:
             self.read(broker, complete=True)
 
     def read(self, broker: int, complete: bool = False) -> None:
-        """A ``read_committed`` consumer may stop early, unless ``complete``, but sees no gap and no aborted record."""
+        """Check that a ``read_committed`` consumer sees no gap and no aborted record.
+
+        The consumer may stop early unless ``complete`` is true.
+        """
         if not complete and not self.reachable(broker):
             return
         found: dict[int, int] = {}
@@ -325,7 +339,10 @@ class Walk:
 
 @pytest.fixture
 def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Callable[[int], None]:
-    """Runs one seed. A move takes many steps, and a broker that was away gets a snapshot of the metadata."""
+    """Return a function that runs one seed.
+
+    A move takes many steps, and a broker that was down gets a snapshot of the metadata.
+    """
     monkeypatch.setattr("quorate.kafka.replication.log_dirs._PIECE", 100)
     monkeypatch.setattr("quorate.kafka.controller.metadata_fetch.KEPT_BYTES", 600)
     caplog.set_level(logging.INFO, log.name)
@@ -342,11 +359,11 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
     return run
 
 
-FOUND = (39, 6007)
+REGRESSION_SEEDS = (39, 6007)
 """Seeds that fail without the fix of a known bug."""
 
 
-@pytest.mark.parametrize("seed", [*range(20), *FOUND])
+@pytest.mark.parametrize("seed", [*range(20), *REGRESSION_SEEDS])
 def test_fixed_seeds(seed: int, walk: Callable[[int], None]) -> None:
     walk(seed)
 

@@ -1,4 +1,4 @@
-"""A log lives through random appends, cuts, stops and crashes, and always holds what it should."""
+"""Checks a log against a model through random appends, truncations, clean stops and crashes."""
 
 from collections.abc import Iterable
 from random import Random
@@ -11,22 +11,22 @@ from quorate.kafka.log import LogConfig
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 
-Known = tuple[int, int, int, int]
-"""Of a batch: first and last offset, leader epoch, CRC."""
+BatchKey = tuple[int, int, int, int]
+"""A batch's first offset, last offset, leader epoch and CRC."""
 
 
-def known(found: BatchHeader) -> Known:
+def key_of(found: BatchHeader) -> BatchKey:
     return found.base_offset, found.last_offset, found.leader_epoch, found.crc
 
 
 class Walk:
-    """``model``: the batches that the log has. ``ever``: all that it ever had."""
+    """A random walk over one log. ``model`` has its current batches, and ``ever`` has all batches that it ever held."""
 
     def __init__(self, seed: int) -> None:
         random = self.random = Random(seed)
         self.synced = random.random() < 0.5
         self.compacted = random.random() < 0.5
-        """The leader's log has gaps, where compaction has left something out."""
+        """Whether the leader's log has gaps from compaction."""
         self.bench = LogBench(
             seed,
             segment_bytes=random.choice((1700, 2500, 6000)),
@@ -36,8 +36,8 @@ class Walk:
             cleanup_policy="compact,delete" if self.compacted else "delete",
         )
         self.epoch = 0
-        self.model: list[Known] = []
-        self.ever: set[Known] = set()
+        self.model: list[BatchKey] = []
+        self.ever: set[BatchKey] = set()
         self.sequences: dict[int, int] = {}
         self.log = self.bench.log()
 
@@ -48,9 +48,9 @@ class Walk:
         for _ in range(count):
             self.random.choice(actions)()
             assert not self.bench.failures
-        self.settled()
+        self.check_settled()
 
-    # ---- what happens
+    # ---- actions
 
     def append(self) -> None:
         producer = self.random.choice((-1, -1, 7, 8))
@@ -80,8 +80,8 @@ class Walk:
         placed = bytearray(data)
         set_log_fields(placed, 0, offset, self.epoch)
         ((_, found),) = batches(placed)
-        self.model.append(known(found))
-        self.ever.add(known(found))
+        self.model.append(key_of(found))
+        self.ever.add(key_of(found))
         return bytes(placed)
 
     def follow(self) -> None:
@@ -102,48 +102,48 @@ class Walk:
             self.bench.scheduler.step()
 
     def read(self) -> None:
-        """From anywhere, some batches."""
+        """Read some batches from a random offset and compare them with the model."""
         written = [each for each in self.model if each[1] < self.log.written_offset]
         if not written:
             return
         offset = self.random.randint(self.log.start_offset, written[-1][1])
         below = self.random.choice((self.log.end_offset, self.random.choice(written)[0]))
         most = self.random.choice((1, 500, 5000))
-        found = [known(each) for _, each in batches(self.bench.fetch(self.log, offset, most, below))]
-        wanted = [each for each in written if offset <= each[1] < below]
-        assert found == wanted[: len(found)]
-        assert bool(found) == bool(wanted)
+        found = [key_of(each) for _, each in batches(self.bench.fetch(self.log, offset, most, below))]
+        expected = [each for each in written if offset <= each[1] < below]
+        assert found == expected[: len(found)]
+        assert bool(found) == bool(expected)
 
     def truncate(self) -> None:
         offset = self.random.choice(self.model)[0] if self.model else 0
         self.bench.truncate(self.log, offset)
         self.model = [each for each in self.model if each[1] < offset]
         assert not self.model or self.model[-1][1] < self.log.end_offset <= offset
-        self._cut()
+        self._resume_producers()
 
     def truncate_fully(self) -> None:
         start = self.log.end_offset + self.random.choice((0, 5, -3))
         self.log.truncate_fully(max(start, 0))
         assert self.log.start_offset == self.log.end_offset == max(start, 0)
         self.model = []
-        self._cut()
+        self._resume_producers()
 
     def delete_before(self) -> None:
         self.log.high_watermark = self.log.written_offset
         offset = self.random.randint(0, self.log.high_watermark)
         self.log.delete_before(offset)
-        self._started()
+        self._trim_model()
 
     def delete_old(self) -> None:
-        """By size."""
+        """Apply retention by size."""
         self.log.high_watermark = self.log.written_offset
         settings = self.log.settings
         self.log.settings = LogConfig({**self.bench.values, "retention.bytes": self.random.choice((-1, 0, 3000))})
         delete_old_segments(self.log, START_MS)
         self.log.settings = settings
-        self._started()
+        self._trim_model()
 
-    def _started(self) -> None:
+    def _trim_model(self) -> None:
         assert self.log.start_offset >= self.log.segments[0].base_offset
         self.model = [each for each in self.model if each[1] >= self.log.start_offset]
 
@@ -152,13 +152,13 @@ class Walk:
         self.log = self.bench.log()
         assert self.log.end_offset == 0
         self.model = []
-        self._cut()
+        self._resume_producers()
 
     def stop(self) -> None:
         self.bench.stop()
         self.bench.start()
         self.log = self.bench.log()
-        self.settled()
+        self.check_settled()
 
     def kill(self) -> None:
         written = self.log.written_offset
@@ -171,36 +171,36 @@ class Walk:
         self._restart(durable)
 
     def _restart(self, safe: int) -> None:
-        """``safe``: up to here the log has to be as it was. Behind it there may be batches that were cut off before."""
+        """Restart, and check that the log is unchanged below ``safe``. Truncated batches may reappear above it."""
         self.bench.start()
         self.log = self.bench.log()
-        found = [known(each) for each in self.bench.all_batches(self.log)]
+        found = [key_of(each) for each in self.bench.all_batches(self.log)]
         kept = [each for each in self.model if each[1] < safe]
-        # a start that was raised may be forgotten
+        # A raised log start offset may be lost.
         begun = [each for each in found if each[1] >= kept[0][1]] if kept else found
         assert begun[: len(kept)] == kept
         assert set(found) <= self.ever
         assert [each[2] for each in found] == sorted([each[2] for each in found])
         self.model = found
-        self._cut()
+        self._resume_producers()
 
-    def _cut(self) -> None:
-        """Producers go on where the log has them."""
+    def _resume_producers(self) -> None:
+        """Continue each producer from the sequence number that the log has for it."""
         self.sequences = {producer: state.next_sequence for producer, state in self.log.producers.states.items()}
         self.check_states()
 
-    # ---- what must be so
+    # ---- invariants
 
-    def settled(self) -> None:
+    def check_settled(self) -> None:
         self.bench.settle()
         assert self.log.written_offset == self.log.durable_offset == self.log.end_offset
         assert [
-            known(each) for each in self.bench.all_batches(self.log, self.random.choice((1, 700, 1 << 30)))
+            key_of(each) for each in self.bench.all_batches(self.log, self.random.choice((1, 700, 1 << 30)))
         ] == self.model
         self.check_states()
 
     def check_states(self) -> None:
-        """Epochs are those of the batches."""
+        """Check that the leader epoch cache matches the batches."""
         epochs = self.log.epochs
         for first, last, epoch, _ in self.model:
             assert epochs.epoch_of(max(first, self.log.start_offset)) == epochs.epoch_of(last) == epoch
@@ -209,12 +209,12 @@ class Walk:
         assert len({start for _, start in entries}) == len(entries)
 
 
-FOUND = (1128, 1725, 3862, 900409)
+REGRESSION_SEEDS = (1128, 1725, 3862, 900409)
 """Seeds that once found a bug."""
 
 
-@pytest.mark.parametrize("seeds", [*(range(part * 40, part * 40 + 40) for part in range(8)), FOUND], ids=str)
-def test_walks(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("seeds", [*(range(part * 40, part * 40 + 40) for part in range(8)), REGRESSION_SEEDS], ids=str)
+def test_log_matches_the_model(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("partition", "scanner"):
         monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)
     monkeypatch.setattr("quorate.kafka.log.files.UNSAVED", 3)

@@ -1,5 +1,7 @@
-"""Replicas of one partition, a model of the controller, and all that can happen, in any order: nothing that was acknowledged is lost, and in the end all
-replicas are in sync and equal."""
+"""Runs the replicas of one partition and a model of the controller through random events in any order.
+
+No acknowledged record may be lost, and all replicas must end up in sync and equal.
+"""
 
 import pytest
 from tests.support.replication_model import Walk
@@ -17,6 +19,6 @@ def test_nothing_acknowledged_is_lost(brokers: int) -> None:
                 walk.step()
             walk.settle()
         except Exception as error:
-            raise AssertionError(f"seed {seed}: {error}: {', '.join(walk.told[-40:])}") from error
+            raise AssertionError(f"seed {seed}: {error}: {', '.join(walk.history[-40:])}") from error
         acknowledged += len(walk.cluster.acknowledged)
     assert acknowledged > 500

@@ -1,4 +1,4 @@
-"""Whole Kafka nodes under faults. See ``support.simulating``."""
+"""Runs the Kafka simulation, with whole nodes under faults, on fixed seeds."""
 
 from tests.support.simulating import found_again, passed
 
@@ -19,20 +19,20 @@ PROBES = (
     "offsets are committed",
     "stopped by its disk",
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""The probes that the fixed seeds must hit. Otherwise the seeds cover too little."""
 
 
-def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+def test_fixed_seeds_pass_and_hit_every_probe() -> None:
     totals = passed("kafka", range(1, FIXED + 1))
     assert totals.seeds == FIXED
     assert [name for name in PROBES if name not in totals.probes] == []
     assert totals.operations > 100 * FIXED
 
 
-def test_runs_that_found_a_bug_keep_every_promise() -> None:
+def test_regression_seeds_pass() -> None:
     found_again("kafka")
 
 
-def test_one_seed_gives_one_run() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     traced = SIMULATION.run(2, None, True)
-    assert traced.digest == SIMULATION.run(2).digest, "a trace changes the run"
+    assert traced.digest == SIMULATION.run(2).digest, "tracing must not change the run"

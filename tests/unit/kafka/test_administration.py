@@ -1,27 +1,27 @@
-"""Administration that coincides with a log directory move or an absent broker, with whole nodes in virtual time."""
+"""Tests for admin operations during a log directory move or while a broker is down, on whole nodes in virtual time."""
 
 from collections.abc import Callable
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
-from tests.unit.kafka.asking import batch, begin_produce, create, fetch, produce, produced, values
-from tests.unit.kafka.test_deletion_evidence import (
+from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch, produce, produce_result, values
+from tests.unit.kafka.cluster_operations import (
     RECORDS,
-    alter,
-    cluster,
-    fail,
+    alter_config,
+    create_filled_topic,
+    fail_log_dir,
     folders,
     isolate,
-    records,
+    partition_state,
+    read_records,
     restart,
-    state,
-    topic,
+    set_elr,
+    start_cluster,
 )
-from tests.unit.kafka.test_transactions import Producer
+from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
 from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
-from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
+from quorate.kafka.controller.result_builder import MIN_ISR
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
@@ -40,41 +40,36 @@ def reassign(nodes: Nodes, replicas: list[int] | None) -> int:
     return int(row["partitions"][0]["error_code"])
 
 
-def set_elr(nodes: Nodes, level: int) -> None:
-    update = {"feature": ELR_FEATURE, "max_version_level": level, "upgrade_type": UPGRADE if level else SAFE_DOWNGRADE}
-    assert (
-        Client(nodes, 1).request(Api.UPDATE_FEATURES, 1, feature_updates=[update], timeout_ms=1000)["error_code"] == 0
-    )
-
-
 @pytest.fixture
 def switches(monkeypatch: pytest.MonkeyPatch) -> list[ReplicaMove]:
-    """Moves that wait before their last step, as they do while a slow disk syncs the copy."""
+    """Pause moves before their last step, as a slow sync of the copy does, and collect them."""
     waiting: list[ReplicaMove] = []
     monkeypatch.setattr(ReplicaMove, "_switch", lambda self: waiting.append(self))
     return waiting
 
 
-def test_a_setting_that_changes_during_a_move_applies(
+def test_setting_that_changes_during_a_move_applies(
     switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
     move(nodes, 2, "t", "two")
     nodes.until(lambda: bool(switches))
-    alter(nodes, TOPIC, "t", MIN_ISR, "2")
+    alter_config(nodes, TOPIC, "t", MIN_ISR, "2")
     nodes.advance(0.1)
     monkeypatch.undo()
     switches[0]._switch()
     nodes.stop(3)
     nodes.advance(1)
-    assert state(nodes).elr == (3,)
+    assert partition_state(nodes).elr == (3,)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
-def test_a_coordinator_continues_after_a_cancelled_move(switches: list[ReplicaMove]) -> None:
-    nodes = cluster(1, log_dirs=("one", "two"), offsets_topic_num_partitions=1, offsets_topic_replication_factor=1)
-    topic(nodes, [1])
+def test_coordinator_continues_after_a_cancelled_move(switches: list[ReplicaMove]) -> None:
+    nodes = start_cluster(
+        1, log_dirs=("one", "two"), offsets_topic_num_partitions=1, offsets_topic_replication_factor=1
+    )
+    create_filled_topic(nodes, [1])
     Client(nodes, 1).request(Api.FIND_COORDINATOR, 3, key="group", key_type=0)
     nodes.advance(1)
     move(nodes, 1, "__consumer_offsets", "one")
@@ -82,95 +77,95 @@ def test_a_coordinator_continues_after_a_cancelled_move(switches: list[ReplicaMo
     switches[0].end()
     nodes.advance(1)
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
-    answer = Client(nodes, 1).request(
+    response = Client(nodes, 1).request(
         Api.OFFSET_COMMIT, 8, group_id="group", generation_id_or_member_epoch=-1, topics=topics
     )
-    assert answer["topics"][0]["partitions"][0]["error_code"] == 0
+    assert response["topics"][0]["partitions"][0]["error_code"] == 0
 
 
-def test_a_leader_applies_min_isr_together_with_the_isr() -> None:
+def test_leader_applies_min_isr_together_with_the_isr() -> None:
     """The leader gets both changes in one batch of metadata, while a write waits for the follower."""
-    nodes = cluster(1, brokers=2)
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3])
     nodes.network.block(nodes.machines[1], nodes.machines[2])
-    alter(nodes, TOPIC, "t", "retention.bytes", "1000000")  # this answers the fetch that waits
-    alter(nodes, TOPIC, "t", MIN_ISR, "2")
+    alter_config(nodes, TOPIC, "t", "retention.bytes", "1000000")  # This completes the delayed fetch.
+    alter_config(nodes, TOPIC, "t", MIN_ISR, "2")
     nodes.stop(3)
-    answer = begin_produce(Client(nodes, 2), "t", batch("new"), timeout_ms=20_000)
+    response = begin_produce(Client(nodes, 2), "t", batch("new"), timeout_ms=20_000)
     nodes.advance(0.1)
     nodes.network.heal()
-    nodes.until(lambda: answer() is not None)
-    assert state(nodes).elr == (3,)
-    assert produced(answer())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
+    nodes.until(lambda: response() is not None)
+    assert partition_state(nodes).elr == (3,)
+    assert produce_result(response())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
 
 
-def test_a_leader_does_not_shrink_the_isr_before_it_knows_a_higher_min_isr(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_does_not_shrink_the_isr_before_it_knows_a_higher_min_isr(monkeypatch: pytest.MonkeyPatch) -> None:
     """The response to AlterPartition overtakes the metadata, which comes in many parts."""
     monkeypatch.setattr(metadata_fetch, "PART_BYTES", 1)
-    nodes = cluster(1, brokers=2, replica_lag_time_max_ms=1000)
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2, replica_lag_time_max_ms=1000)
+    create_filled_topic(nodes, [2, 3])
     nodes.network.block(nodes.machines[1], nodes.machines[2])
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     for size in range(20):
-        alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
-    alter(nodes, TOPIC, "t", MIN_ISR, "2")
-    answer = begin_produce(Client(nodes, 2), "t", batch("new"))
+        alter_config(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
+    alter_config(nodes, TOPIC, "t", MIN_ISR, "2")
+    response = begin_produce(Client(nodes, 2), "t", batch("new"))
     nodes.advance(2)
     nodes.network.heal()
     nodes.network.block(nodes.machines[2], nodes.machines[3])
-    nodes.until(lambda: answer() is not None)
-    assert state(nodes).elr == (3,)
-    assert produced(answer())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
+    nodes.until(lambda: response() is not None)
+    assert partition_state(nodes).elr == (3,)
+    assert produce_result(response())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
 
 
 @pytest.mark.parametrize("end", [Nodes.stop, Nodes.kill])
 def test_cancelling_a_reassignment_keeps_the_only_complete_replica(end: Callable[[Nodes, int], None]) -> None:
-    nodes = cluster(1, brokers=3)
-    topic(nodes, [2])
+    nodes = start_cluster(1, brokers=3)
+    create_filled_topic(nodes, [2])
     nodes.stop(4)
     assert reassign(nodes, [3, 4]) == 0
-    nodes.until(lambda: 3 in state(nodes).isr)
+    nodes.until(lambda: 3 in partition_state(nodes).isr)
     nodes.stop(2)
     nodes.advance(1)
     assert produce(Client(nodes, 3), "t", batch("new"))["error_code"] == 0
     end(nodes, 3)
-    nodes.until(lambda: state(nodes).leader < 0)
+    nodes.until(lambda: partition_state(nodes).leader < 0)
     code = reassign(nodes, None)
     restart(nodes, 2, 3, 4)
-    nodes.until(lambda: state(nodes).leader > 0 and not state(nodes).adding)
-    assert records(nodes) == [*RECORDS, "new"]
+    nodes.until(lambda: partition_state(nodes).leader > 0 and not partition_state(nodes).adding)
+    assert read_records(nodes) == [*RECORDS, "new"]
     assert code == ErrorCode.INVALID_REPLICA_ASSIGNMENT
 
 
 def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
-    nodes = cluster(1, brokers=2, min_insync_replicas=2)
-    topic(nodes, [1, 3])
+    nodes = start_cluster(1, brokers=2, min_insync_replicas=2)
+    create_filled_topic(nodes, [1, 3])
     set_elr(nodes, 0)
-    alter(nodes, BROKER, "1", MIN_ISR, "1")
+    alter_config(nodes, BROKER, "1", MIN_ISR, "1")
     set_elr(nodes, 1)
     nodes.stop(3)
     nodes.advance(1)
-    assert state(nodes).elr == (3,)
+    assert partition_state(nodes).elr == (3,)
     assert produce(Client(nodes, 1), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
-def test_a_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
-    nodes = cluster(1, brokers=2)
-    topic(nodes, [2, 3])
+def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3])
     nodes.stop(3)
     nodes.stop(2)
     set_elr(nodes, 0)
     restart(nodes, 3)
     restart(nodes, 2)
-    assert state(nodes).leader == 2
-    assert records(nodes) == RECORDS
+    assert partition_state(nodes).leader == 2
+    assert read_records(nodes) == RECORDS
 
 
-def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
     """The copy has the key's value, and then takes longer than ``delete.retention.ms``."""
-    nodes = cluster(1, log_dirs=("one", "two"))
+    nodes = start_cluster(1, log_dirs=("one", "two"))
     compact = {"cleanup.policy": "compact", "delete.retention.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
-    topic(nodes, [1], configs=compact)
+    create_filled_topic(nodes, [1], configs=compact)
     waiting: list[ReplicaMove] = []
     monkeypatch.setattr(ReplicaMove, "_harden", lambda self: self._continue() if waiting else waiting.append(self))
     move(nodes, 1, "t", "two")
@@ -187,9 +182,9 @@ def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def moved_unreported(replicas: list[int]) -> Nodes:
-    """Broker 2 has moved its log from ``one`` to ``two``, and died before the controller learned of that."""
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, replicas)
+    """Return a cluster in which broker 2 moved its log from ``one`` to ``two`` and died before it reported the move."""
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, replicas)
     nodes.stop(3)
     isolate(nodes, 2)
     move(nodes, 2, "t", "two")
@@ -200,24 +195,24 @@ def moved_unreported(replicas: list[int]) -> Nodes:
     return nodes
 
 
-def test_a_log_that_moved_to_a_failed_directory_is_not_recreated() -> None:
+def test_log_that_moved_to_a_failed_directory_is_not_recreated() -> None:
     nodes = moved_unreported([2])
-    fail(nodes, 2, "two")
+    fail_log_dir(nodes, 2, "two")
     for _ in range(2):
         restart(nodes, 2)
         assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
-        assert state(nodes).leader < 0
+        assert partition_state(nodes).leader < 0
         nodes.stop(2)
     nodes.files(2, "two").syncs_to_fail = 0
     restart(nodes, 2)
-    assert records(nodes) == RECORDS
+    assert read_records(nodes) == RECORDS
     broker = nodes.nodes[2].broker
     assert broker is not None
     assert not any(each.missing for each in broker.directories)
 
 
-def test_a_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
-    nodes = cluster(1, brokers=1, log_dirs=("one", "two"))
+def test_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
+    nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
     create(Client(nodes, 2), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [2]}])
     nodes.advance(1)
     isolate(nodes, 2)
@@ -226,14 +221,14 @@ def test_a_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
     assert produce(Client(nodes, 2), "t", batch("old"))["error_code"] == 0
     nodes.kill(2)
     nodes.network.heal()
-    fail(nodes, 2, "two")
+    fail_log_dir(nodes, 2, "two")
     restart(nodes, 2)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
 
 
-def test_a_log_does_not_move_again_before_the_controller_knows_where_it_is() -> None:
-    nodes = cluster(1, brokers=1, log_dirs=("one", "two"))
-    topic(nodes, [2])
+def test_log_does_not_move_again_before_the_controller_knows_where_it_is() -> None:
+    nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2])
     isolate(nodes, 2)
     move(nodes, 2, "t", "two")
     nodes.advance(1)
@@ -244,23 +239,23 @@ def test_a_log_does_not_move_again_before_the_controller_knows_where_it_is() -> 
 
 
 def records_without(nodes: Nodes, directory: str) -> list[str]:
-    """Broker 2 led last and starts without that directory. Broker 3 has the records, and starts much later."""
+    """Start broker 2, the last leader, without ``directory``. Start broker 3 much later, and return the records."""
     nodes.log_dirs = [each for each in ("one", "two") if each != directory]
     restart(nodes, 2)
     nodes.advance(10)
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)
-    nodes.until(lambda: len(state(nodes).isr) == 2)
-    return records(nodes)
+    nodes.until(lambda: len(partition_state(nodes).isr) == 2)
+    return read_records(nodes)
 
 
-def test_a_log_that_moved_to_a_removed_directory_is_lost() -> None:
+def test_log_that_moved_to_a_removed_directory_is_lost() -> None:
     assert records_without(moved_unreported([2, 3]), "two") == RECORDS
 
 
-def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2, 3])
+def test_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
     monkeypatch.setattr(ReplicaMove, "_detach", lambda self: None)
     move(nodes, 2, "t", "two")
     nodes.advance(1)
@@ -271,18 +266,18 @@ def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: py
     assert records_without(nodes, "one") == [*RECORDS, "new"]
 
 
-def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[ReplicaMove]) -> None:
+def test_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[ReplicaMove]) -> None:
     """The copy stays in a failed directory, with records that the log has truncated since."""
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
     isolate(nodes, 2)
     for _ in range(3):
         assert produce(Client(nodes, 2), "t", batch("uncommitted"), acks=1)["error_code"] == 0
     move(nodes, 2, "t", "two")
-    nodes.until(lambda: bool(switches) and state(nodes).leader == 3)
+    nodes.until(lambda: bool(switches) and partition_state(nodes).leader == 3)
     nodes.kill(2)
     nodes.network.heal()
-    fail(nodes, 2, "two")
+    fail_log_dir(nodes, 2, "two")
     restart(nodes, 2)
     nodes.stop(3)
     nodes.advance(1)
@@ -290,37 +285,37 @@ def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list
     nodes.stop(2)
     nodes.files(2, "two").syncs_to_fail = 0
     restart(nodes, 2, 3)
-    assert records(nodes) == [*RECORDS, "new"]
+    assert read_records(nodes) == [*RECORDS, "new"]
 
 
-def test_a_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellation() -> None:
-    nodes = cluster(1, brokers=3, min_insync_replicas=2)
-    topic(nodes, [2])
+def test_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellation() -> None:
+    nodes = start_cluster(1, brokers=3, min_insync_replicas=2)
+    create_filled_topic(nodes, [2])
     nodes.stop(4)
     assert reassign(nodes, [3, 4]) == 0
-    nodes.until(lambda: 3 in state(nodes).isr)
+    nodes.until(lambda: 3 in partition_state(nodes).isr)
     nodes.advance(6)
     for node in (2, 3):
         nodes.kill(node)
-        nodes.until(lambda: set(state(nodes).isr) <= set(nodes.nodes))
+        nodes.until(lambda: set(partition_state(nodes).isr) <= set(nodes.nodes))
     assert reassign(nodes, None) == 0
     restart(nodes, 2, 3, 4)
-    assert state(nodes).leader == 2
+    assert partition_state(nodes).leader == 2
 
 
-def test_a_partition_without_a_leader_gets_one_after_eligible_replicas_are_enabled() -> None:
-    nodes = cluster(1, brokers=1)
-    topic(nodes, [2])
+def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_enabled() -> None:
+    nodes = start_cluster(1, brokers=1)
+    create_filled_topic(nodes, [2])
     set_elr(nodes, 0)
     nodes.kill(2)
-    nodes.until(lambda: state(nodes).leader < 0)
+    nodes.until(lambda: partition_state(nodes).leader < 0)
     set_elr(nodes, 1)
     restart(nodes, 2)
-    assert state(nodes).leader == 2
+    assert partition_state(nodes).leader == 2
 
 
-def test_a_broker_warns_if_the_cluster_overrides_its_min_isr(caplog: pytest.LogCaptureFixture) -> None:
-    nodes = cluster(1, brokers=1, min_insync_replicas=1)
+def test_broker_warns_if_the_cluster_overrides_its_min_isr(caplog: pytest.LogCaptureFixture) -> None:
+    nodes = start_cluster(1, brokers=1, min_insync_replicas=1)
     assert "has no effect" not in caplog.text
     nodes.stop(2)
     nodes.values = {**nodes.values, MIN_ISR: 2}
@@ -333,8 +328,8 @@ def test_writes_wait_for_the_last_step_of_a_move(
     switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch, cancelled: bool
 ) -> None:
     """After an error for a stored batch, and a gap in the sequence numbers, librdkafka would write that batch twice."""
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
     client = Client(nodes, 2)
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
@@ -353,15 +348,15 @@ def test_writes_wait_for_the_last_step_of_a_move(
     assert [response() for response in responses] == [None] * 3, "the follower has none of them yet"
     nodes.network.heal()
     nodes.until(lambda: responses[-1]() is not None)
-    results = [produced(response()) for response in responses]
+    results = [produce_result(response()) for response in responses]
     assert [(row["error_code"], row["base_offset"]) for row in results] == [(0, len(RECORDS) + n) for n in range(3)]
 
 
 def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2, 3])
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2, 3])
     client = Client(nodes, 2)
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
@@ -374,13 +369,15 @@ def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     monkeypatch.undo()
     switches[0]._switch()
     nodes.until(lambda: responses[-1]() is not None)
-    assert [produced(response())["error_code"] for response in responses] == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 2
+    assert [produce_result(response())["error_code"] for response in responses] == [
+        ErrorCode.NOT_LEADER_OR_FOLLOWER
+    ] * 2
 
 
-def test_an_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
-    """The coordinator loads again after the move, once the high watermark has reached the end of the log."""
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"), replica_lag_time_max_ms=1000)
-    topic(nodes, [1])
+def test_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
+    """The coordinator reloads after the move, once the high watermark has reached the log end offset."""
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"), replica_lag_time_max_ms=1000)
+    create_filled_topic(nodes, [1])
     assignments = [{"partition_index": 0, "broker_ids": [2, 3]}]
     create(Client(nodes, 2), "__consumer_offsets", num_partitions=-1, assignments=assignments)
     nodes.advance(1)
@@ -390,26 +387,26 @@ def test_an_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     nodes.network.block(nodes.machines[1], nodes.machines[2])
     nodes.network.block(nodes.machines[2], nodes.machines[3])
     for size in range(20):
-        alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
+        alter_config(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
     Client(nodes, 2).begin(Api.OFFSET_COMMIT, 8, **commit)
     nodes.advance(2)
     move(nodes, 2, "__consumer_offsets", "two")
     nodes.advance(0.2)
     nodes.network.heal()
     nodes.network.block(nodes.machines[2], nodes.machines[3])
-    nodes.until(lambda: state(nodes, "__consumer_offsets").isr == (2,))
+    nodes.until(lambda: partition_state(nodes, "__consumer_offsets").isr == (2,))
     nodes.advance(1)
     nodes.network.heal()
     nodes.advance(60)
     assert client.request(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
 
 
-def test_a_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
-    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
-    topic(nodes, [2])
+def test_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2])
     assignments = [{"partition_index": 0, "broker_ids": [3]}]
     create(Client(nodes, 3), "__transaction_state", num_partitions=-1, assignments=assignments)
-    producer = Producer(nodes, renews=True)
+    producer = Producer(nodes, bumps_epoch=True)
     assert producer.begin() == 0
     client = Client(nodes, 2)
 
@@ -428,5 +425,5 @@ def test_a_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() 
     nodes.advance(0.1)
     nodes.network.heal()
     nodes.until(lambda: responses[-1]() is not None)
-    results = [produced(response() or {}) for response in responses]
+    results = [produce_result(response() or {}) for response in responses]
     assert [(row["error_code"], row["base_offset"]) for row in results] == [(0, len(RECORDS) + n) for n in range(2)]

@@ -1,14 +1,14 @@
-"""Whole nodes in virtual time: what clients see of topics, records and offsets, with one node and with three."""
+"""Tests of topics, records and offsets as clients see them, on one or three whole nodes in virtual time."""
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
-from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
+from tests.unit.kafka.client_requests import batch, create, fetch, leader_of, produce, values
 
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
-def test_one_node_takes_records_and_gives_them_back() -> None:
+def test_single_node_produces_and_fetches() -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
@@ -23,33 +23,35 @@ def test_one_node_takes_records_and_gives_them_back() -> None:
     assert fetch(client, "t", 4)["error_code"] == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
-def test_a_topic_is_made_when_a_client_asks_for_it() -> None:
+def test_metadata_request_auto_creates_a_topic() -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
-    answer = client.request(Api.METADATA, 12, topics=[{"name": "new"}], allow_auto_topic_creation=True)
-    (topic,) = answer["topics"]
+    response = client.request(Api.METADATA, 12, topics=[{"name": "new"}], allow_auto_topic_creation=True)
+    (topic,) = response["topics"]
     assert (topic["error_code"], [row["leader_id"] for row in topic["partitions"]]) == (0, [1])
     assert produce(client, "new", batch("a"))["error_code"] == 0
-    answer = client.request(Api.METADATA, 12, topics=[{"name": "no"}, {"name": "a b"}], allow_auto_topic_creation=False)
-    assert [row["error_code"] for row in answer["topics"]] == [3, 17]
+    response = client.request(
+        Api.METADATA, 12, topics=[{"name": "no"}, {"name": "a b"}], allow_auto_topic_creation=False
+    )
+    assert [row["error_code"] for row in response["topics"]] == [3, 17]
 
 
 @pytest.mark.parametrize("name", [None, ""])
 def test_metadata_finds_topics_by_id(name: str | None) -> None:
-    """A Java consumer with a SubscriptionPattern asks for its assigned topics by id, with empty names."""
+    """A Java consumer with a SubscriptionPattern requests its assigned topics by id, with empty names."""
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
     create(client, "a")
     create(client, "b")
     ids = [*nodes.nodes[1].metadata.image.topic_ids, b"x" * 16]
-    answer = client.request(Api.METADATA, 13, topics=[{"name": name, "topic_id": each} for each in ids])
-    found = [(row["name"], row["error_code"]) for row in answer["topics"]]
+    response = client.request(Api.METADATA, 13, topics=[{"name": name, "topic_id": each} for each in ids])
+    found = [(row["name"], row["error_code"]) for row in response["topics"]]
     assert found == [("a", 0), ("b", 0), (None, ErrorCode.UNKNOWN_TOPIC_ID)]
 
 
-def test_three_nodes_replicate_and_survive_their_leader() -> None:
+def test_three_nodes_replicate_and_survive_leader_failure() -> None:
     nodes = Nodes(3, default_replication_factor=3, min_insync_replicas=2)
     nodes.serve()
     client = Client(nodes, 1)
@@ -69,7 +71,7 @@ def test_three_nodes_replicate_and_survive_their_leader() -> None:
     nodes.until(lambda: len(image.topics["t"].partitions[0].isr) == 3)
 
 
-def test_the_brokers_own_topics_are_made_as_they_have_to_be_whoever_asks() -> None:
+def test_auto_created_internal_topic_gets_its_required_config() -> None:
     nodes = Nodes(offsets_topic_num_partitions=7)
     nodes.serve()
     client = Client(nodes, 1)
@@ -78,18 +80,18 @@ def test_the_brokers_own_topics_are_made_as_they_have_to_be_whoever_asks() -> No
     assert nodes.nodes[1].metadata.image.config(2, "__consumer_offsets")["cleanup.policy"] == "compact"
 
 
-def test_deleted_records_are_gone_at_every_replica() -> None:
+def test_delete_records_advances_the_low_watermark() -> None:
     nodes = Nodes(3, default_replication_factor=3)
     nodes.serve()
     create(Client(nodes, 1), "t")
     client = Client(nodes, leader_of(nodes, "t"))
     assert produce(client, "t", batch("a", "b", "c"))["error_code"] == 0
-    asked = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
-    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
+    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=topics, timeout_ms=10_000)["topics"]
     assert topic["partitions"] == [{"partition_index": 0, "low_watermark": 2, "error_code": 0}]
 
 
-def test_a_log_knows_its_topics_settings_also_after_a_restart() -> None:
+def test_log_has_its_topic_config_after_a_restart() -> None:
     nodes = Nodes()
     nodes.serve()
     create(Client(nodes, 1), "t")
@@ -103,25 +105,25 @@ def test_a_log_knows_its_topics_settings_also_after_a_restart() -> None:
         assert broker.replicas.all["t", 0].log.settings.known
 
 
-def test_many_partitions_are_made_a_few_at_a_time_and_serve_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A request for thousands must hold up neither heartbeats nor other clients."""
-    made: list[int] = []
-    go_on = ReplicaManager._update_some
+def test_many_partitions_are_created_incrementally_and_usable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A request for thousands of partitions must not delay heartbeats or other clients."""
+    created: list[int] = []
+    update_some = ReplicaManager._update_some
 
-    def watched(replicas: ReplicaManager) -> None:
+    def counting_update(replicas: ReplicaManager) -> None:
         before = len(replicas.all)
-        go_on(replicas)
-        made.append(len(replicas.all) - before)
+        update_some(replicas)
+        created.append(len(replicas.all) - before)
 
-    monkeypatch.setattr(ReplicaManager, "_update_some", watched)
+    monkeypatch.setattr(ReplicaManager, "_update_some", counting_update)
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
     create(client, "t", num_partitions=300)
     assert produce(client, "t", batch("a"), partition=299)["base_offset"] == 0
     nodes.advance(1)
-    assert sum(made) >= 299
-    assert max(made) <= 40
+    assert sum(created) >= 299
+    assert max(created) <= 40
     client.request(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
     create(client, "t", num_partitions=2)
     assert produce(client, "t", batch("b"))["base_offset"] == 0
@@ -132,7 +134,7 @@ def test_many_partitions_are_made_a_few_at_a_time_and_serve_at_once(monkeypatch:
     assert values(fetch(client, "t", 0)["records"]) == ["b"]
 
 
-def test_a_deposed_leader_rejoins_when_the_log_starts_inside_a_batch() -> None:
+def test_deposed_leader_rejoins_when_the_log_starts_inside_a_batch() -> None:
     nodes = Nodes(3)
     nodes.serve()
     create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [1, 2]}])
@@ -149,8 +151,8 @@ def test_a_deposed_leader_rejoins_when_the_log_starts_inside_a_batch() -> None:
     nodes.advance(1)
     client = Client(nodes, 2)
     assert produce(client, "t", batch("x", "y", "z"))["base_offset"] == 1
-    asked = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
-    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
+    (topic,) = client.request(Api.DELETE_RECORDS, 2, topics=topics, timeout_ms=10_000)["topics"]
     assert topic["partitions"][0]["low_watermark"] == 2
     nodes.start(1)
     nodes.until(lambda: 1 in nodes.nodes[2].metadata.image.topics["t"].partitions[0].isr)

@@ -1,10 +1,10 @@
-"""Whole nodes in virtual time: how soon they serve, how soon a dead broker's partitions move, nodes that are one thing only, and what Apache Kafka left."""
+"""Cluster tests in virtual time: start-up time, failover time, dedicated roles, and the import of KRaft metadata."""
 
 from typing import Any
 
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
-from tests.unit.kafka.asking import batch, produce
+from tests.unit.kafka.client_requests import batch, produce
 
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -32,17 +32,17 @@ def partitions(nodes: Nodes, node: int, name: str) -> list[PartitionState]:
     return [] if topic is None else topic.partitions
 
 
-def led(nodes: Nodes, node: int, name: str, without: int) -> bool:
-    """As that node knows it."""
+def has_leaders(nodes: Nodes, node: int, name: str, without: int) -> bool:
+    """Return whether ``node`` sees a leader other than ``without`` for every partition of the topic."""
     found = partitions(nodes, node, name)
     return bool(found) and all(state.leader not in (without, -1) for state in found)
 
 
-def whole(nodes: Nodes, node: int, name: str) -> bool:
+def fully_in_sync(nodes: Nodes, node: int, name: str) -> bool:
     return all(len(state.isr) == 3 for state in partitions(nodes, node, name))
 
 
-def test_three_nodes_serve_at_once() -> None:
+def test_three_nodes_are_ready_within_100_ms() -> None:
     nodes = Nodes(3, **REPLICATED)
     nodes.serve()
     assert nodes.scheduler.now < 100 * MILLISECOND
@@ -50,7 +50,7 @@ def test_three_nodes_serve_at_once() -> None:
 
 @pytest.mark.parametrize("controller", [True, False], ids=["the controller", "another"])
 @pytest.mark.parametrize("seed", range(3))
-def test_others_lead_soon_after_a_broker_dies_and_it_comes_back(controller: bool, seed: int) -> None:
+def test_leaders_fail_over_quickly_and_the_dead_broker_rejoins(controller: bool, seed: int) -> None:
     nodes = Nodes(3, seed, **REPLICATED)
     nodes.serve()
     create(nodes, "t")
@@ -60,29 +60,29 @@ def test_others_lead_soon_after_a_broker_dies_and_it_comes_back(controller: bool
     other = victim % 3 + 1
     died = nodes.scheduler.now
     nodes.kill(victim)
-    nodes.until(lambda: led(nodes, other, "t", victim))
+    nodes.until(lambda: has_leaders(nodes, other, "t", victim))
     assert nodes.scheduler.now - died < 400 * MILLISECOND
     nodes.start(victim)
-    nodes.until(lambda: whole(nodes, other, "t"))
+    nodes.until(lambda: fully_in_sync(nodes, other, "t"))
     assert nodes.scheduler.now - died < 1000 * MILLISECOND
 
 
-def test_a_clean_stop_moves_leaders_first_and_leaves_the_broker_eligible() -> None:
+def test_clean_shutdown_moves_leaders_first_and_the_broker_rejoins() -> None:
     nodes = Nodes(3, **REPLICATED)
     nodes.serve()
     create(nodes, "t")
     nodes.advance(1)
     epoch = nodes.nodes[2].metadata.image.brokers[1].epoch
     nodes.stop(1)
-    assert led(nodes, 2, "t", 1)
-    assert led(nodes, 3, "t", 1)
+    assert has_leaders(nodes, 2, "t", 1)
+    assert has_leaders(nodes, 3, "t", 1)
     nodes.start(1)
-    nodes.until(lambda: whole(nodes, 2, "t"))
+    nodes.until(lambda: fully_in_sync(nodes, 2, "t"))
     assert nodes.nodes[2].metadata.image.brokers[1].epoch > epoch
 
 
-class Apart(Nodes):
-    """Node 1 is the controller; the others are brokers."""
+class DedicatedController(Nodes):
+    """A cluster in which node 1 is a dedicated controller and the other nodes are brokers."""
 
     def config(self, node: int) -> ServerConfig:
         host = self.address(node)
@@ -97,8 +97,8 @@ class Apart(Nodes):
         )
 
 
-def test_brokers_follow_a_controller_that_is_no_broker() -> None:
-    nodes = Apart(4, **REPLICATED)
+def test_brokers_work_with_a_dedicated_controller() -> None:
+    nodes = DedicatedController(4, **REPLICATED)
     nodes.serve()
     client = Client(nodes, 2)
     topic = {"name": "u", "num_partitions": 3, "replication_factor": -1, "assignments": [], "configs": []}
@@ -109,10 +109,10 @@ def test_brokers_follow_a_controller_that_is_no_broker() -> None:
     assert produce(Client(nodes, leader), "u", batch("a"))["error_code"] == 0
     nodes.kill(leader)
     other = next(node for node in (2, 3, 4) if node != leader)
-    nodes.until(lambda: led(nodes, other, "u", leader), 1)
+    nodes.until(lambda: has_leaders(nodes, other, "u", leader), 1)
     nodes.start(leader)
-    nodes.until(lambda: whole(nodes, other, "u"))
-    # a restart of the controller costs the brokers nothing
+    nodes.until(lambda: fully_in_sync(nodes, other, "u"))
+    # A controller restart does not disturb the brokers.
     nodes.kill(1)
     nodes.advance(1)
     assert produce(Client(nodes, partitions(nodes, other, "u")[0].leader), "u", batch("b"))["base_offset"] == 1
@@ -129,7 +129,7 @@ class TwoDirectories(Nodes):
         return config
 
 
-def test_the_controllers_know_in_which_directory_a_replica_is() -> None:
+def test_controller_knows_the_directory_of_every_replica() -> None:
     nodes = TwoDirectories(3, **REPLICATED)
     nodes.serve()
     create(nodes, "t")
@@ -147,8 +147,8 @@ def test_the_controllers_know_in_which_directory_a_replica_is() -> None:
     assert len(used) == 6
 
 
-class Inherited(Nodes):
-    """Before the first start Kafka's controllers have left their logs, which do not go equally far."""
+class ImportedCluster(Nodes):
+    """A cluster that starts with the metadata logs of Apache Kafka's controllers. The logs may differ in length."""
 
     def __init__(self, logs: dict[int, list[MetadataRecord]]) -> None:
         self._logs = logs
@@ -167,7 +167,7 @@ class Inherited(Nodes):
         super().start(node)
 
 
-def test_the_metadata_that_kafka_left_is_taken_over_with_all_that_was_committed() -> None:
+def test_committed_kraft_metadata_is_imported() -> None:
     topic_id = bytes(range(16))
     partition = {
         "partition_id": 0,
@@ -186,7 +186,7 @@ def test_the_metadata_that_kafka_left_is_taken_over_with_all_that_was_committed(
         ("PartitionRecord", partition),
         ("ConfigRecord", {"resource_type": 2, "resource_name": "old", "name": "retention.ms", "value": "5"}),
     ]
-    nodes = Inherited({1: log[:1], 2: log, 3: log})
+    nodes = ImportedCluster({1: log[:1], 2: log, 3: log})
     nodes.serve()
     for node in nodes.nodes.values():
         image = node.metadata.image
@@ -197,8 +197,8 @@ def test_the_metadata_that_kafka_left_is_taken_over_with_all_that_was_committed(
         assert image.features == {METADATA_VERSION: 33}
 
 
-class Controllers(Nodes):
-    """Nodes 1 to 3 are controllers; the others are brokers."""
+class DedicatedControllers(Nodes):
+    """A cluster in which nodes 1 to 3 are dedicated controllers and the other nodes are brokers."""
 
     def config(self, node: int) -> ServerConfig:
         host = self.address(node)
@@ -213,27 +213,27 @@ class Controllers(Nodes):
         )
 
 
-@pytest.mark.parametrize("alone", [1, 2, 3])
-def test_a_broker_leaves_a_controller_that_knows_nothing_new(alone: int) -> None:
-    """That controller is cut from the others, not from the broker."""
-    nodes = Controllers(4, offsets_topic_replication_factor=1)
+@pytest.mark.parametrize("isolated", [1, 2, 3])
+def test_broker_switches_away_from_a_stale_controller(isolated: int) -> None:
+    """The controller is partitioned from the other controllers, but not from the broker."""
+    nodes = DedicatedControllers(4, offsets_topic_replication_factor=1)
     nodes.serve()
     machines = nodes.machines
-    for other in {1, 2, 3} - {alone}:
-        nodes.network.block(machines[alone], machines[other])
-        nodes.network.block(machines[other], machines[alone])
+    for other in {1, 2, 3} - {isolated}:
+        nodes.network.block(machines[isolated], machines[other])
+        nodes.network.block(machines[other], machines[isolated])
     nodes.advance(3)
     create(nodes, "t")
     nodes.until(lambda: bool(partitions(nodes, 4, "t")), 5)
 
 
-def test_controllers_tell_tools_of_one_another() -> None:
-    nodes = Controllers(4, offsets_topic_replication_factor=1)
+def test_controllers_describe_the_quorum_to_admin_tools() -> None:
+    nodes = DedicatedControllers(4, offsets_topic_replication_factor=1)
     nodes.serve()
     for node in (1, 2, 3):
         client = Client(nodes, node, CONTROLLER_PORT)
-        answer = client.request(Api.DESCRIBE_CLUSTER, 1, endpoint_type=2)
-        assert {row["broker_id"] for row in answer["brokers"]} == {1, 2, 3}
-        assert answer["controller_id"] == nodes.nodes[4].metadata.leader
-        asked = [{"resource_type": 4, "resource_name": "", "configuration_keys": None}]
-        assert client.request(Api.DESCRIBE_CONFIGS, 4, resources=asked)["results"][0]["error_code"] == 0
+        response = client.request(Api.DESCRIBE_CLUSTER, 1, endpoint_type=2)
+        assert {row["broker_id"] for row in response["brokers"]} == {1, 2, 3}
+        assert response["controller_id"] == nodes.nodes[4].metadata.leader
+        resources = [{"resource_type": 4, "resource_name": "", "configuration_keys": None}]
+        assert client.request(Api.DESCRIBE_CONFIGS, 4, resources=resources)["results"][0]["error_code"] == 0

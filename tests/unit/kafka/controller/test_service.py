@@ -1,10 +1,10 @@
-"""A controller that gets and loses the lead: what it answers, whom it fences and when, and that a snapshot is the whole image."""
+"""Tests for ``QuorumController``: responses across leader changes, broker fencing, and snapshots."""
 
 from collections.abc import Hashable
 from typing import Any
 
 from tests.support.clock import Clock
-from tests.unit.kafka.controller.metadata import registration, settings
+from tests.unit.kafka.controller.metadata_bench import registration, settings
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE
@@ -14,7 +14,7 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 
 class Log:
-    """A LogReplica that chooses what is proposed when the test says so."""
+    """A fake ``LogReplica`` that holds proposals until the test commits them."""
 
     group = 1
     leader = 1
@@ -61,10 +61,10 @@ class Bench:
         self.log.leading = leading
         self.service.role_changed(1, leading)
         self.service.flush()
-        self.go()
+        self.advance()
 
-    def go(self, milliseconds: int = 0) -> None:
-        """Let time pass; then everything that was proposed is chosen."""
+    def advance(self, milliseconds: int = 0) -> None:
+        """Advance the clock, then commit all proposals."""
         self.env.go(milliseconds)
         while self.log.proposed or self.log.reads:
             proposed, self.log.proposed = self.log.proposed, []
@@ -77,22 +77,22 @@ class Bench:
             self.service.flush()
             self.env.go()
 
-    def request(self, api: Api, message: Message) -> list[Any]:
-        answers: list[Any] = []
-        self.service.request(api, message, answers.append)
+    def submit(self, api: Api, message: Message) -> list[Any]:
+        responses: list[Any] = []
+        self.service.request(api, message, responses.append)
         self.env.go()
-        return answers
+        return responses
 
-    def register(self, broker: int, life: int = 0) -> int:
-        (answer,) = self.asked(Api.BROKER_REGISTRATION, registration(broker, life))
-        return int(answer["broker_epoch"])
+    def register(self, broker: int, incarnation: int = 0) -> int:
+        (response,) = self.submit_and_commit(Api.BROKER_REGISTRATION, registration(broker, incarnation))
+        return int(response["broker_epoch"])
 
-    def asked(self, api: Api, message: Message) -> list[Any]:
-        answers = self.request(api, message)
-        self.go()
-        return answers
+    def submit_and_commit(self, api: Api, message: Message) -> list[Any]:
+        responses = self.submit(api, message)
+        self.advance()
+        return responses
 
-    def beat(self, broker: int, epoch: int, *, stop: bool = False) -> Message:
+    def heartbeat(self, broker: int, epoch: int, *, stop: bool = False) -> Message:
         message = {
             "broker_id": broker,
             "broker_epoch": epoch,
@@ -101,9 +101,9 @@ class Bench:
             "want_shut_down": stop,
             "offline_log_dirs": [],
         }
-        (answer,) = self.asked(Api.BROKER_HEARTBEAT, message)
-        assert isinstance(answer, dict)
-        return answer
+        (response,) = self.submit_and_commit(Api.BROKER_HEARTBEAT, message)
+        assert isinstance(response, dict)
+        return response
 
     def fenced(self, broker: int) -> bool:
         return self.service.image.brokers[broker].fenced
@@ -119,17 +119,17 @@ def two_brokers() -> tuple[Bench, int, int]:
     bench = Bench()
     bench.lead()
     first, second = bench.register(1), bench.register(2)
-    bench.beat(1, first)
-    bench.beat(2, second)
+    bench.heartbeat(1, first)
+    bench.heartbeat(2, second)
     return bench, first, second
 
 
-def test_a_broker_serves_once_it_has_seen_its_registration() -> None:
+def test_broker_is_unfenced_once_it_has_seen_its_registration() -> None:
     bench = Bench()
     bench.lead()
     epoch = bench.register(1)
     assert bench.fenced(1)
-    assert bench.beat(1, epoch) == {
+    assert bench.heartbeat(1, epoch) == {
         "error_code": ErrorCode.NONE,
         "is_caught_up": True,
         "is_fenced": False,
@@ -139,96 +139,96 @@ def test_a_broker_serves_once_it_has_seen_its_registration() -> None:
     assert not bench.fenced(1)
 
 
-def test_an_answer_waits_for_the_log() -> None:
+def test_response_waits_for_the_commit() -> None:
     bench, _, _ = two_brokers()
-    answers = bench.request(Api.CREATE_TOPICS, TOPIC)
-    again = bench.request(Api.CREATE_TOPICS, TOPIC)
-    assert answers == again == []
+    responses = bench.submit(Api.CREATE_TOPICS, TOPIC)
+    again = bench.submit(Api.CREATE_TOPICS, TOPIC)
+    assert responses == again == []
     assert not bench.service.image.topics
-    bench.go()
-    assert answers[0]["topics"][0]["error_code"] == ErrorCode.NONE
+    bench.advance()
+    assert responses[0]["topics"][0]["error_code"] == ErrorCode.NONE
     assert again[0]["topics"][0]["error_code"] == ErrorCode.TOPIC_ALREADY_EXISTS
 
 
-def test_what_was_not_chosen_leaves_no_trace() -> None:
+def test_uncommitted_change_is_discarded_on_leader_change() -> None:
     bench, _, _ = two_brokers()
-    answers = bench.request(Api.CREATE_TOPICS, TOPIC)
+    responses = bench.submit(Api.CREATE_TOPICS, TOPIC)
     bench.log.proposed.clear()
     bench.lead(False)
-    assert isinstance(answers[0], KafkaError)
-    assert answers[0].code == ErrorCode.NOT_CONTROLLER
-    assert bench.asked(Api.CREATE_TOPICS, TOPIC)[0].code == ErrorCode.NOT_CONTROLLER
+    assert isinstance(responses[0], KafkaError)
+    assert responses[0].code == ErrorCode.NOT_CONTROLLER
+    assert bench.submit_and_commit(Api.CREATE_TOPICS, TOPIC)[0].code == ErrorCode.NOT_CONTROLLER
     bench.lead()
-    assert bench.asked(Api.CREATE_TOPICS, TOPIC)[0]["topics"][0]["error_code"] == ErrorCode.NONE
+    assert bench.submit_and_commit(Api.CREATE_TOPICS, TOPIC)[0]["topics"][0]["error_code"] == ErrorCode.NONE
 
 
-def test_a_silent_broker_is_fenced() -> None:
+def test_broker_is_fenced_after_its_session_timeout() -> None:
     bench, first, _ = two_brokers()
-    bench.go(8_000)
-    bench.beat(1, first)
-    bench.go(999)
+    bench.advance(8_000)
+    bench.heartbeat(1, first)
+    bench.advance(999)
     assert not bench.fenced(2)
-    bench.go(1)
+    bench.advance(1)
     assert bench.fenced(2)
     assert not bench.fenced(1)
 
 
-def test_a_broker_whose_connection_ended_is_fenced_sooner_unless_it_speaks() -> None:
+def test_disconnected_broker_is_fenced_early_unless_it_heartbeats() -> None:
     bench, first, _ = two_brokers()
     bench.service.dropped(1)
     bench.service.dropped(2)
-    bench.beat(1, first)
-    bench.go(GRACE // MILLISECOND)
+    bench.heartbeat(1, first)
+    bench.advance(GRACE // MILLISECOND)
     assert bench.fenced(2)
     assert not bench.fenced(1)
 
 
-def test_a_new_leader_gives_everybody_time_but_not_the_absent() -> None:
+def test_new_leader_renews_sessions_except_for_absent_brokers() -> None:
     bench, _, _ = two_brokers()
     bench.lead(False)
-    bench.go(60_000)
+    bench.advance(60_000)
     assert not bench.fenced(1)
     bench.absent.add(2)
     bench.lead()
-    bench.go(GRACE // MILLISECOND)
+    bench.advance(GRACE // MILLISECOND)
     assert bench.fenced(2)
-    bench.go(8_000)
+    bench.advance(8_000)
     assert not bench.fenced(1)
 
 
-def test_a_number_is_free_when_its_process_is_dead() -> None:
+def test_broker_id_can_be_reused_after_its_process_dies() -> None:
     bench, _, _ = two_brokers()
-    (answer,) = bench.asked(Api.BROKER_REGISTRATION, registration(1, 1))
-    assert answer.code == ErrorCode.DUPLICATE_BROKER_REGISTRATION
+    (response,) = bench.submit_and_commit(Api.BROKER_REGISTRATION, registration(1, 1))
+    assert response.code == ErrorCode.DUPLICATE_BROKER_REGISTRATION
     bench.service.dropped(1)
     assert bench.register(1, 1) > 0
 
 
-def test_a_broker_stops_when_others_have_taken_over() -> None:
+def test_controlled_shutdown_waits_for_leadership_to_move() -> None:
     bench, first, second = two_brokers()
-    bench.asked(Api.CREATE_TOPICS, TOPIC)
+    bench.submit_and_commit(Api.CREATE_TOPICS, TOPIC)
     state = bench.service.image.partition("t", 0)
     assert state is not None
     leader, epoch = (1, first) if state.leader == 1 else (2, second)
-    assert not bench.beat(leader, epoch, stop=True)["should_shut_down"]
+    assert not bench.heartbeat(leader, epoch, stop=True)["should_shut_down"]
     state = bench.service.image.partition("t", 0)
     assert state is not None
     assert state.leader == 3 - leader
-    assert bench.beat(leader, epoch, stop=True)["should_shut_down"]
+    assert bench.heartbeat(leader, epoch, stop=True)["should_shut_down"]
     assert bench.fenced(leader)
 
 
-def test_every_member_gets_the_same_image_from_the_log_and_from_a_snapshot() -> None:
+def test_log_replay_and_snapshot_give_the_same_image() -> None:
     bench, first, _ = two_brokers()
-    bench.asked(Api.CREATE_TOPICS, TOPIC)
+    bench.submit_and_commit(Api.CREATE_TOPICS, TOPIC)
     quota = {
         "entity": [{"entity_type": "user", "entity_name": None}],
         "ops": [{"key": "producer_byte_rate", "value": 5.0, "remove": False}],
     }
-    bench.asked(Api.ALTER_CLIENT_QUOTAS, {"entries": [quota], "validate_only": False})
-    bench.asked(Api.ALLOCATE_PRODUCER_IDS, {"broker_id": 1, "broker_epoch": first})
+    bench.submit_and_commit(Api.ALTER_CLIENT_QUOTAS, {"entries": [quota], "validate_only": False})
+    bench.submit_and_commit(Api.ALLOCATE_PRODUCER_IDS, {"broker_id": 1, "broker_epoch": first})
     user = {"name": "u", "mechanism": 1, "iterations": 4096, "salt": b"s", "salted_password": b"p"}
-    bench.asked(Api.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [], "upsertions": [user]})
+    bench.submit_and_commit(Api.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [], "upsertions": [user]})
     follower = bench.controller(Log())
     for index, entry in enumerate(bench.entries):
         follower.apply(index, bytes(entry))
@@ -239,14 +239,14 @@ def test_every_member_gets_the_same_image_from_the_log_and_from_a_snapshot() -> 
         restorer.feed(whole[at : at + 100])
     restorer.finish()
     restored.adopt(restorer)
-    assert described(follower.image) == described(bench.service.image) == described(restored.image)
+    assert to_plain_data(follower.image) == to_plain_data(bench.service.image) == to_plain_data(restored.image)
 
 
-def described(thing: Any) -> Any:
-    """All that is in it, to be compared."""
-    if isinstance(thing, dict):
-        return {key: described(value) for key, value in thing.items()}
-    if isinstance(thing, list | tuple):
-        return [described(part) for part in thing]
-    slots = getattr(type(thing), "__slots__", None)
-    return {name: described(getattr(thing, name)) for name in slots} if slots else thing
+def to_plain_data(item: Any) -> Any:
+    """Convert an object to nested dicts and lists, so that its whole content can be compared."""
+    if isinstance(item, dict):
+        return {key: to_plain_data(value) for key, value in item.items()}
+    if isinstance(item, list | tuple):
+        return [to_plain_data(part) for part in item]
+    slots = getattr(type(item), "__slots__", None)
+    return {name: to_plain_data(getattr(item, name)) for name in slots} if slots else item

@@ -1,11 +1,13 @@
-"""CreateTopics, DeleteTopics, CreatePartitions and reassignments: codes and texts of Kafka 4.4 (shared reference kafka-4.4, section 3)."""
+"""Tests for CreateTopics, DeleteTopics, CreatePartitions and partition reassignments.
+
+The error codes and messages are those of Kafka 4.4 (shared reference kafka-4.4, section 3).
+"""
 
 from collections import Counter
 from typing import Any
 
 import pytest
-from tests.unit.kafka.controller.metadata import Metadata
-from tests.unit.kafka.controller.test_elections import alter
+from tests.unit.kafka.controller.metadata_bench import Metadata, alter_isr
 
 from quorate.kafka.controller import reassignment, topics
 from quorate.kafka.protocol import ErrorCode, Message
@@ -17,7 +19,8 @@ from quorate.kafka.protocol import ErrorCode, Message
         (
             {"replication_factor": 4},
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            "Unable to replicate the partition 4 time(s): The target replication factor of 4 cannot be reached because only 3 broker(s) are registered "
+            "Unable to replicate the partition 4 time(s): The target replication factor of 4 cannot be reached "
+            "because only 3 broker(s) are registered "
             "or some brokers have all their log directories cordoned.",
         ),
         (
@@ -60,7 +63,9 @@ from quorate.kafka.protocol import ErrorCode, Message
         ({"name": "a.b"}, ErrorCode.TOPIC_ALREADY_EXISTS, "Topic 'a.b' already exists."),
     ],
 )
-def test_a_topic_is_refused_with_kafkas_words(wanted: dict[str, Any], code: ErrorCode, text: str | None) -> None:
+def test_invalid_topic_is_rejected_with_kafka_error_message(
+    wanted: dict[str, Any], code: ErrorCode, text: str | None
+) -> None:
     metadata = Metadata()
     metadata.create("a.b", [1])
     row = metadata.create(**{"name": "t", **wanted})
@@ -69,7 +74,7 @@ def test_a_topic_is_refused_with_kafkas_words(wanted: dict[str, Any], code: Erro
     assert list(metadata.image.topics) == ["a.b"]
 
 
-def test_fenced_brokers_get_replicas_and_are_not_in_sync() -> None:
+def test_fenced_brokers_get_replicas_outside_the_isr() -> None:
     metadata = Metadata()
     metadata.fence(2)
     metadata.create("t", replication_factor=3)
@@ -89,10 +94,10 @@ def test_leaders_and_replicas_are_spread_over_brokers_and_racks() -> None:
     assert all(len({replica % 3 for replica in state.replicas}) == 3 for state in partitions)
 
 
-def test_the_same_name_twice_is_one_error() -> None:
+def test_duplicate_topic_name_gives_one_error() -> None:
     metadata = Metadata()
     topic = {"name": "t", "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
-    (row,) = metadata.do(topics.create, {"topics": [topic, topic]})["topics"]
+    (row,) = metadata.execute(topics.create, {"topics": [topic, topic]})["topics"]
     assert (row["error_code"], row["error_message"]) == (ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
 
 
@@ -103,8 +108,8 @@ def test_topics_are_deleted_by_name_or_id() -> None:
     ids = {name: topic.id for name, topic in metadata.image.topics.items()}
     wanted = [("t", bytes(16)), (None, ids["u"]), ("v", ids["v"]), ("w", bytes(16)), (None, bytes(15) + b"w")]
     request = {"topic_names": [], "topics": [{"name": name, "topic_id": id_} for name, id_ in wanted]}
-    answer = metadata.do(topics.delete, request)
-    assert [(row["name"], row["error_code"]) for row in answer["responses"]] == [
+    response = metadata.execute(topics.delete, request)
+    assert [(row["name"], row["error_code"]) for row in response["responses"]] == [
         ("t", ErrorCode.NONE),
         ("u", ErrorCode.NONE),
         ("v", ErrorCode.INVALID_REQUEST),
@@ -122,7 +127,7 @@ def test_partitions_are_added() -> None:
     def add(count: int, assignments: list[list[int]] | None = None) -> Message:
         rows = None if assignments is None else [{"broker_ids": replicas} for replicas in assignments]
         request = {"topics": [{"name": "t", "count": count, "assignments": rows}]}
-        row: Message = metadata.do(topics.create_partitions, request)["results"][0]
+        row: Message = metadata.execute(topics.create_partitions, request)["results"][0]
         return row
 
     assert add(1)["error_message"] == "Topic already has 1 partition(s)."
@@ -139,37 +144,37 @@ def reassign(metadata: Metadata, replicas: list[int] | None, *, may_resize: bool
         "allow_replication_factor_change": may_resize,
         "topics": [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}],
     }
-    row: Message = metadata.do(reassignment.alter, request)["responses"][0]["partitions"][0]
+    row: Message = metadata.execute(reassignment.alter, request)["responses"][0]["partitions"][0]
     return row
 
 
-def test_a_partition_moves_when_its_new_replicas_are_in_sync() -> None:
+def test_reassignment_completes_when_new_replicas_are_in_sync() -> None:
     metadata = Metadata(4)
     metadata.create("t", [1, 2])
     assert reassign(metadata, [3, 4])["error_code"] == ErrorCode.NONE
     state = metadata.partition()
     assert (state.replicas, state.adding, state.removing, state.leader) == ((3, 4, 1, 2), (3, 4), (1, 2), 1)
-    listed = metadata.do(reassignment.list_, {"topics": None})
+    listed = metadata.execute(reassignment.list_, {"topics": None})
     assert listed["topics"][0]["partitions"][0]["adding_replicas"] == [3, 4]
-    assert alter(metadata, 1, [1, 2, 3]) == ErrorCode.NONE
-    assert alter(metadata, 1, [1, 2, 3, 4]) == ErrorCode.NEW_LEADER_ELECTED
+    assert alter_isr(metadata, 1, [1, 2, 3]) == ErrorCode.NONE
+    assert alter_isr(metadata, 1, [1, 2, 3, 4]) == ErrorCode.NEW_LEADER_ELECTED
     state = metadata.partition()
     assert (state.replicas, state.isr, state.adding, state.removing, state.leader) == ((3, 4), (3, 4), (), (), 3)
-    assert metadata.do(reassignment.list_, {"topics": None})["topics"] == []
+    assert metadata.execute(reassignment.list_, {"topics": None})["topics"] == []
 
 
-def test_a_reassignment_is_taken_back() -> None:
+def test_reassignment_can_be_cancelled() -> None:
     metadata = Metadata(4)
     metadata.create("t", [1, 2])
     assert reassign(metadata, None)["error_code"] == ErrorCode.NO_REASSIGNMENT_IN_PROGRESS
     reassign(metadata, [3, 4])
-    assert alter(metadata, 1, [1, 2, 3]) == ErrorCode.NONE
+    assert alter_isr(metadata, 1, [1, 2, 3]) == ErrorCode.NONE
     assert reassign(metadata, None)["error_code"] == ErrorCode.NONE
     state = metadata.partition()
     assert (state.replicas, state.isr, state.adding, state.removing, state.leader) == ((1, 2), (1, 2), (), (), 1)
 
 
-def test_a_reassignment_may_be_told_to_keep_the_number_of_replicas() -> None:
+def test_reassignment_can_forbid_a_replication_factor_change() -> None:
     metadata = Metadata()
     metadata.create("t", [1])
     row = reassign(metadata, [1, 2], may_resize=False)

@@ -1,4 +1,4 @@
-"""Messages with random contents, drawn by the tables."""
+"""Generates Kafka messages with random contents from their schemas."""
 
 from random import Random
 from typing import Any
@@ -9,7 +9,7 @@ _SIZES = {"i8": 8, "i16": 16, "i32": 32, "i64": 64}
 
 
 def message(random: Random, name: str, version: int) -> dict[str, Any]:
-    """All fields that this version has."""
+    """Return a random message with all fields of this version."""
     return _structure(random, schema(name).fields, version)
 
 

@@ -1,4 +1,4 @@
-"""Record batches: built, read, opened, placed, and refused when they lie."""
+"""Tests for record batches: building, parsing, decompression, offset assignment, and the rejection of invalid ones."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def fields(record: Record) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("codec", [NONE, GZIP, SNAPPY, LZ4, ZSTD])
-def test_a_batch_is_read_as_it_was_built(codec: int) -> None:
+def test_batch_round_trip(codec: int) -> None:
     data = build(
         RECORDS,
         base_offset=50,
@@ -57,7 +57,7 @@ def test_a_batch_is_read_as_it_was_built(codec: int) -> None:
     ]
 
 
-def test_records_keep_the_offsets_that_they_have() -> None:
+def test_records_keep_their_explicit_offsets() -> None:
     kept = [Record(b"a", b"1", 5, offset=12), Record(b"b", b"2", 6, offset=17)]
     data = build(kept, base_offset=10, last_offset=19)
     batch = read_batch(data)
@@ -65,7 +65,7 @@ def test_records_keep_the_offsets_that_they_have() -> None:
     assert [record.offset for record in records(data, 0, batch, LIMIT)] == [12, 17]
 
 
-def test_a_batch_may_be_empty() -> None:
+def test_batch_may_be_empty() -> None:
     data = build(
         [], base_offset=10, last_offset=19, producer_id=5, attributes=CONTROL, base_timestamp=7, max_timestamp=8
     )
@@ -75,7 +75,7 @@ def test_a_batch_may_be_empty() -> None:
     assert len(data) == HEADER_SIZE
 
 
-def test_a_batch_gets_its_place_without_a_new_checksum() -> None:
+def test_setting_offset_and_epoch_keeps_the_checksum_valid() -> None:
     data = bytearray(build(RECORDS))
     set_log_fields(data, 0, 777, 8)
     batch = read_batch(data)
@@ -84,7 +84,7 @@ def test_a_batch_gets_its_place_without_a_new_checksum() -> None:
     assert pack_log_fields(batch, 777, 8) == data[:16]
 
 
-def test_several_batches_and_a_part_of_one() -> None:
+def test_trailing_partial_batch_is_skipped() -> None:
     first, second = build(RECORDS), build(RECORDS, base_offset=3)
     data = first + second + first[:-1]
     assert [(at, batch.base_offset) for at, batch in batches(data)] == [(0, 0), (len(first), 3)]
@@ -95,37 +95,37 @@ def test_sequence_numbers_wrap() -> None:
     assert batch.last_sequence == 0
 
 
-def opened(data: bytes) -> list[Record]:
+def decode(data: bytes) -> list[Record]:
     batch = read_batch(data)
     check_crc(data, 0, batch)
     return list(records(data, 0, batch, LIMIT))
 
 
-def refused(data: bytes) -> ErrorCode:
+def error_code(data: bytes) -> ErrorCode:
     with pytest.raises(KafkaError) as error:
-        opened(data)
+        decode(data)
     return error.value.code
 
 
-def test_damage_is_found() -> None:
+def test_corruption_is_detected() -> None:
     data = build(RECORDS)
-    assert refused(data[:-1]) == ErrorCode.CORRUPT_MESSAGE
-    assert refused(data[:60]) == ErrorCode.CORRUPT_MESSAGE
-    assert refused(data[:16] + b"\1" + data[17:]) == ErrorCode.CORRUPT_MESSAGE
-    assert refused(data[:8] + b"\xff" * 4 + data[12:]) == ErrorCode.CORRUPT_MESSAGE
+    assert error_code(data[:-1]) == ErrorCode.CORRUPT_MESSAGE
+    assert error_code(data[:60]) == ErrorCode.CORRUPT_MESSAGE
+    assert error_code(data[:16] + b"\1" + data[17:]) == ErrorCode.CORRUPT_MESSAGE
+    assert error_code(data[:8] + b"\xff" * 4 + data[12:]) == ErrorCode.CORRUPT_MESSAGE
     for at in (22, 40, HEADER_SIZE, len(data) - 1):
-        assert refused(data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]) == ErrorCode.CORRUPT_MESSAGE
+        assert error_code(data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]) == ErrorCode.CORRUPT_MESSAGE
 
 
 @pytest.mark.parametrize("codec", [GZIP, SNAPPY, LZ4, ZSTD])
-def test_a_batch_that_grows_is_refused(codec: int) -> None:
+def test_decompression_bomb_is_rejected(codec: int) -> None:
     data = build([Record(None, bytes(LIMIT), 1)], attributes=codec)
     assert len(data) < LIMIT / 10
-    assert refused(data) == ErrorCode.MESSAGE_TOO_LARGE
+    assert error_code(data) == ErrorCode.MESSAGE_TOO_LARGE
 
 
 @pytest.mark.parametrize("codec", [GZIP, SNAPPY, LZ4, ZSTD, 5, 7])
-def test_what_a_codec_cannot_read_gets_kafka_s_error(codec: int) -> None:
+def test_undecodable_payload_gets_kafka_error_code(codec: int) -> None:
     plain = build(RECORDS)
     batch = read_batch(plain)
     batch.attributes = codec
@@ -135,7 +135,7 @@ def test_what_a_codec_cannot_read_gets_kafka_s_error(codec: int) -> None:
 
 
 @pytest.mark.parametrize("count", [0, 2, 4, 1 << 30, -1])
-def test_a_wrong_count_of_records_is_found(count: int) -> None:
+def test_wrong_record_count_is_detected(count: int) -> None:
     data = build(RECORDS)
     batch = read_batch(data)
     batch.count = count
@@ -143,7 +143,7 @@ def test_a_wrong_count_of_records_is_found(count: int) -> None:
         list(records(data, 0, batch, LIMIT))
 
 
-def test_snappy_without_a_stream_is_read() -> None:
+def test_raw_snappy_is_read() -> None:
     import cramjam
 
     plain = build(RECORDS)
@@ -154,6 +154,6 @@ def test_snappy_without_a_stream_is_read() -> None:
     assert len(list(records(data, 0, batch, LIMIT))) == 3
 
 
-def test_java_can_read_our_lz4() -> None:
-    """The frame's flags say version 1 and independent blocks."""
+def test_lz4_frames_are_readable_by_java() -> None:
+    """The frame flags must declare version 1 and independent blocks."""
     assert compress(LZ4, b"x" * 200_000)[4] & 0xE0 == 0x60

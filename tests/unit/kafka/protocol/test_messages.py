@@ -1,4 +1,7 @@
-"""Messages that follow the tables: what is filled in, left out and refused. Kafka's own classes judge the bytes (tests/compat)."""
+"""Tests for the schema-driven codec: defaults, omitted fields and errors.
+
+The tests in tests/compat check the bytes against Kafka's own classes.
+"""
 
 import re
 from importlib import import_module
@@ -36,32 +39,32 @@ def names() -> list[str]:
     ]
 
 
-def test_the_table_of_versions_agrees_with_the_messages() -> None:
+def test_version_table_matches_the_schemas() -> None:
     for api, versions in VERSIONS.items():
         name = api.name.title().replace("_", "")
         if f"{name}Request" in names():
-            asked, answered = schema(f"{name}Request"), schema(f"{name}Response")
-            assert (asked.first, asked.last, asked.flexible) == versions, name
-            # only the request says that its newest version is not stable yet
-            assert (answered.first, answered.flexible) == (versions[0], versions[2]), name
-            assert answered.last >= versions[1], name
+            request, response = schema(f"{name}Request"), schema(f"{name}Response")
+            assert (request.first, request.last, request.flexible) == versions, name
+            # Only the request schema marks its newest version as unstable.
+            assert (response.first, response.flexible) == (versions[0], versions[2]), name
+            assert response.last >= versions[1], name
 
 
 @pytest.mark.parametrize("name", names())
-def test_what_was_written_is_read(name: str) -> None:
+def test_message_round_trip(name: str) -> None:
     random = Random(name)
     table = schema(name)
     for version in range(table.first, table.last + 1):
-        wanted = message(random, name, version)
-        found = unpack((name,), pack(name, version, wanted))
+        original = message(random, name, version)
+        found = unpack((name,), pack(name, version, original))
         assert found[:2] == (name, version)
-        assert {field: found[2][field] for field in wanted} == {
-            field: _complete(value, found[2][field]) for field, value in wanted.items()
+        assert {field: found[2][field] for field in original} == {
+            field: _complete(value, found[2][field]) for field, value in original.items()
         }
 
 
 def _complete(given: object, read: object) -> object:
-    """``given`` with the fields that its version lacks, as decoding fills them in."""
+    """Return ``given`` plus the fields that its version lacks, which the decoder fills in."""
     if isinstance(given, dict) and isinstance(read, dict):
         return {name: _complete(given[name], value) if name in given else value for name, value in read.items()}
     if isinstance(given, list) and isinstance(read, list) and len(given) == len(read):
@@ -78,7 +81,7 @@ def test_missing_fields_have_their_defaults() -> None:
     }
 
 
-def test_a_request_is_sent_whole_or_not() -> None:
+def test_request_that_cannot_be_fully_encoded_raises() -> None:
     with pytest.raises(LocalProtocolError, match="has no field grup_id"):
         encode_request(Api.HEARTBEAT, 4, 1, None, {"grup_id": "g"})
     with pytest.raises(LocalProtocolError, match="version 2 cannot carry group_instance_id"):
@@ -89,7 +92,7 @@ def test_a_request_is_sent_whole_or_not() -> None:
         encode_request(Api.HEARTBEAT, 4, 1, None, {"generation_id": 1 << 40})
 
 
-def test_an_answer_leaves_out_what_the_client_cannot_know() -> None:
+def test_response_omits_fields_that_its_version_lacks() -> None:
     rows = {"error_code": 3, "coordinators": [{"key": "g"}], "node_id": 7}
     header = RequestHeader(Api.FIND_COORDINATOR, 0, 5, None)
     correlation, found = decode_response(Api.FIND_COORDINATOR, 0, encode_response(header, rows)[4:])
@@ -98,7 +101,7 @@ def test_an_answer_leaves_out_what_the_client_cannot_know() -> None:
         encode_response(header, {"eror_code": 3})
 
 
-def test_headers() -> None:
+def test_request_headers_are_parsed_and_validated() -> None:
     header, at = read_header(encode_request(Api.METADATA, 12, 7, "me", {})[4:])
     assert (header.api, header.version, header.correlation_id, header.client_id) == (Api.METADATA, 12, 7, "me")
     assert at == 13
@@ -109,13 +112,13 @@ def test_headers() -> None:
             read_header(frame)
 
 
-def test_a_count_beyond_the_frame_is_refused() -> None:
+def test_array_length_beyond_the_frame_is_rejected() -> None:
     header = RequestHeader(Api.METADATA, 0, 1, None)
     with pytest.raises(RemoteProtocolError, match="claims 2147483647 topics"):
         decode_request(header, b"\x7f\xff\xff\xff", 0)
 
 
-def test_records_of_the_metadata_log() -> None:
+def test_metadata_records_are_packed_and_validated() -> None:
     record = pack_metadata("TopicRecord", 0, {"name": "t", "topic_id": b"i" * 16})
     assert record[:3] == b"\1\2\0"
     assert unpack_metadata(record) == ("TopicRecord", 0, {"name": "t", "topic_id": b"i" * 16})

@@ -1,0 +1,169 @@
+"""Tests for the ``server.properties`` parser: Kafka's own files, and errors that name the offending line."""
+
+import pytest
+
+from quorate.errors import ConfigError
+from quorate.kafka.config.parser import parse
+from quorate.kafka.config.server import ServerConfig
+
+SMALL = """\
+process.roles=broker,controller
+node.id=1
+controller.quorum.voters=1@a:9093,2@b:9093
+controller.listener.names=CONTROLLER
+listeners=PLAINTEXT://:9092,CONTROLLER://:9093
+"""
+
+
+def read(text: str) -> ServerConfig:
+    return parse(text, "server.properties", "here")
+
+
+def error_message(text: str) -> str:
+    with pytest.raises(ConfigError) as caught:
+        read(text)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("settings", "voters"),
+    [
+        ("controller.quorum.bootstrap.servers=here:9093", {1: ("here", 9093)}),
+        ("controller.quorum.bootstrap.servers=there:9093", {-1: ("there", 9093)}),
+        ("controller.quorum.bootstrap.servers=there:9093,here:9093", {-1: ("there", 9093), -2: ("here", 9093)}),
+        ("", {1: ("localhost", 9093)}),
+    ],
+)
+def test_auto_join_takes_voters_from_bootstrap_servers(settings: str, voters: dict[int, tuple[str, int]]) -> None:
+    text = SMALL.replace("controller.quorum.voters=1@a:9093,2@b:9093", "controller.quorum.auto.join.enable=true")
+    assert read(f"{text}\n{settings}").voters == voters
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [("here:9404", ("here", 9404)), (":9404", ("", 9404)), ("[::1]:9404", ("::1", 9404)), ("", None)],
+)
+def test_metrics_address_is_parsed(text: str, address: tuple[str, int] | None) -> None:
+    config = read(f"{SMALL}quorate.metrics.address={text}\n")
+    assert (config.metrics, config.warnings) == (address, [])
+
+
+def test_kafka_default_file_is_accepted() -> None:
+    """The input has the settings of ``config/server.properties`` in Kafka 4."""
+    config = read(
+        """
+        process.roles=broker,controller
+        node.id=1
+        controller.quorum.bootstrap.servers=localhost:9093
+        listeners=PLAINTEXT://:9092,CONTROLLER://:9093
+        inter.broker.listener.name=PLAINTEXT
+        advertised.listeners=PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093
+        controller.listener.names=CONTROLLER
+        listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL
+        num.network.threads=3
+        num.io.threads=8
+        socket.send.buffer.bytes=102400
+        socket.receive.buffer.bytes=102400
+        socket.request.max.bytes=104857600
+        log.dirs=/tmp/kraft-combined-logs
+        num.partitions=1
+        num.recovery.threads.per.data.dir=1
+        offsets.topic.replication.factor=1
+        transaction.state.log.replication.factor=1
+        transaction.state.log.min.isr=1
+        log.retention.hours=168
+        log.segment.bytes=1073741824
+        log.retention.check.interval.ms=300000
+        """
+    )
+    assert (config.node_id, config.broker, config.controller) == (1, True, True)
+    assert config.voters == {1: ("localhost", 9093)}
+    assert [(each.name, each.host, each.port, each.advertised) for each in config.listeners] == [
+        ("PLAINTEXT", "", 9092, ("localhost", 9092))
+    ]
+    assert config.log_dirs == [config.metadata_dir] == ["/tmp/kraft-combined-logs"]
+    assert config.get("offsets.topic.replication.factor") == 1
+    assert config.get("num.partitions") == 1
+
+
+def test_omitted_addresses_get_defaults() -> None:
+    config = read(SMALL)
+    assert config.listeners[0].advertised == ("here", 9092)
+    assert config.controller_listeners[0].advertised == ("here", 9093)
+    assert config.inter_broker_listener == "PLAINTEXT"
+    assert config.log_dirs == ["/tmp/kafka-logs"]
+
+
+def test_broker_and_controller_roles_can_be_separate() -> None:
+    broker = read(
+        "process.roles=broker\nnode.id=7\ncontroller.quorum.voters=1@a:9093\ncontroller.listener.names=CONTROLLER\n"
+    )
+    assert (broker.broker, broker.controller, broker.voters) == (True, False, {1: ("a", 9093)})
+    controller = read(
+        "process.roles=controller\nnode.id=1\ncontroller.quorum.voters=1@a:9093\n"
+        "controller.listener.names=CONTROLLER\nlisteners=CONTROLLER://a:9093\n"
+    )
+    assert (controller.broker, controller.controller) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        (
+            "num.partitons=3",
+            "server.properties:6: num.partitons: Kafka has no such setting; did you mean num.partitions?",
+        ),
+        (
+            "num.partitions=many",
+            "server.properties:6: num.partitions: Invalid value many for configuration num.partitions: ",
+        ),
+        ("node.id=70000", "server.properties:6: node.id: invalid value '70000', expected a number from 0 to 65534"),
+        ("node.id=3", "server.properties:3: controller.quorum.voters: node.id 3 is not listed (1, 2)"),
+        ("process.roles=brokr", "server.properties:6: process.roles: "),
+        (
+            "listeners=PLAINTEXT//a",
+            "server.properties:6: listeners: invalid listener 'PLAINTEXT//a', expected NAME://HOST:PORT",
+        ),
+        (
+            "listeners=INSIDE://:1,CONTROLLER://:2",
+            "server.properties:6: listeners: INSIDE is not listed in listener.security.protocol.map",
+        ),
+        (
+            "listeners=PLAINTEXT://0.0.0.0:1,CONTROLLER://:2",
+            "clients cannot connect to 0.0.0.0: set advertised.listeners",
+        ),
+        (
+            "controller.quorum.voters=a:1",
+            "server.properties:6: controller.quorum.voters: invalid voter 'a:1', expected ID@HOST:PORT",
+        ),
+        (
+            "authorizer.class.name=x.StandardAuthorizer",
+            "server.properties:6: authorizer.class.name: x.StandardAuthorizer is not supported",
+        ),
+        (
+            "quorate.metrics.address=9404",
+            "server.properties:6: quorate.metrics.address: invalid address '9404', expected HOST:PORT, or :PORT for "
+            "all",
+        ),
+        (
+            "quorate.produce.validation=off",
+            "server.properties:6: quorate.produce.validation: invalid value 'off', expected records or headers",
+        ),
+        ("quorate.metrics.port=9404", "Kafka has no such setting; did you mean quorate.metrics.address?"),
+        ("listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT", "GSSAPI is not supported"),
+    ],
+)
+def test_invalid_setting_is_reported(line: str, text: str) -> None:
+    assert text in error_message(SMALL + line)
+
+
+def test_ignored_settings_cause_a_warning_unless_default() -> None:
+    config = read(SMALL + "num.io.threads=8\nbackground.threads=3\nssl.keymanager.algorithm=PKIX\n")
+    assert config.warnings == [
+        "server.properties:7: background.threads is a setting of Kafka's that has no effect here",
+        "server.properties:8: ssl.keymanager.algorithm has no effect here",
+    ]
+
+
+def test_invalid_topic_default_is_rejected() -> None:
+    assert "server.properties:6: log.roll.ms: Invalid value 0" in error_message(f"{SMALL}log.roll.ms=0")

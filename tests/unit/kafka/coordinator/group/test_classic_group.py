@@ -1,0 +1,335 @@
+"""Tests for the classic group protocol: generations, responses and member expiry. The error codes are Kafka's."""
+
+import pytest
+from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
+
+from quorate.kafka.protocol import ErrorCode
+
+
+def test_first_rebalance_waits_for_the_initial_delay() -> None:
+    bench = Bench()
+    first = bench.join_new("first")
+    bench.wait(2_900)
+    second = bench.join_new("second")
+    assert not bench.responses
+    bench.wait(2_900)
+    third = bench.join_new("third")
+    bench.wait(2_900)
+    assert not bench.responses, "each new member must extend the initial delay"
+    bench.wait(200 + 3_000)
+    responses = bench.responses
+    assert {response["generation_id"] for response in responses.values()} == {1}
+    assert {response["leader"] for response in responses.values()} == {first}
+    assert [each["member_id"] for each in responses["first"]["members"]] == [first, second, third]
+    assert responses["second"]["members"] == []
+    assert responses["second"]["protocol_name"] == "range"
+
+
+def test_initial_delay_is_capped_by_the_rebalance_timeout() -> None:
+    bench = Bench()
+    bench.join_new("0", rebalance=10_000)
+    for count in range(1, 12):
+        bench.wait(1_000)
+        bench.join_new(str(count), rebalance=10_000)
+    assert bench.responses["0"]["generation_id"] == 1
+
+
+def test_zero_initial_delay_completes_the_join_at_once() -> None:
+    bench = Bench(initial_rebalance_delay=0)
+    member = bench.join_new("join")
+    bench.wait(0)
+    assert bench.responses["join"]["member_id"] == member
+
+
+def test_old_clients_join_without_member_id_required() -> None:
+    bench = Bench()
+    bench.join("join", version=3)
+    bench.wait(3_000)
+    assert bench.responses["join"]["generation_id"] == 1
+
+
+def test_assignments_are_sent_after_they_are_stored() -> None:
+    bench = Bench(hold=True)
+    ids = {name: bench.join_new(name) for name in "ab"}
+    bench.wait(6_000)
+    assert bench.sync("sync b", ids["b"], 1) is None
+    assert bench.sync("sync a", ids["a"], 1, {ids["a"]: b"A", ids["b"]: b"B"}) is None
+    assert bench.group.state == "CompletingRebalance"
+    bench.commit()
+    assert bench.responses["sync a"] == {"protocol_type": "consumer", "protocol_name": "range", "assignment": b"A"}
+    assert bench.responses["sync b"]["assignment"] == b"B"
+    assert bench.group.state == "Stable"
+    assert [each["assignment"] for each in bench.records[-1]["members"]] == [b"A", b"B"]
+
+
+def test_failure_to_store_assignments_starts_a_rebalance() -> None:
+    bench = Bench(hold=True)
+    ids = {name: bench.join_new(name) for name in "ab"}
+    bench.wait(6_000)
+    bench.sync("sync a", ids["a"], 1)
+    bench.sync("sync b", ids["b"], 1)
+    bench.fail(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    assert bench.responses["sync a"]["error_code"] == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert bench.responses["sync b"]["error_code"] == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_new_member_starts_a_rebalance() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.NONE
+    bench.join_new("c")
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    assert bench.sync("late", ids["a"], 1) == {"error_code": ErrorCode.REBALANCE_IN_PROGRESS}
+    bench.join("a", ids["a"])
+    assert not {"a", "b", "c"} & bench.responses.keys()
+    bench.join("b", ids["b"])
+    assert {bench.responses[name]["generation_id"] for name in "abc"} == {2}
+
+
+def test_member_that_does_not_rejoin_is_removed() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b", rebalance=20_000, session=100_000)
+    bench.join_new("c", rebalance=20_000)
+    bench.join("a", ids["a"], rebalance=20_000)
+    bench.wait(19_999)
+    assert "a" not in bench.responses
+    bench.wait(1)
+    assert [each["member_id"] for each in bench.responses["a"]["members"]][:1] == [ids["a"]]
+    assert len(bench.responses["a"]["members"]) == 2
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_new_leader_is_chosen_if_the_leader_does_not_rejoin() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b", rebalance=20_000, session=100_000)
+    bench.join_new("c", rebalance=20_000)
+    bench.join("b", ids["b"], rebalance=20_000)
+    bench.wait(20_000)
+    assert bench.responses["b"]["leader"] == ids["b"]
+    assert bench.responses["c"]["leader"] == ids["b"]
+
+
+def test_member_expires_after_its_session_timeout() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    for _ in range(3):
+        bench.wait(9_000)
+        assert bench.heartbeat(ids["a"], 1) in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS)
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.UNKNOWN_MEMBER_ID
+    bench.join("a", ids["a"])
+    assert bench.responses["a"]["generation_id"] == 2
+
+
+def test_offset_commit_renews_the_session() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    for _ in range(5):
+        bench.wait(9_000)
+        assert bench.check_commit(member, 1) == ErrorCode.NONE
+    assert bench.heartbeat(member, 1) == ErrorCode.NONE
+
+
+def test_member_that_never_syncs_is_removed() -> None:
+    bench = Bench()
+    ids = {name: bench.join_new(name, rebalance=10_000, session=100_000) for name in "ab"}
+    bench.wait(6_000)
+    bench.responses.clear()
+    bench.sync("a", ids["a"], 1)
+    assert "assignment" in bench.responses["a"]
+    bench.wait(10_000)
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_group_is_empty_after_the_last_member_leaves() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    assert bench.leave((ids["a"], None), ("nobody", None)) == [ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID]
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.leave((ids["b"], None))
+    assert bench.group.state == "Empty"
+    assert bench.records[-1]["members"] == []
+    assert bench.records[-1]["protocol_type"] == "consumer"
+    assert bench.group.generation == 2
+    assert bench.join("late", ids["b"]) == {"error_code": ErrorCode.UNKNOWN_MEMBER_ID, "member_id": ids["b"]}
+
+
+def test_pending_member_leaves_without_a_rebalance() -> None:
+    bench = Bench()
+    ids = bench.stable("a")
+    response = bench.join("b")
+    assert response is not None
+    assert bench.leave((response["member_id"], None)) == [ErrorCode.NONE]
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.NONE
+
+
+def test_rebalance_waits_for_pending_members_until_they_expire() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    bench.join("c", session=6_000)
+    bench.join("a", ids["a"])
+    bench.join("b", ids["b"])
+    assert "a" not in bench.responses
+    bench.wait(6_000)
+    assert bench.responses["a"]["generation_id"] == 2
+
+
+def test_most_preferred_common_protocol_is_chosen() -> None:
+    bench = Bench()
+    meta = subscription("t")
+    bench.join_new("a", protocols={"range": meta, "sticky": meta})
+    bench.join_new("b", protocols={"sticky": meta, "range": meta, "mine": meta})
+    bench.join_new("c", protocols={"mine": meta, "sticky": meta, "range": meta})
+    assert bench.join("d", protocols={"mine": meta}) == {
+        "error_code": ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+        "member_id": "",
+    }
+    bench.wait(6_000)
+    assert bench.responses["a"]["protocol_name"] == "sticky"
+
+
+@pytest.mark.parametrize(
+    ("protocol_type", "protocols"), [("connect", None), ("consumer", {}), ("consumer", {"other": b""})]
+)
+def test_member_with_inconsistent_protocol_is_rejected(protocol_type: str, protocols: dict[str, bytes] | None) -> None:
+    bench = Bench()
+    bench.stable("a")
+    response = bench.join("b", protocol_type=protocol_type, protocols=protocols)
+    assert response is not None
+    assert response["error_code"] == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+
+def test_cooperative_members_rejoin_with_their_owned_partitions() -> None:
+    """Members revoke partitions by starting a second rebalance. The coordinator only sees new metadata."""
+    bench = Bench()
+    first = bench.join_new("a", protocols={"cooperative-sticky": b"owns 0-3"})
+    bench.wait(3_000)
+    bench.sync("sync a", first, 1, {first: b"0-3"}, protocol="cooperative-sticky")
+    bench.responses.clear()
+    second = bench.join_new("b", protocols={"cooperative-sticky": b""})
+    bench.join("a", first, protocols={"cooperative-sticky": b"owns 0-3"})
+    assert bench.responses["a"]["members"][1]["member_id"] == second
+    bench.sync("sync b", second, 2, protocol="cooperative-sticky")
+    bench.sync("sync a", first, 2, {first: b"0-1", second: b""}, protocol="cooperative-sticky")
+    bench.responses.clear()
+    bench.join("a", first, protocols={"cooperative-sticky": b"owns 0-1"})
+    assert bench.heartbeat(second, 2) == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.join("b", second, protocols={"cooperative-sticky": b""})
+    assert bench.responses["b"]["generation_id"] == 3
+    assert bench.responses["a"]["members"][0]["metadata"] == b"owns 0-1"
+
+
+def test_unchanged_rejoin_starts_a_rebalance_only_for_the_leader() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    response = bench.join("b", ids["b"])
+    assert response is not None
+    assert response["generation_id"] == 1
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.NONE
+    assert bench.join("a", ids["a"]) is None
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_repeated_join_gets_the_same_response_while_completing_rebalance() -> None:
+    bench = Bench()
+    ids = {name: bench.join_new(name) for name in "ab"}
+    bench.wait(6_000)
+    again = bench.join("again", ids["a"])
+    assert again == bench.responses["a"]
+
+
+def test_superseded_request_gets_a_response() -> None:
+    bench = Bench()
+    ids = bench.stable("a", "b")
+    bench.join("first", ids["a"])
+    bench.join("second", ids["a"])
+    assert bench.responses["first"]["error_code"] == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.join("b", ids["b"])
+    assert bench.responses["second"]["generation_id"] == 2
+    bench.sync("sync", ids["b"], 2)
+    bench.sync("sync again", ids["b"], 2)
+    assert bench.responses["sync"]["error_code"] == ErrorCode.REBALANCE_IN_PROGRESS
+
+
+def test_full_group_rejects_new_members() -> None:
+    bench = Bench(max_size=2)
+    ids = bench.stable("a", "b")
+    response = bench.join("c")
+    assert response == {"error_code": ErrorCode.GROUP_MAX_SIZE_REACHED, "member_id": ""}
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.NONE
+
+
+def test_loaded_group_above_max_size_shrinks() -> None:
+    old = Bench()
+    ids = old.stable("a", "b", "c")
+    bench = Bench(max_size=2)
+    bench.group.restore(0, old.records[-1], 0)
+    bench.group.start_sessions(0)
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    for name, member_id in ids.items():
+        bench.join(name, member_id)
+    assert bench.responses["c"]["error_code"] == ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert len(bench.responses["a"]["members"]) == 2
+
+
+@pytest.mark.parametrize(
+    ("generation", "protocol_type", "protocol", "code"),
+    [
+        (2, "consumer", "range", ErrorCode.ILLEGAL_GENERATION),
+        (1, "connect", "range", ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        (1, "consumer", "sticky", ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        (1, None, None, None),
+    ],
+)
+def test_sync_validates_generation_and_protocol(
+    generation: int, protocol_type: str, protocol: str, code: ErrorCode | None
+) -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    response = bench.sync("sync", member, generation, protocol_type=protocol_type, protocol=protocol)
+    assert response is not None
+    assert response.get("error_code") == code
+
+
+def test_offset_commit_validates_member_and_generation() -> None:
+    bench = Bench()
+    assert bench.check_commit("", -1) == ErrorCode.NONE
+    assert bench.check_commit("x", 3) == ErrorCode.UNKNOWN_MEMBER_ID
+    ids = {name: bench.join_new(name) for name in "ab"}
+    bench.wait(6_000)
+    assert bench.check_commit(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.sync("sync", ids["a"], 1)
+    assert bench.check_commit(ids["a"], 1) == ErrorCode.NONE
+    assert bench.check_commit(ids["a"], 0) == ErrorCode.ILLEGAL_GENERATION
+    assert bench.check_commit("", -1) == ErrorCode.UNKNOWN_MEMBER_ID
+    bench.join_new("c")
+    assert bench.check_commit(ids["a"], 1) == ErrorCode.NONE, "members may commit before they rejoin"
+
+
+def test_sessions_resume_after_loading() -> None:
+    old = Bench()
+    ids = old.stable("a", "b")
+    bench = Bench()
+    bench.group.restore(0, old.records[-1], 0)
+    bench.group.start_sessions(0)
+    assert bench.group.state == "Stable"
+    assert bench.group.consumes("t")
+    assert not bench.group.consumes("u")
+    bench.wait(9_000)
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.NONE
+    bench.wait(2_000)
+    assert bench.heartbeat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    assert bench.heartbeat(ids["b"], 1) == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_pending_requests_fail_when_the_coordinator_moves() -> None:
+    bench = Bench()
+    bench.join_new("a")
+    bench.group.close(ErrorCode.NOT_COORDINATOR)
+    bench.process_events("")
+    assert bench.responses["a"]["error_code"] == ErrorCode.NOT_COORDINATOR
+    assert bench.check_commit("", -1) == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    response = bench.join("b")
+    assert response is not None
+    assert response["error_code"] == ErrorCode.COORDINATOR_NOT_AVAILABLE

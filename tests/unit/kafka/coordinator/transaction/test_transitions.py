@@ -1,0 +1,123 @@
+"""Tests for the state transitions of a transactional id.
+
+The error codes are Kafka's. The rows for ``transaction.version`` 2 were observed with Kafka 4.4.
+"""
+
+import pytest
+from tests.unit.kafka.coordinator.transaction.transaction_states import PARTITIONS, error_code, state
+
+from quorate.kafka.coordinator.transaction import transitions
+from quorate.kafka.coordinator.transaction.metadata import (
+    COMPLETE_ABORT,
+    COMPLETE_COMMIT,
+    EMPTY,
+    EPOCH_MAX,
+    ONGOING,
+    PREPARE_ABORT,
+    PREPARE_COMMIT,
+    TransactionMetadata,
+    transaction_key,
+    unpack_state,
+)
+from quorate.kafka.protocol import ErrorCode
+
+
+def test_transaction_metadata_round_trip() -> None:
+    before = state(ONGOING, version=2, next_producer_id=9, previous_producer_id=5)
+    after = unpack_state(before.pack())
+    assert [getattr(after, name) for name in TransactionMetadata.__slots__] == [
+        getattr(before, name) for name in TransactionMetadata.__slots__
+    ]
+    assert unpack_state(state().pack()).partitions == frozenset()
+    assert transaction_key("x") == b"\0\0\0\1x"
+
+
+def test_each_producer_has_its_own_epoch() -> None:
+    first = transitions.initialize(TransactionMetadata(7, -1, 1000), 1, 1000, -1, -1, -1)
+    assert (first.producer_id, first.epoch) == (7, 0)
+    second = transitions.initialize(first, 1, 1000, -1, -1, -1)
+    assert second.epoch == 1
+    assert error_code(transitions.initialize, second, 1, 1000, 7, 0, -1) == ErrorCode.PRODUCER_FENCED
+    again = transitions.initialize(second, 1, 1000, 7, 1, -1)
+    assert again.epoch == 2
+    assert transitions.initialize(again, 1, 1000, 7, 1, -1).epoch == 2, "a retry must be idempotent"
+    assert error_code(transitions.initialize, again, 1, 1000, 8, 1, -1) == ErrorCode.PRODUCER_FENCED
+
+
+def test_producer_gets_a_new_id_when_its_epochs_are_exhausted() -> None:
+    last = state(epoch=EPOCH_MAX - 1)
+    fresh = transitions.initialize(last, 1, 1000, -1, -1, 99)
+    assert (fresh.producer_id, fresh.epoch) == (99, 0)
+    ended = transitions.end(state(ONGOING, EPOCH_MAX - 1, version=2), 1, 7, EPOCH_MAX - 1, True, 2, 99)
+    assert ended is not None
+    assert (ended.producer_id, ended.epoch) == (7, EPOCH_MAX), "the marker fences all that the old id has sent"
+    done = transitions.complete(ended, 2)
+    assert (done.producer_id, done.epoch, done.status) == (99, 0, COMPLETE_COMMIT)
+    assert transitions.end(done, 3, 7, EPOCH_MAX - 1, True, 2, -1) is None, "a retry must be idempotent"
+
+
+def test_partitions_are_added_to_an_ongoing_transaction() -> None:
+    begun = transitions.add_partitions(state(), 30, 7, 3, PARTITIONS, 0)
+    assert begun is not None
+    assert (begun.status, begun.started, begun.partitions) == (ONGOING, 30, PARTITIONS)
+    assert transitions.add_partitions(begun, 40, 7, 3, PARTITIONS, 0) is None
+    more = transitions.add_partitions(begun, 40, 7, 3, frozenset({("v", 0)}), 0)
+    assert more is not None
+    assert (more.started, len(more.partitions)) == (30, 4)
+    assert (
+        error_code(transitions.add_partitions, begun, 40, 8, 3, PARTITIONS, 0) == ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    )
+    assert error_code(transitions.add_partitions, begun, 40, 7, 2, PARTITIONS, 0) == ErrorCode.PRODUCER_FENCED
+    ending = state(PREPARE_COMMIT)
+    assert error_code(transitions.add_partitions, ending, 40, 7, 3, PARTITIONS, 0) == ErrorCode.CONCURRENT_TRANSACTIONS
+
+
+@pytest.mark.parametrize(
+    ("version", "status", "epoch", "commit", "expected"),
+    [
+        (0, ONGOING, 3, True, PREPARE_COMMIT),
+        (0, ONGOING, 3, False, PREPARE_ABORT),
+        (0, ONGOING, 2, True, ErrorCode.PRODUCER_FENCED),
+        (0, EMPTY, 3, False, ErrorCode.INVALID_TXN_STATE),
+        (0, COMPLETE_COMMIT, 3, True, None),
+        (0, COMPLETE_COMMIT, 3, False, ErrorCode.INVALID_TXN_STATE),
+        (0, COMPLETE_ABORT, 3, False, None),
+        (0, PREPARE_COMMIT, 3, True, ErrorCode.CONCURRENT_TRANSACTIONS),
+        (0, PREPARE_COMMIT, 3, False, ErrorCode.INVALID_TXN_STATE),
+        (2, ONGOING, 3, True, PREPARE_COMMIT),
+        (2, EMPTY, 3, False, PREPARE_ABORT),
+        (2, EMPTY, 3, True, ErrorCode.INVALID_TXN_STATE),
+        (2, COMPLETE_COMMIT, 3, False, PREPARE_ABORT),
+        (2, COMPLETE_COMMIT, 3, True, ErrorCode.INVALID_TXN_STATE),
+        (2, COMPLETE_COMMIT, 2, True, None),
+        (2, COMPLETE_COMMIT, 2, False, ErrorCode.INVALID_TXN_STATE),
+        (2, COMPLETE_ABORT, 2, False, None),
+        (2, COMPLETE_ABORT, 2, True, ErrorCode.INVALID_TXN_STATE),
+        (2, COMPLETE_ABORT, 1, False, ErrorCode.PRODUCER_FENCED),
+        (2, PREPARE_ABORT, 2, False, ErrorCode.CONCURRENT_TRANSACTIONS),
+        (2, PREPARE_COMMIT, 2, False, ErrorCode.INVALID_TXN_STATE),
+        (2, PREPARE_COMMIT, 3, False, ErrorCode.CONCURRENT_TRANSACTIONS),
+    ],
+)
+def test_end_txn_transitions(version: int, status: int, epoch: int, commit: bool, expected: int | None) -> None:
+    """``epoch`` is the producer's epoch, and the coordinator's is 3. None means that the transaction already ended."""
+    now = state(status, version=version)
+    if isinstance(expected, ErrorCode):
+        assert error_code(transitions.end, now, 50, 7, epoch, commit, version) == expected
+        return
+    ended = transitions.end(now, 50, 7, epoch, commit, version)
+    if expected is None:
+        assert ended is None
+    else:
+        assert ended is not None
+        assert (ended.status, ended.epoch) == (expected, 3 if version < 2 else 4)
+
+
+def test_producer_continues_after_the_coordinator_aborts_its_transaction() -> None:
+    """With ``transaction.version`` 2, the producer gets the epoch of the abort. This was observed with Kafka 4.4."""
+    aborted = transitions.complete(transitions.fence(state(ONGOING, version=2), 50), 60)
+    assert (aborted.status, aborted.epoch) == (COMPLETE_ABORT, 4)
+    assert transitions.initialize(aborted, 70, 1000, 7, 3, -1).epoch == 4
+    assert transitions.initialize(aborted, 70, 1000, -1, -1, -1).epoch == 5
+    old = transitions.complete(transitions.fence(state(ONGOING), 50), 60)
+    assert error_code(transitions.initialize, old, 70, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED

@@ -1,0 +1,95 @@
+"""Tests for batches of idempotent producers whose earlier or later batches are unknown to the log."""
+
+import pytest
+
+from quorate.kafka.log.producer_state import EXPIRATION_MS, PRODUCERS_RETAINED, ProducerStateManager, unpack_producers
+from quorate.kafka.protocol.errors import ErrorCode, KafkaError
+
+
+def test_second_batch_is_rejected_while_the_first_is_missing() -> None:
+    """The first batch got NOT_ENOUGH_REPLICAS, and the second arrived after the replicas returned.
+
+    A retry of the first batch must still be accepted.
+    """
+    states = ProducerStateManager()
+    with pytest.raises(KafkaError) as caught:
+        states.check(7, 0, 5, 9, 0)
+    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert states.check(7, 0, 0, 4, 0) is None
+
+
+def test_possibly_expired_producer_can_continue() -> None:
+    states = ProducerStateManager()
+    assert states.check(7, 0, 5, 9, log_start=3) is None
+    states.add(7, 0, 0, 0, 4, 1000, False)
+    for now in (1000, 1000 + EXPIRATION_MS):
+        states.expire(now)
+    assert not states.states
+    assert states.check(7, 0, 5, 9, log_start=0) is None
+
+
+def test_batch_that_may_never_have_been_appended_is_not_a_duplicate() -> None:
+    """The start of the log is deleted, so a producer's second batch is accepted.
+
+    Its first batch was rejected and is now retried. Reporting it as a duplicate would lose it.
+    """
+    states = ProducerStateManager()
+    assert states.check(7, 0, 5, 9, log_start=3) is None
+    states.add(7, 0, 5, 3, 7, 1000, False)
+    with pytest.raises(KafkaError) as caught:
+        states.check(7, 0, 0, 4, log_start=3)
+    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+def test_most_recent_producers_survive_a_restart_regardless_of_the_clock() -> None:
+    states = ProducerStateManager()
+    for producer in range(PRODUCERS_RETAINED + 2):
+        states.add(producer, 0, 0, producer, producer, 1000, False)
+    restored = unpack_producers(states.pack(), 1000 + 365 * EXPIRATION_MS)
+    assert restored is not None
+    assert restored.states.keys() == set(range(2, PRODUCERS_RETAINED + 2))
+    assert restored.forgotten
+    restored = unpack_producers(states.pack(), 1000)
+    assert restored is not None
+    assert len(restored.states) == PRODUCERS_RETAINED + 2
+
+
+@pytest.mark.parametrize("first", [0, 0x7FFFFFFF - 3])
+def test_old_batch_is_a_duplicate_though_the_log_knows_only_the_last_one(first: int) -> None:
+    """After a restart the log knows only the last batch, but the producer may have had five in flight."""
+    states = ProducerStateManager()
+    for number in range(3):
+        sequence = (first + 2 * number) & 0x7FFFFFFF
+        states.add(7, 0, sequence, 2 * number, 2 * number + 1, 1000, False)
+    restored = unpack_producers(states.pack(), 1000)
+    assert restored is not None
+    assert restored.check(7, 0, (first + 4) & 0x7FFFFFFF, (first + 5) & 0x7FFFFFFF, 0) is not None
+    for sequence, code in (
+        (first, ErrorCode.DUPLICATE_SEQUENCE_NUMBER),
+        (first + 8, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
+    ):
+        with pytest.raises(KafkaError) as caught:
+            restored.check(7, 0, sequence & 0x7FFFFFFF, (sequence + 1) & 0x7FFFFFFF, 0)
+        assert caught.value.code == code
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+@pytest.mark.parametrize("known_epoch", [None, 0, 1])
+def test_missing_batch_never_becomes_a_duplicate(known_epoch: int | None, restarts: int) -> None:
+    """The leader did not know the producer, and accepted the batch after a rejected one.
+
+    A follower may still know the producer.
+    """
+    states = ProducerStateManager()
+    if known_epoch is not None:
+        states.add(7, known_epoch, 0, 3, 3, 1000, False)
+    for sequence in range(2, 9):
+        states.add(7, 1, sequence, sequence + 2, sequence + 2, 1000, False)
+    for _ in range(restarts):
+        restored = unpack_producers(states.pack(), 1000)
+        assert restored is not None
+        states = restored
+    for sequence, code in ((1, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER), (2, ErrorCode.DUPLICATE_SEQUENCE_NUMBER)):
+        with pytest.raises(KafkaError) as caught:
+            states.check(7, 1, sequence, sequence, log_start=3)
+        assert caught.value.code == code

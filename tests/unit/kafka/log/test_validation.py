@@ -1,0 +1,146 @@
+"""Tests for the validation of the records in a producer's batch.
+
+tests/compat/kafka/test_requests.py compares the error codes with Apache Kafka's.
+"""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.support.kafka_logs import START_MS, all_records, whole_batches
+from tests.support.kafka_nodes import Client
+from tests.support.raw_batches import MALFORMED, framed, record
+from tests.unit.kafka.client_requests import begin_produce, one_node, produce, produce_result
+
+from quorate.kafka.log import ClientBatch, LogConfig, validation
+from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol.batches import HEADER_SIZE, Record, build, check_crc, read_batch
+from quorate.kafka.protocol.compression import GZIP, ZSTD
+
+CODECS = range(5)
+MANY = b"".join(record(delta) for delta in range(5 * validation.STEP))
+
+
+def stored(data: bytes | bytearray, trust_header: bool = False, **topic: object) -> bytes:
+    chosen = LogConfig({name.replace("_", "."): value for name, value in topic.items()})
+    result = bytes(ClientBatch(data, chosen, "t-0", START_MS, trust_header).result(START_MS))
+    check_crc(result, 0, read_batch(result))
+    return result
+
+
+def code(data: bytes | bytearray, trust_header: bool = False, **topic: object) -> ErrorCode:
+    with pytest.raises(KafkaError) as raised:
+        stored(data, trust_header, **topic)
+    return raised.value.code
+
+
+@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("case", MALFORMED)
+def test_malformed_records_are_rejected(case: str, codec: int) -> None:
+    data = framed(*MALFORMED[case], START_MS, codec)
+    assert code(data) == ErrorCode.INVALID_RECORD
+    assert stored(data, trust_header=True) == data
+
+
+@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("claimed", [-1, 0, START_MS - 1, START_MS + 10**9])
+@pytest.mark.parametrize("trust_header", [False, True])
+def test_impossible_max_timestamp_is_corrected(trust_header: bool, claimed: int, codec: int) -> None:
+    records = record(0) + record(1, time=70_000) + record(2, time=-3)
+    data = stored(framed(records, 3, START_MS, codec, claimed), trust_header)
+    assert data == framed(records, 3, START_MS, codec, START_MS + 70_000)
+
+
+@pytest.mark.parametrize("trust_header", [False, True])
+def test_topic_configs_apply_in_both_modes(trust_header: bool) -> None:
+    data = framed(record(0, key=b"\1") + record(1, time=-5000), 2, START_MS, GZIP)
+    assert code(data, trust_header, cleanup_policy="compact") == ErrorCode.INVALID_RECORD
+    assert code(data, trust_header, message_timestamp_before_max_ms=1000) == ErrorCode.INVALID_TIMESTAMP
+    assert code(data, trust_header, max_decompressed_message_bytes=7) == ErrorCode.INVALID_RECORD
+    assert stored(data, trust_header, max_decompressed_message_bytes=9) == data
+
+
+def test_timestamp_beyond_64_bits_is_rejected() -> None:
+    data = framed(record(0, time=1000), 1, (1 << 63) - 1)
+    assert code(data, message_timestamp_after_max_ms=(1 << 63) - 1) == ErrorCode.INVALID_RECORD
+
+
+def test_records_get_consecutive_offsets() -> None:
+    data = stored(framed(record(0) * 100, 100, START_MS))
+    assert [found.offset for found in all_records(data)] == list(range(100))
+    assert code(framed(record(0) * 100, 100, START_MS, GZIP)) == ErrorCode.INVALID_RECORD
+
+
+@pytest.mark.parametrize("limit", ["DECOMPRESSED_MAX", "ITEMS_MAX"])
+def test_compressed_batches_have_limits(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(validation, limit, 1000)
+    assert code(framed(MANY, 10_240, START_MS, ZSTD)) == ErrorCode.MESSAGE_TOO_LARGE
+
+
+FIELD = st.none() | st.sampled_from([0, 1, 63, 64, 200, 8191, 8192]).map(bytes)
+HEADERS = st.lists(st.tuples(st.sampled_from(["", "a", "\udcff", "n" * 70]), FIELD), max_size=3)
+RECORDS = st.lists(st.builds(Record, FIELD, FIELD, st.integers(START_MS - 20_000, START_MS), HEADERS), min_size=1)
+
+
+@given(RECORDS, st.sampled_from(CODECS))
+def test_valid_batches_are_stored_unchanged(records: list[Record], codec: int) -> None:
+    data = build(records, attributes=codec)
+    assert stored(data) == data
+    assert stored(build(records, attributes=codec, max_timestamp=-1)) == data
+
+
+def test_every_accepted_batch_can_be_read() -> None:
+    """Compaction and timestamp searches use a different decoder."""
+    records = record(0, headers=b"\2\2a\2b") + record(1, time=300, key=b"\1")
+    for at in range(len(records)):
+        for byte in range(256):
+            try:
+                data = stored(framed(records[:at] + bytes([byte]) + records[at + 1 :], 2, START_MS))
+            except KafkaError:
+                continue
+            assert max(found.timestamp for found in all_records(data)) == whole_batches(data)[0].max_timestamp
+
+
+@pytest.mark.parametrize("headers", [False, True])
+def test_step_reads_a_bounded_number_of_items(headers: bool) -> None:
+    one = build([Record(None, None, START_MS, [("", None)] * 5 * validation.STEP)])[HEADER_SIZE:]
+    data = framed(one, 1, START_MS) if headers else framed(MANY, 5 * validation.STEP, START_MS)
+    batch = ClientBatch(data, LogConfig(), "t-0", START_MS)
+    assert sum(1 for _ in iter(batch.step, False)) >= 4
+
+
+def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One client disconnects during its validation. Another client is served before the large batches."""
+    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce.HELD_MAX", 100)
+    monkeypatch.setattr("quorate.net.time_slicing._SLICE", 1)
+    nodes, client = one_node("t")
+    unfinished: set[ClientBatch] = set()
+    most = 0
+    step, cancel = ClientBatch.step, ClientBatch.cancel
+
+    def counted_step(batch: ClientBatch) -> bool:
+        nonlocal most
+        most = max(most, len(unfinished - {batch}))
+        nodes.scheduler.now += 100_000
+        more = step(batch)
+        (unfinished.add if more else unfinished.discard)(batch)
+        return more
+
+    def counted_cancel(batch: ClientBatch) -> None:
+        unfinished.discard(batch)
+        cancel(batch)
+
+    monkeypatch.setattr(ClientBatch, "step", counted_step)
+    monkeypatch.setattr(ClientBatch, "cancel", counted_cancel)
+    large, small = (bytes(framed(*rest, START_MS, ZSTD)) for rest in ((MANY, 10_240), (record(0), 1)))
+    leaving, *others = [Client(nodes, 1) for _ in range(4)]
+    begin_produce(leaving, "t", large)
+    nodes.until(lambda: bool(unfinished))
+    leaving.close()
+    pairs = [(begin_produce(other, "t", large), begin_produce(other, "t", small)) for other in others]
+    assert produce(client, "t", small)["base_offset"] <= 10_240
+    nodes.until(lambda: all(second() for _, second in pairs))
+    for first, second in pairs:
+        assert produce_result(first())["error_code"] == 0
+        assert produce_result(second())["base_offset"] >= produce_result(first())["base_offset"] + 10_240
+    assert most == 1

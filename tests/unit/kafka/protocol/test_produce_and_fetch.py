@@ -1,0 +1,234 @@
+"""Compares the handwritten Produce and Fetch codecs with the schema-driven codec."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from tests.unit.kafka.protocol.random_messages import message
+
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
+from quorate.kafka.protocol.fetch import (
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    read_fetch_request,
+    read_fetch_response,
+    write_fetch_request,
+    write_fetch_response,
+)
+from quorate.kafka.protocol.header import RequestHeader
+from quorate.kafka.protocol.messages import decode_request
+from quorate.kafka.protocol.produce import ProduceResult, read_produce_request, write_produce_response
+
+PRODUCE = range(3, 14)
+FETCH = range(4, 19)
+NODES = [(1, "one.example", 9092, None), (2, "two.example", 9093, "rack")]
+
+
+def frame(api: Api, version: int, contents: Message) -> bytes:
+    """Return a request without its length prefix."""
+    return encode_request(api, version, 7, "client", contents)[4:]
+
+
+@pytest.mark.parametrize("version", PRODUCE)
+def test_produce_request_matches_the_schema_codec(version: int) -> None:
+    random = Random(version)
+    for _ in range(100):
+        original = message(random, "ProduceRequest", version)
+        data = frame(Api.PRODUCE, version, original)
+        read = read_produce_request(*_header(data))
+        assert read.transactional_id == original["transactional_id"]
+        assert (read.acks, read.timeout_ms) == (original["acks"], original["timeout_ms"])
+        key = "topic_id" if version >= 13 else "name"
+        assert [(p.topic, p.partition, p.records) for p in read.partitions] == [
+            (topic[key], partition["index"], partition["records"])
+            for topic in original["topic_data"]
+            for partition in topic["partition_data"]
+        ]
+
+
+@pytest.mark.parametrize("version", PRODUCE)
+def test_produce_response_matches_the_schema_codec(version: int) -> None:
+    topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
+    rejected = ProduceResult(topics[1], 1, 87)
+    rejected.record_errors = [(0, "zero"), (2, None)]
+    rejected.error_message = "no"
+    moved = ProduceResult(topics[1], 2, 6)
+    moved.leader = (2, 9)
+    results = [ProduceResult(topics[0], 5, 0, 100, 200, 50), rejected, moved]
+    header = RequestHeader(Api.PRODUCE, version, 7, None)
+    correlation, read = decode_response(Api.PRODUCE, version, write_produce_response(header, results, 3, NODES)[4:])
+    assert (correlation, read["throttle_time_ms"]) == (7, 3)
+    one, two = read["responses"]
+    key = "topic_id" if version >= 13 else "name"
+    assert (one[key], two[key]) == tuple(topics)
+    assert one["partition_responses"] == [
+        {
+            "index": 5,
+            "error_code": 0,
+            "base_offset": 100,
+            "log_append_time_ms": 200,
+            "log_start_offset": 50 if version >= 5 else -1,
+            "record_errors": [],
+            "error_message": None,
+            "current_leader": {"leader_id": -1, "leader_epoch": -1},
+        }
+    ]
+    first, second = two["partition_responses"]
+    assert (first["error_code"], second["error_code"]) == (87, 6)
+    if version >= 8:
+        assert first["error_message"] == "no"
+        assert [(e["batch_index"], e["batch_index_error_message"]) for e in first["record_errors"]] == [
+            (0, "zero"),
+            (2, None),
+        ]
+    if version >= 10:
+        assert second["current_leader"] == {"leader_id": 2, "leader_epoch": 9}
+        assert [tuple(node.values()) for node in read["node_endpoints"]] == NODES
+
+
+@pytest.mark.parametrize("version", FETCH)
+def test_fetch_request_matches_the_schema_codec(version: int) -> None:
+    random = Random(version)
+    for _ in range(100):
+        original = message(random, "FetchRequest", version)
+        data = frame(Api.FETCH, version, original)
+        read = read_fetch_request(*_header(data))
+        complete = decode_request(*_header(data))
+        state = complete["replica_state"] if version >= 15 else complete
+        assert read.replica_id == state["replica_id"]
+        assert read.replica_epoch == state.get("replica_epoch", -1)
+        for name in (
+            "max_wait_ms",
+            "min_bytes",
+            "max_bytes",
+            "isolation_level",
+            "session_id",
+            "session_epoch",
+            "rack_id",
+        ):
+            assert getattr(read, name) == complete[name], name
+        key = "topic_id" if version >= 13 else "topic"
+        assert [_fields(partition) for partition in read.partitions] == [
+            (
+                topic[key],
+                p["partition"],
+                p["fetch_offset"],
+                p["partition_max_bytes"],
+                p["current_leader_epoch"],
+                p["last_fetched_epoch"],
+                p["log_start_offset"],
+                p["replica_directory_id"],
+                p["high_watermark"],
+            )
+            for topic in complete["topics"]
+            for p in topic["partitions"]
+        ]
+        assert list(read.forgotten) == [
+            (topic[key], partition) for topic in complete["forgotten_topics_data"] for partition in topic["partitions"]
+        ]
+
+
+def _fields(partition: FetchPartition) -> tuple[Any, ...]:
+    return (
+        partition.topic,
+        partition.partition,
+        partition.fetch_offset,
+        partition.max_bytes,
+        partition.current_leader_epoch,
+        partition.last_fetched_epoch,
+        partition.log_start_offset,
+        partition.directory_id,
+        partition.high_watermark,
+    )
+
+
+@pytest.mark.parametrize("version", range(12, 19))
+def test_follower_fetch_request_round_trip(version: int) -> None:
+    topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
+    partitions = [
+        FetchPartition(topics[0], 0, 100, 1 << 20, 3, 2, 50),
+        FetchPartition(topics[0], 1, 0, 1 << 20, 3),
+        FetchPartition(topics[1], 7, 1, 2, 3, 4, 5, b"d" * 16 if version >= 17 else bytes(16)),
+    ]
+    if version >= 18:
+        partitions[0].high_watermark = 99
+    request = FetchRequest(partitions, 500, 1, 10 << 20, 2, 44 if version >= 15 else -1, 0, 8, 9, [(topics[1], 3)])
+    data = write_fetch_request(version, 7, "follower", request)[4:]
+    read = read_fetch_request(*_header(data))
+    assert [_fields(partition) for partition in read.partitions] == [_fields(partition) for partition in partitions]
+    assert (read.replica_id, read.replica_epoch) == (request.replica_id, request.replica_epoch)
+    assert (read.session_id, read.session_epoch, list(read.forgotten)) == (8, 9, [(topics[1], 3)])
+    complete = decode_request(*_header(data))
+    assert complete["max_bytes"] == 10 << 20
+
+
+@pytest.mark.parametrize("version", FETCH)
+def test_fetch_response_matches_the_schema_codec(version: int) -> None:
+    topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
+    sent = FetchedPartition(topics[0], 0, 0, 10, 9, 1, 5)
+    whole = FetchedPartition(topics[0], 1, 0, 10, 9, 1, memoryview(b"records"))
+    whole.aborted = [(77, 3), (78, 4)]
+    empty = FetchedPartition(topics[1], 3, 6)
+    if version >= 12:
+        empty.diverging, empty.leader = (4, 99), (2, 5)
+    response = FetchResponse([sent, whole, empty], 0, 12 if version >= 7 else 0, 3)
+    header = RequestHeader(Api.FETCH, version, 7, None)
+    parts = write_fetch_response(header, response, NODES)
+    assert len(parts) == 2
+    data = parts[0] + b"files" + parts[1]
+    assert int.from_bytes(data[:4]) == len(data) - 4
+    correlation, read = decode_response(Api.FETCH, version, data[4:])
+    assert (correlation, read["throttle_time_ms"], read["session_id"]) == (7, 3, response.session_id)
+    one, two = read["responses"]
+    key = "topic_id" if version >= 13 else "topic"
+    assert (one[key], two[key]) == tuple(topics)
+    first, second = one["partitions"]
+    assert (first["records"], second["records"]) == (b"files", b"records")
+    assert (first["high_watermark"], first["last_stable_offset"]) == (10, 9)
+    assert first["log_start_offset"] == (1 if version >= 5 else -1)
+    assert first["aborted_transactions"] is None
+    assert second["aborted_transactions"] == [
+        {"producer_id": 77, "first_offset": 3},
+        {"producer_id": 78, "first_offset": 4},
+    ]
+    (third,) = two["partitions"]
+    assert third["error_code"] == 6
+    if version >= 12:
+        assert third["diverging_epoch"] == {"epoch": 4, "end_offset": 99}
+        assert third["current_leader"] == {"leader_id": 2, "leader_epoch": 5}
+        handwritten = read_fetch_response(version, data[4:])[1]
+        assert [fetched.records for fetched in handwritten.partitions] == [b"files", b"records", b""]
+        assert handwritten.partitions[1].aborted == whole.aborted
+        assert (handwritten.partitions[2].diverging, handwritten.partitions[2].leader) == (
+            empty.diverging,
+            empty.leader,
+        )
+        assert handwritten.partitions[0].high_watermark == 10
+    if version >= 16:
+        assert [tuple(node.values()) for node in read["node_endpoints"]] == NODES
+
+
+def _header(data: bytes) -> tuple[RequestHeader, bytes, int]:
+    header, at = read_header(data)
+    return header, data, at
+
+
+@pytest.mark.parametrize("api", [Api.PRODUCE, Api.FETCH])
+def test_truncated_request_is_rejected(api: Api) -> None:
+    random = Random(1)
+    read = read_produce_request if api == Api.PRODUCE else read_fetch_request
+    name = "ProduceRequest" if api == Api.PRODUCE else "FetchRequest"
+    for version in PRODUCE if api == Api.PRODUCE else FETCH:
+        data = frame(api, version, message(random, name, version))
+        header, at = read_header(data)
+        for end in {at, *random.sample(range(at, len(data)), min(50, len(data) - at))}:
+            with pytest.raises(RemoteProtocolError):
+                read(header, data[:end], at)
+
+
+def test_empty_fetch_response_matches_the_schema_codec() -> None:
+    header = RequestHeader(Api.FETCH, 13, 1, None)
+    assert write_fetch_response(header, FetchResponse([])) == [encode_response(header, {})]

@@ -1,0 +1,92 @@
+"""Tests for replica fetchers in virtual time. An idle long poll must not delay other replication."""
+
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from tests.support.kafka_nodes import Client, Nodes
+from tests.unit.kafka.client_requests import batch, create, leader_of, produce
+
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.kafka.protocol.fetch import write_fetch_request
+from quorate.kafka.replication import replica_fetcher
+from quorate.simulation.engine.scheduler import MILLISECOND
+
+
+def three_nodes() -> tuple[Nodes, Client]:
+    nodes = Nodes(3, default_replication_factor=3, min_insync_replicas=2)
+    nodes.serve()
+    create(Client(nodes, 1), "first")
+    nodes.advance(2)
+    return nodes, Client(nodes, 1)
+
+
+def test_new_partition_is_replicated_while_the_others_are_idle() -> None:
+    nodes, client = three_nodes()
+    for topic in ("a", "b", "c"):
+        create(client, topic)
+        leader = Client(nodes, leader_of(nodes, topic))
+        begun = nodes.scheduler.now
+        assert produce(leader, topic, batch("x"))["error_code"] == 0
+        # A follower's fetch of idle partitions waits for 500 ms.
+        assert nodes.scheduler.now - begun < 50 * MILLISECOND
+
+
+def test_idle_followers_stay_in_sync() -> None:
+    nodes, _ = three_nodes()
+    leader = nodes.nodes[leader_of(nodes, "first")]
+    before = leader.metadata.image.topics["first"].partitions[0].partition_epoch
+    nodes.advance(100)  # This is three times replica.lag.time.max.ms.
+    state = leader.metadata.image.topics["first"].partitions[0]
+    assert (len(state.isr), state.partition_epoch) == (3, before)
+
+
+def test_restarted_follower_catches_up_and_rejoins_the_isr() -> None:
+    nodes, _ = three_nodes()
+    leader = leader_of(nodes, "first")
+    away = leader % 3 + 1
+    nodes.kill(away)
+    client = Client(nodes, leader)
+    for number in range(30):
+        assert produce(client, "first", batch(f"{number}" * 1000))["error_code"] == 0
+    nodes.start(away)
+    partitions = nodes.nodes[leader].metadata.image.topics
+    nodes.until(lambda: len(partitions["first"].partitions[0].isr) == 3, 5)
+    broker = nodes.nodes[away].broker
+    assert broker is not None
+    assert broker.replicas.all["first", 0].log.end_offset == 30
+
+
+def test_follower_sends_no_fetch_while_all_partitions_back_off() -> None:
+    nodes, _ = three_nodes()
+    client = Client(nodes, leader_of(nodes, "first"))
+    with (
+        patch.object(replica_fetcher, "_check", side_effect=KafkaError(ErrorCode.CORRUPT_MESSAGE)),
+        patch.object(replica_fetcher, "write_fetch_request", wraps=write_fetch_request) as sent,
+    ):
+        produce(client, "first", batch("x"), acks=1)
+        nodes.advance(1)
+    # Each of the two followers backs off six times, doubling from 20 ms.
+    assert 0 < sent.call_count < 40
+    assert produce(client, "first", batch("y"))["error_code"] == 0
+
+
+def test_records_for_a_stale_fetch_offset_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
+    """Two fetches are in flight and get the same records. The follower sends a third before the second response."""
+    nodes, client = three_nodes()
+    on_response, last = replica_fetcher.ReplicaFetcher._on_response, dict[replica_fetcher.ReplicaFetcher, int]()
+
+    def delayed(fetcher: replica_fetcher.ReplicaFetcher, *arguments: Any) -> None:
+        env = fetcher._manager.env
+        last[fetcher] = max(last.get(fetcher, 0), env.now()) + 5 * MILLISECOND
+        env.call_at(last[fetcher], lambda: on_response(fetcher, *arguments))
+
+    leader = Client(nodes, leader_of(nodes, "first"))
+    with patch.object(replica_fetcher.ReplicaFetcher, "_on_response", delayed):
+        for number in range(10):
+            # A new partition makes the follower send a second fetch.
+            wanted = {"name": f"new-{number}", "num_partitions": 3, "replication_factor": 3}
+            client.begin(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)
+            for _ in range(5):
+                assert produce(leader, "first", batch("x"))["error_code"] == 0
+    assert "the leader sent offset" not in caplog.text

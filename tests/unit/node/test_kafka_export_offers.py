@@ -1,0 +1,21 @@
+"""Tests for the choice of the snapshot that the controllers export.
+
+tests/compat/kafka/test_takeover.py runs the whole export.
+"""
+
+import pytest
+
+from quorate.errors import UsageError
+from quorate.node.kafka_export_offers import Offer, choose
+
+OFFERS = [Offer(9, 500, 1, 0), Offer(10, 100, 2, 0xAB), Offer(10, 99, 3, 0), Offer(11, 1, 4, 0)]
+NAMES = [*(offer.name for offer in OFFERS), "notes.txt"]
+
+
+def test_voter_with_the_highest_epoch_and_then_offset_wins() -> None:
+    assert choose(NAMES, (1, 2, 3), "here") == OFFERS[1]
+
+
+def test_majority_of_offers_is_not_enough() -> None:
+    with pytest.raises(UsageError, match=r"missing: 5\."):
+        choose(NAMES, (1, 2, 5), "here")
