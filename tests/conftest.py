@@ -1,6 +1,6 @@
-"""For all tests: in CI nothing is skipped; what a machine lacks there is a failure that says so.
+"""Shared pytest configuration. In CI a skipped test fails, so that a missing dependency is noticed.
 
-``make test`` runs several files side by side, each in one process, so that the tests of a file share their servers.
+``make test`` runs files in parallel, each in one process, so that the tests of a file can share their servers.
 """
 
 import os
@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from tests.support.soaking import BUDGET
 
-# how long an example takes says more of the machine than of the code
+# The run time of an example depends more on the machine's load than on the code.
 settings.register_profile(
     "quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=BUDGET is None
 )
@@ -21,18 +21,18 @@ settings.load_profile("quorate")
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> "Iterator[None]":
     outcome = yield
-    report: pytest.TestReport = outcome.get_result()  # type: ignore[attr-defined]  # pluggy hands in its result
+    report: pytest.TestReport = outcome.get_result()  # type: ignore[attr-defined]  # pluggy sends its result
     if report.skipped and os.environ.get("CI") and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
         report.outcome = "failed"
-        report.longrepr = f"skipped, but in CI nothing is: {reason.removeprefix('Skipped: ')}"
+        report.longrepr = f"skips are not allowed in CI: {reason.removeprefix('Skipped: ')}"
 
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # a shell has those that it starts in the background ignore Ctrl-C, and their children with them
+    # A shell makes background jobs, and their children, ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# programs in Go are built for one test each, and their optimiser takes longer than they run
+# Each Go program is built for one test, and optimizing it takes longer than running it.
 os.environ["GOFLAGS"] = os.environ.get("GOFLAGS", "") + " '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w'"
 
 
@@ -44,7 +44,7 @@ os.umask(UMASK)
 
 @pytest.fixture(autouse=True)
 def usual_umask() -> Iterator[None]:
-    """Commands that tests call in this process make theirs stricter; servers of other accounts could not read what is made afterwards."""
+    """Restore the umask. In-process commands tighten it, and servers of other users could not read later files."""
     yield
     os.umask(UMASK)
 
@@ -55,7 +55,7 @@ GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection"
 
 @pytest.fixture(autouse=True)
 def no_internal_errors(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """A handler's exception in this process fails the test, although the server survives it. Simulations judge for themselves."""
+    """Fail the test if an in-process handler raises, even if the server survives. Simulations check this themselves."""
     yield
     simulated = "/test_seeds.py" in request.node.nodeid or request.node.nodeid.startswith(
         ("tests/mutation/", "tests/soak/")
@@ -82,15 +82,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 SLOWEST = 20
-"""Files that the end of a long run names."""
+"""The number of files in the summary of the slowest files."""
 
 
 @pytest.fixture
 def report(request: pytest.FixtureRequest) -> Iterator[list[str]]:
-    """Lines for the end of the run: what was done, and how often."""
+    """Collect lines for the summary at the end of the run."""
     lines: list[str] = []
     yield lines
-    # these reach the process that prints them
+    # User properties reach the process that prints the summary.
     request.node.user_properties += [("report", line) for line in lines]
 
 

@@ -1,1 +1,1 @@
-"""What tests share: real servers of both kinds, a raw client, histories."""
+"""Shared test helpers: Quorate and original servers, raw clients and histories."""

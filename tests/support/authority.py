@@ -1,4 +1,4 @@
-"""Certificates for tests of TLS."""
+"""Certificates for TLS tests."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import trustme
 
 
 def issue(authority: trustme.CA, folder: Path, name: str) -> tuple[str, str]:
-    """A certificate and its key, each replaced whole."""
+    """Write a certificate and its key, each atomically, and return their paths."""
     made = authority.issue_cert("127.0.0.1", "localhost")
     paths = folder / f"{name}.pem", folder / f"{name}.key"
     (folder / "new.key").write_bytes(made.private_key_pem.bytes())

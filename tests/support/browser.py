@@ -1,4 +1,4 @@
-"""A page in a real Chromium, without any library: its debugging protocol over two pipes."""
+"""A page in a real Chromium, driven through the DevTools protocol over two pipes."""
 
 import json
 import os
@@ -9,25 +9,30 @@ from types import TracebackType
 from typing import Any
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-PATIENCE_MS = 60_000
+TIMEOUT_MS = 60_000
 _WAIT = """new Promise((done, fail) => {
   const late = Date.now() + %d;
-  const look = () => { const found = (() => %s)(); if (found) done(found); else if (Date.now() > late) fail(document.body.innerText); else setTimeout(look, 20); };
-  look();
+  const poll = () => {
+    const found = (() => %s)();
+    if (found) done(found);
+    else if (Date.now() > late) fail(document.body.innerText);
+    else setTimeout(poll, 20);
+  };
+  poll();
 })"""
 
 
 class Page:
-    """``until`` waits for a JavaScript expression to be true, and gives its value."""
+    """A browser tab. ``until`` waits for a JavaScript expression to be truthy and returns its value."""
 
     def __init__(self, url: str, profile: Path, width: int = 1000) -> None:
         assert CHROMIUM is not None
         ours, theirs = os.pipe(), os.pipe()
         command = [
-            CHROMIUM, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--remote-debugging-pipe",
-            f"--user-data-dir={profile}", f"--window-size={width},900", "about:blank",
+            CHROMIUM, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
+            "--remote-debugging-pipe", f"--user-data-dir={profile}", f"--window-size={width},900", "about:blank",
         ]  # fmt: skip
-        # Chromium reads from 3 and writes to 4
+        # Chromium reads from descriptor 3 and writes to descriptor 4.
         shell = ["bash", "-c", f'exec "$@" 3<&{ours[0]} 4>&{theirs[1]}', "bash", *command]
         self._process = subprocess.Popen(
             shell, pass_fds=(ours[0], theirs[1]), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
@@ -38,15 +43,15 @@ class Page:
         self._number = 0
         self._session = ""
         self._seen: set[str] = set()
-        """Events."""
-        target = self._ask("Target.createTarget", url="about:blank")["targetId"]
-        self._session = self._ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        self._ask("Page.enable")
-        self._ask("Page.navigate", url=url)
+        """The names of the events received so far."""
+        target = self._request("Target.createTarget", url="about:blank")["targetId"]
+        self._session = self._request("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        self._request("Page.enable")
+        self._request("Page.navigate", url=url)
         while "Page.loadEventFired" not in self._seen:
             self._next()
 
-    def _ask(self, method: str, **parameters: Any) -> Any:
+    def _request(self, method: str, **parameters: Any) -> Any:
         self._number += 1
         message: dict[str, Any] = {"id": self._number, "method": method, "params": parameters}
         if self._session:
@@ -60,26 +65,26 @@ class Page:
     def _next(self) -> Any:
         text = bytearray()
         while (byte := self._from.read(1)) != b"\0":
-            assert byte, "Chromium has ended"
+            assert byte, "Chromium has exited"
             text += byte
         found = json.loads(text)
         self._seen.add(found.get("method", ""))
         return found
 
     def run(self, script: str) -> Any:
-        """The value of a JavaScript expression; a promise is waited for."""
-        found = self._ask("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
+        """Return the value of a JavaScript expression. Promises are awaited."""
+        found = self._request("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in found, found["exceptionDetails"]
         return found["result"].get("value")
 
     def until(self, condition: str) -> Any:
-        return self.run(_WAIT % (PATIENCE_MS, condition))
+        return self.run(_WAIT % (TIMEOUT_MS, condition))
 
     def press(self, key: str, code: int) -> None:
-        """As the keyboard does."""
+        """Send the keyboard events of one key press."""
         text = {"text": "\r"} if key == "Enter" else {}
         for kind in ("keyDown", "keyUp"):
-            self._ask("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code, **text)
+            self._request("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code, **text)
 
     def __enter__(self) -> "Page":
         return self

@@ -1,4 +1,4 @@
-"""An environment whose time is in the test's hands."""
+"""An environment with a manual clock."""
 
 import heapq
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from random import Random
 from quorate.common.environment import MILLISECOND, Handler, Listener
 
 
-class Alarm:
+class ManualTimer:
     def __init__(self, callback: Callable[[], None]) -> None:
         self.callback: Callable[[], None] | None = callback
 
@@ -16,12 +16,12 @@ class Alarm:
 
 
 class Clock:
-    """An Environment in which nothing can be connected to."""
+    """An ``Environment`` with a manual clock that refuses every connection."""
 
     def __init__(self) -> None:
         self.random = Random(1)
         self._now = 1_000_000 * MILLISECOND
-        self._alarms: list[tuple[int, int, Alarm]] = []
+        self._timers: list[tuple[int, int, ManualTimer]] = []
         self._count = 0
 
     def now(self) -> int:
@@ -36,11 +36,11 @@ class Clock:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.call_at(self._now, callback)
 
-    def call_at(self, when: int, callback: Callable[[], None]) -> Alarm:
-        alarm = Alarm(callback)
+    def call_at(self, when: int, callback: Callable[[], None]) -> ManualTimer:
+        timer = ManualTimer(callback)
         self._count += 1
-        heapq.heappush(self._alarms, (when, self._count, alarm))
-        return alarm
+        heapq.heappush(self._timers, (when, self._count, timer))
+        return timer
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
@@ -51,15 +51,15 @@ class Clock:
         self.call_soon(lambda: handler.closed("refused"))
 
     def spend(self, milliseconds: int) -> None:
-        """Time passes while something is done: nothing else happens."""
+        """Advance the clock without firing timers, as if the current callback took this long."""
         self._now += milliseconds * MILLISECOND
 
     def go(self, milliseconds: int = 0) -> None:
-        """Let time pass, and everything happen that is due."""
+        """Advance the clock and fire the timers that become due."""
         end = self._now + milliseconds * MILLISECOND
-        while self._alarms and self._alarms[0][0] <= end:
-            when, _, alarm = heapq.heappop(self._alarms)
+        while self._timers and self._timers[0][0] <= end:
+            when, _, timer = heapq.heappop(self._timers)
             self._now = max(self._now, when)
-            if alarm.callback is not None:
-                alarm.callback()
+            if timer.callback is not None:
+                timer.callback()
         self._now = end

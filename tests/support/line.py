@@ -1,4 +1,4 @@
-"""A connection in the test's hands, on a ``Clock``: the client takes what it is sent, or does not."""
+"""A fake connection on a ``Clock``. The test decides when the client reads."""
 
 from tests.support.clock import Clock
 
@@ -8,7 +8,7 @@ from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 
 class Line:
-    """A runtime.environment.Connection."""
+    """A fake ``common.environment.Connection``."""
 
     certificate = b""
     peer = ("10.0.0.9", 50000)
@@ -16,7 +16,7 @@ class Line:
 
     def __init__(self, clock: Clock, handler: Handler) -> None:
         self.sent = b""
-        """What the client has not taken."""
+        """The bytes that the client has not read yet."""
         self._open = True
         self._reading = True
         self._clock = clock
@@ -31,7 +31,7 @@ class Line:
         return self._reading
 
     def take(self) -> bytes:
-        """The client reads all that was sent."""
+        """Read all pending bytes, as the client."""
         data, self.sent = self.sent, b""
         if self._paused:
             self._paused = False

@@ -1,11 +1,11 @@
-"""Network namespaces: one per server, joined by a bridge that this process is on too. Needs root.
+"""Network namespaces, one per server, joined by a bridge that this process is also on. Requires root.
 
     with Network(3) as network:
-        network.host(0), network.prefix(0)   # the address of server 0, and what puts a command into its namespace
-        network.cut(0, [1, 2])               # servers 0 and 1, 0 and 2 no longer hear each other; clients hear all
+        network.host(0), network.prefix(0)   # the address of server 0, and the command prefix for its namespace
+        network.cut(0, [1, 2])               # partition server 0 from 1 and 2; clients still reach all
 
-A cut is silent, as a broken switch is: no reset, no "unreachable". Each side is made to send the other's frames to a
-hardware address that nobody has.
+A partition drops packets silently, like a broken switch: there is no reset and no "unreachable". Each side sends the
+other's frames to an unused MAC address.
 """
 
 import os
@@ -18,7 +18,7 @@ from types import TracebackType
 import pytest
 from tests.support.processes import why_no_namespaces
 
-NOBODY = "02:00:00:00:00:fe"
+UNUSED_MAC = "02:00:00:00:00:fe"
 _numbers = count()
 
 
@@ -55,7 +55,7 @@ class Network:
         return self
 
     def open(self) -> None:
-        """Make it all; raises OSError, with nothing left, if the kernel refuses."""
+        """Create the bridge and the namespaces. If the kernel refuses, clean up and raise OSError."""
         try:
             _ip("link", "add", self._bridge, "type", "bridge")
             _ip("address", "add", f"{self._subnet}.254/24", "dev", self._bridge)
@@ -78,14 +78,14 @@ class Network:
         self.close()
 
     def close(self) -> None:
-        """Remove everything that was made; what is not there is passed over."""
+        """Remove the links, the namespaces and the bridge. Missing ones are ignored."""
         for index in range(self._size):
             for arguments in (["link", "delete", self._link(index)], ["netns", "delete", self._name(index)]):
                 subprocess.run(["ip", *arguments], capture_output=True, check=False)
         subprocess.run(["ip", "link", "delete", self._bridge], capture_output=True, check=False)
 
     def cut(self, index: int, others: Iterable[int]) -> None:
-        """Server ``index`` and each of ``others`` stop hearing each other."""
+        """Partition server ``index`` from each of ``others``."""
         for other in others:
             for one, two in ((index, other), (other, index)):
                 to = self.host(two)
@@ -96,7 +96,7 @@ class Network:
                     "replace",
                     to,
                     "lladdr",
-                    NOBODY,
+                    UNUSED_MAC,
                     "dev",
                     "eth0",
                     "nud",
@@ -104,11 +104,11 @@ class Network:
                 )
 
     def isolate(self, index: int) -> None:
-        """Nobody, clients neither, hears server ``index`` any more."""
+        """Disconnect server ``index`` from all servers and clients."""
         _ip("link", "set", self._link(index), "nomaster")
 
     def heal(self) -> None:
-        """Undo every cut."""
+        """Undo every partition."""
         for index in range(self._size):
             _ip("link", "set", self._link(index), "master", self._bridge)
             for other in range(self._size):
@@ -119,7 +119,7 @@ class Network:
 
 @contextmanager
 def network_or_skip(size: int) -> Iterator[Network]:
-    """A network for the block's time; skips the test, with the reason, where there can be none."""
+    """Provide a network, or skip the test with the reason why none can be created."""
     network = Network(size)
     try:
         if reason := why_no_namespaces():

@@ -1,6 +1,7 @@
-"""A sitecustomize module that plants bugs in the servers of ``quorate up``. Requests that name "bug" meet them.
+"""A sitecustomize module that plants bugs in the servers of ``quorate up``.
 
-A request that names "lost" fails in a later turn of the loop, where no code knows the request.
+A request that contains "bug" raises an exception. A request that contains "lost" fails in a later loop iteration,
+outside the context of the request.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ def _raise() -> None:
 
 
 def planted(real: Callable[..., Any], text: Callable[..., object], lost: Any = None) -> Callable[..., Any]:
-    """``text`` picks what the request names from the arguments; ``lost`` makes the result for a lost request."""
+    """Wrap ``real``. ``text`` extracts the request text from the arguments; ``lost`` builds a lost request's result."""
 
     def call(*arguments: Any) -> Any:
         named = repr(text(*arguments))

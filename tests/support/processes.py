@@ -1,4 +1,4 @@
-"""Server processes for tests: started from a zoo.cfg, waited for by condition, ended by id whatever happens."""
+"""Helpers to start, wait for and stop server processes, and to allocate ports."""
 
 import contextlib
 import fcntl
@@ -21,7 +21,7 @@ import quorate
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = str(Path(quorate.__file__).parents[1])
-"""Where the package that the tests import is, for servers to run the same."""
+"""The directory of the imported package, so that servers run the same code as the tests."""
 JAVA_FOLDER = Path("/usr/share/java")
 QUICK_JAVA = (
     "-XX:TieredStopAtLevel=1",
@@ -30,9 +30,9 @@ QUICK_JAVA = (
     "-XX:+UnlockDiagnosticVMOptions",
     "-XX:-BytecodeVerificationRemote",
 )
-"""Options for the short life of a JVM in a test: its start takes 30 to 40 % less CPU time. Benchmarks leave them out."""
+"""Options for short-lived JVMs, which save 30 to 40 % of the start-up CPU time. Benchmarks do not use them."""
 SMALL_JAVA = ("-Xmx320m", *QUICK_JAVA)
-"""The same for a server."""
+"""The same options with a small heap, for servers."""
 JARS = (
     "zookeeper",
     "zookeeper-jute",
@@ -50,24 +50,26 @@ JARS = (
 
 
 FORKED_SECONDS = 60.0
-ENDING = 60.0
-"""Seconds within which a server ends that was told to."""
+EXIT_TIMEOUT_S = 60.0
+"""Seconds that a server may take to exit after a signal."""
 
 
 def in_a_child(work: Callable[[], None]) -> None:
-    """``work`` in a process that is forked off, as gunicorn's workers and multiprocessing's are. Raises AssertionError if it fails there, or hangs."""
+    """Run ``work`` in a forked process, as gunicorn and multiprocessing do. Raise AssertionError if it fails or
+    hangs.
+    """
     child = multiprocessing.get_context("fork").Process(target=work)
     child.start()
     child.join(FORKED_SECONDS)
     if child.exitcode is None:
         child.kill()
         child.join()
-        raise AssertionError("the child of the fork does not come to its end")
+        raise AssertionError("the forked child did not exit")
     assert child.exitcode == 0, "see what the child wrote to standard error"
 
 
 class TimedOut(AssertionError):
-    """A condition did not come true in time."""
+    """A condition did not become true in time."""
 
 
 def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None:
@@ -90,7 +92,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
 
 def free_row(count: int) -> int:
-    """The first of ``count`` ports in a row that are all free. They are from a block of their own, where no shared server of other tests listens."""
+    """Return the first of ``count`` consecutive free ports, from a block that no shared test server uses."""
     free = [_is_free(port, "127.0.0.1") for port in _row_block()]
     for start in range(len(free) - count + 1):
         if all(free[start : start + count]):
@@ -100,7 +102,7 @@ def free_row(count: int) -> int:
 
 def _is_free(port: int, host: str) -> bool:
     with socket.socket() as tried:
-        # as servers do, so that connections that are still winding down do not count
+        # Like servers, ignore connections in TIME_WAIT.
         tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             tried.bind((host, port))
@@ -111,12 +113,12 @@ def _is_free(port: int, host: str) -> bool:
 
 _BLOCK = 200
 _BLOCKS = range(2_000, 10_000, _BLOCK)
-"""Below the ports that ``quorate up`` picks, and those that the kernel takes for outgoing connections."""
+"""The first port of each block. All are below the ports of ``quorate up`` and the kernel's ephemeral range."""
 
 
 @cache
 def _own_ports() -> Iterator[int]:
-    """The ports of one block, round and round."""
+    """Return an endless cycle over the ports of one block."""
     return cycle(_locked_block())
 
 
@@ -126,7 +128,7 @@ def _row_block() -> range:
 
 
 def _locked_block() -> range:
-    """A block of ports. A file's lock keeps other processes off it, and ends with this process."""
+    """Reserve a block of ports with a file lock, which lasts until this process exits."""
     for first in random.sample(_BLOCKS, len(_BLOCKS)):
         # never closed: the lock lasts as long as the process
         lock = os.open(f"{tempfile.gettempdir()}/quorate-test-ports-{first}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
@@ -147,7 +149,7 @@ def classpath() -> str:
 
 
 def why_no_apache() -> str:
-    """Why Apache ZooKeeper cannot be run here; empty if it can."""
+    """Return why Apache ZooKeeper cannot run here, or an empty string if it can."""
     if shutil.which("java") is None:
         return "java is not installed (make test-deps)"
     if not (JAVA_FOLDER / "zookeeper.jar").exists():
@@ -156,7 +158,7 @@ def why_no_apache() -> str:
 
 
 def why_no_namespaces() -> str:
-    """Why network namespaces cannot be made here; empty if they can."""
+    """Return why network namespaces cannot be created here, or an empty string if they can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     if shutil.which("ip") is None:
@@ -172,7 +174,7 @@ def apache_command(
         "java",
         "-cp",
         classpath(),
-        # these may name another class path
+        # The options may override the class path.
         *options,
         "-Dorg.slf4j.simpleLogger.defaultLogLevel=info",
         "-Dorg.slf4j.simpleLogger.showDateTime=true",
@@ -187,7 +189,7 @@ def quorate_command(config: Path) -> list[str]:
 
 
 class ServerProcess:
-    """One process; ``prefix`` is put before the command (``ip netns exec NAME``)."""
+    """A server process. ``prefix`` precedes the command, for example ``ip netns exec NAME``."""
 
     def __init__(self, command: list[str], log: Path, prefix: list[str] | None = None) -> None:
         self.command = [*(prefix or []), *command]
@@ -195,7 +197,7 @@ class ServerProcess:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        assert not self.alive, "it runs already"
+        assert not self.alive, "the process is already running"
         environment = {**os.environ, "PYTHONPATH": PACKAGES, "PYTHONUNBUFFERED": "1"}
         with self.log.open("ab") as out:
             self._process = subprocess.Popen(
@@ -216,16 +218,16 @@ class ServerProcess:
             os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """kill -9, and wait for the end."""
+        """Send SIGKILL and wait for the exit."""
         self.signal(signal.SIGKILL)
-        self._wait(ENDING)
+        self._wait(EXIT_TIMEOUT_S)
 
     def stop(self) -> int:
-        """SIGTERM, and kill -9 if it does not end; the exit status."""
+        """Send SIGTERM, then SIGKILL after a timeout. Return the exit status."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
         with contextlib.suppress(subprocess.TimeoutExpired):
-            return self._wait(ENDING)
+            return self._wait(EXIT_TIMEOUT_S)
         self.kill()
         return -9
 
@@ -239,7 +241,7 @@ class ServerProcess:
 
 
 def four_letter_word(host: str, port: int, word: str, timeout: float = 30.0) -> str:
-    """The answer to a four-letter word; empty if nobody answers."""
+    """Return the response to a four-letter word, or an empty string if there is none."""
     try:
         with socket.create_connection((host, port), timeout) as connection:
             connection.sendall(word.encode())

@@ -1,6 +1,7 @@
-"""What the tests of all simulations have in common: many seeds on all CPUs, further ones for as long as a budget lasts, and runs that once found a bug.
+"""Shared helpers for simulation tests: fixed seeds on all CPUs, fresh seeds within a time budget, and regression runs.
 
-A failing seed is named; ``quorate simulate PROTOCOL --seed N --trace out.html`` runs it again and draws it. QUORATE_SEEDS=A..B names the fresh seeds.
+A failure names its seed. ``quorate simulate PROTOCOL --seed N --trace out.html`` replays and renders it.
+QUORATE_SEEDS=A..B selects the fresh seeds.
 """
 
 import json
@@ -16,12 +17,15 @@ from quorate.simulation.engine.batch import Batch, RunSummary, Totals
 from quorate.simulation.protocols import load, location
 
 FOUND = Path(__file__).parents[1] / "simulation" / "found.jsonl"
-"""Runs that found a bug: with all their options and the faults that struck, so that they stay the same runs whatever is drawn in another way later."""
+"""Runs that once found a bug.
+
+Each has its full options and fault schedule, so changes to random draws do not affect it.
+"""
 _FRESH_SPAN = 10**9
 
 
 def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0) -> Totals:
-    """Run the seeds; none may fail."""
+    """Run the seeds and assert that none fails."""
     failures: list[str] = []
 
     def report(summary: RunSummary) -> None:
@@ -34,19 +38,19 @@ def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0) -> Tot
 
 
 def fresh(protocol: str, seconds: float) -> str:
-    """Run consecutive seeds from ``soaking.seed()`` on, or those of QUORATE_SEEDS. Returns what was run, in a line."""
+    """Run consecutive seeds from ``soaking.seed()``, or those in QUORATE_SEEDS. Return a one-line summary."""
     given = os.environ.get("QUORATE_SEEDS")
     if given:
         return f"{protocol}: {passed(protocol, parse_seeds(given)[0]).seeds:,} seeds, {given}"
     first = soaking.seed()
     totals = passed(protocol, range(first, first + _FRESH_SPAN), seconds)
-    assert totals.seeds, f"not one seed from {first} on in {seconds:g} s"
-    struck = sum(often for name, (often, _) in totals.probes.items() if name.startswith("fault: "))
-    return f"{protocol}: {totals.seeds:,} seeds from {first} on, {struck:,} faults, {totals.operations:,} operations"
+    assert totals.seeds, f"no seed from {first} completed in {seconds:g} s"
+    injected = sum(often for name, (often, _) in totals.probes.items() if name.startswith("fault: "))
+    return f"{protocol}: {totals.seeds:,} seeds from {first} on, {injected:,} faults, {totals.operations:,} operations"
 
 
 def found_again(protocol: str) -> None:
-    """Runs that found a bug keep every promise now."""
+    """Assert that the runs that once found a bug now pass."""
     simulation = load(protocol)
     runs: list[dict[str, Any]] = [json.loads(line) for line in FOUND.read_text().splitlines()]
     failures = [

@@ -31,7 +31,7 @@ def is_closed_by_peer(connection: socket.socket, seconds: float = TIMEOUT_S) -> 
 
 
 def tls_client(authority: Path, holder: Holder | None = None) -> ssl.SSLContext:
-    """A context that trusts the certificates of ``authority`` for any host, and shows that of ``holder``."""
+    """Return a context that trusts ``authority`` for any host and presents the certificate of ``holder``."""
     context = ssl.create_default_context(cafile=authority)
     context.check_hostname = False
     if holder is not None:

@@ -53,7 +53,7 @@ def encrypted_key(holder: Holder, password: str) -> bytes:
 
 
 def trust_store(authority: trustme.CA, path: Path, kind: str) -> Path:
-    """A store that believes ``authority``."""
+    """Create a trust store that contains ``authority``, with keytool."""
     pem = path.with_name(f"{path.name}.authority")
     authority.cert_pem.write_to_path(pem)
     keytool("-importcert", path, kind, "-noprompt", "-alias", "authority", "-file", str(pem))
@@ -76,7 +76,7 @@ def keytool(command: str, path: Path, kind: str, *options: str) -> None:
 
 
 def replaced(path: Path, content: bytes) -> Path:
-    """The file, replaced whole."""
+    """Replace the file atomically and return its path."""
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(content)
     return new.replace(path)

@@ -1,4 +1,4 @@
-"""JSON that is nested too deeply for Python is malformed like any other, wherever a client can put it."""
+"""JSON that exceeds Python's recursion limit is treated as malformed wherever a client can supply it."""
 
 import pytest
 
@@ -12,17 +12,17 @@ from quorate.registry.catalog import records
 NESTED = b'{"a":' * 100_000
 
 
-def test_in_the_rules_of_a_policy() -> None:
+def test_nested_acl_policy_rules() -> None:
     with pytest.raises(ValueError, match="nested too deeply"):
         rules.parse(NESTED.decode())
 
 
-def test_in_a_decision() -> None:
+def test_nested_transaction_decision() -> None:
     with pytest.raises(RemoteProtocolError, match="holds no decision"):
         decisions.is_commit(StoredItem(b"k", NESTED, 1, 1, 1))
 
 
-def test_in_a_node_that_the_registry_watches() -> None:
+def test_nested_registry_znode() -> None:
     assert curator._fields(NESTED) is None
     with pytest.raises(records.InvalidRecordError):
         records._loaded(NESTED, records.Instance, (), ())

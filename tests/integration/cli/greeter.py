@@ -1,6 +1,6 @@
-"""A service of its own in 50 lines, with the program ``quorate`` that knows it: all that it takes is its row in the table and its process.
+"""A minimal service, and a ``quorate`` program that includes it. It needs only a service table entry and a process.
 
-``GREETER_TLS`` names the files of a certificate, its key and an authority. ``greeterworld`` has its simulation.
+``GREETER_TLS`` names the certificate, key and CA files. ``greeter_simulation`` contains its simulation.
 """
 
 import os

@@ -1,6 +1,7 @@
-"""Runs the program with a Ctrl-C at one moment: interrupted.py FUNCTION TIMES WORDS… sends it when FUNCTION (or any) is called for the TIMES-th time.
+"""Runs the program and raises SIGINT at a chosen function call.
 
-``cb`` is called when a module was imported, by a weak reference: an exception there is reported as ignored.
+Usage: interrupted.py FUNCTION TIMES ARGS... The signal comes at call number TIMES of FUNCTION, which may be ``any``.
+``cb`` is the weak reference callback that runs after an import; Python reports its exceptions as ignored.
 """
 
 import signal
@@ -14,7 +15,7 @@ sys.argv[1:] = words
 left = int(times)
 
 
-def look(frame: FrameType, event: str, argument: object) -> None:
+def profile(frame: FrameType, event: str, argument: object) -> None:
     global left
     if event == "call" and function in ("any", frame.f_code.co_name):
         left -= 1
@@ -23,5 +24,5 @@ def look(frame: FrameType, event: str, argument: object) -> None:
             signal.raise_signal(signal.SIGINT)
 
 
-sys.setprofile(look)
+sys.setprofile(profile)
 sys.exit(main())

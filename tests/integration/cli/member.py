@@ -1,6 +1,6 @@
-"""A program that the supervisor takes for a member, and that misbehaves as it is told.
+"""A fake member for the supervisor, which misbehaves on request.
 
-Usage: member.py BEHAVIOUR. It tells that it leads (or that it is ``electing``) as members do, and logs the line ``serving``.
+Usage: member.py BEHAVIOUR. It reports the role ``leader`` (or ``electing``) like a real member, and logs ``serving``.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""``quorate backup`` of members that serve, and ``quorate restore`` to a new cluster."""
+"""``quorate backup`` of running members, and ``quorate restore`` to a new cluster."""
 
 import os
 import shutil
@@ -21,19 +21,19 @@ from tests.support.processes import free_ports, wait_until
 from quorate.cli.main import main
 from quorate.kv.client.errors import ConflictError
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 def quorate(*words: object, status: int = 0) -> str:
-    """What it says."""
-    said, complained = StringIO(), StringIO()
-    with redirect_stdout(said), redirect_stderr(complained):
-        assert main([*map(str, words)]) == status, complained.getvalue()
-    return complained.getvalue() if status else said.getvalue()
+    """Run the command in this process. Return its standard output, or its standard error if it is expected to fail."""
+    output, stderr = StringIO(), StringIO()
+    with redirect_stdout(output), redirect_stderr(stderr):
+        assert main([*map(str, words)]) == status, stderr.getvalue()
+    return stderr.getvalue() if status else output.getvalue()
 
 
 class Load:
-    """Writes until it is ended. ``done``: how many writes were acknowledged."""
+    """Writes continuously in a thread. ``done`` counts the acknowledged writes."""
 
     def __init__(self, write: Callable[[int], object]) -> None:
         self.done = 0
@@ -47,7 +47,7 @@ class Load:
             self.done += 1
 
     @contextmanager
-    def under_way(self) -> Iterator["Load"]:
+    def running(self) -> Iterator["Load"]:
         self._thread.start()
         try:
             yield self
@@ -59,14 +59,14 @@ class Load:
 @contextmanager
 def connected(ensemble: Ensemble) -> Iterator[KazooClient]:
     client = KazooClient(ensemble.addresses, timeout=20.0)
-    client.start(PATIENCE)
+    client.start(TIMEOUT_S)
     yield client
     client.stop()
     client.close()
 
 
 def pair(client: KazooClient, number: int) -> None:
-    """One write of two znodes."""
+    """Update two znodes in one transaction."""
     transaction = client.transaction()
     transaction.create(f"/load/{number}")
     transaction.set_data("/left", b"%d" % number)
@@ -74,20 +74,20 @@ def pair(client: KazooClient, number: int) -> None:
     assert not [result for result in transaction.commit() if isinstance(result, Exception)]
 
 
-def test_an_ensemble(tmp_path: Path) -> None:
+def test_zookeeper_backup_and_restore(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Ensemble(["quorate"] * 3, tmp_path / "old", {"snapCount": "50"}) as old, connected(old) as client:
         for path in ("/load", "/left", "/right", "/locks"):
             client.create(path)
         client.create("/mine", ephemeral=True)
-        with Load(lambda number: pair(client, number)).under_way() as load:
-            # some snapshots are taken meanwhile
-            wait_until(lambda: load.done >= 200, PATIENCE, "200 writes")
+        with Load(lambda number: pair(client, number)).running() as load:
+            # The load triggers several snapshots.
+            wait_until(lambda: load.done >= 200, TIMEOUT_S, "200 writes")
             before = load.done
             follower = next(member for member in old.members if member.mode == "follower")
             assert "znodes as of zxid" in quorate("backup", "zookeeper", follower.config, backup)
             assert "already exists" in quorate("backup", "zookeeper", follower.config, backup, status=2)
-        # what happens after the backup is lost, and must not come back with another meaning
+        # Later writes are lost, and their versions and sequence numbers must not be reused.
         seen = client.set("/left", b"lost")
         sequence = client.create("/locks/n-", sequence=True)
         for _ in range(3):
@@ -110,7 +110,7 @@ def test_an_ensemble(tmp_path: Path) -> None:
         assert numbers == list(range(len(numbers)))
         assert len(numbers) >= before, "acknowledged before the backup began"
         left, stat = client.get("/left")
-        assert left == client.get("/right")[0] == b"%d" % numbers[-1], "as of one moment"
+        assert left == client.get("/right")[0] == b"%d" % numbers[-1], "the backup is a consistent snapshot"
         assert client.exists("/mine") is None
         assert stat.version > seen.version
         with pytest.raises(BadVersionError):
@@ -119,16 +119,16 @@ def test_an_ensemble(tmp_path: Path) -> None:
         assert client.set("/left", b"").mzxid > seen.mzxid
 
 
-def test_a_member_that_does_not_run_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_of_stopped_member_fails_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr("quorate.node.backup.session")
     (port,) = free_ports(1)
     (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}/data\nclientPort={port}\n")
-    said = quorate("backup", "zookeeper", tmp_path / "zoo.cfg", tmp_path / "backup", status=2)
-    assert said.startswith(f"quorate: no member serves at localhost:{port}; ")
+    output = quorate("backup", "zookeeper", tmp_path / "zoo.cfg", tmp_path / "backup", status=2)
+    assert output.startswith(f"quorate: no member serves at localhost:{port}; ")
     assert not list(tmp_path.glob("backup*"))
 
 
-def test_apaches_server_reads_a_backup(tmp_path: Path) -> None:
+def test_apache_zookeeper_reads_a_backup(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Ensemble(["quorate"], tmp_path / "ours") as ours, connected(ours) as client:
         client.create("/ours", b"1")
@@ -142,7 +142,7 @@ def test_apaches_server_reads_a_backup(tmp_path: Path) -> None:
     assert [path.name[:9] for path in (tmp_path / "again/version-2").iterdir()] == ["snapshot."]
 
 
-def test_a_store(tmp_path: Path) -> None:
+def test_kv_backup_and_restore(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     folders = [tmp_path / name for name in ("old", "new")]
     for folder in folders:
@@ -150,8 +150,8 @@ def test_a_store(tmp_path: Path) -> None:
     settings = 'shards = ["", "m"]'
     with KvCluster(folders[0], settings=settings) as old, old.client() as store:
         store.put("held", b"", lease=store.lease(600).id)
-        with Load(lambda number: store.put(f"load/{number:06}", b"%d" % number)).under_way() as load:
-            wait_until(lambda: load.done >= 100, PATIENCE, "100 writes")
+        with Load(lambda number: store.put(f"load/{number:06}", b"%d" % number)).running() as load:
+            wait_until(lambda: load.done >= 100, TIMEOUT_S, "100 writes")
             before = load.done
             assert "2 groups" in quorate("backup", "kv", folders[0], backup)
         store.put("z", b"in the other shard")
@@ -173,35 +173,35 @@ def test_a_store(tmp_path: Path) -> None:
             items = store.list("load/")
             assert [item.value for item in items] == [b"%d" % number for number in range(len(items))]
             assert len(items) >= before, "acknowledged before the backup began"
-            assert store.get("held") is None, "its client may have let go of it since"
+            assert store.get("held") is None, "the client may have released the lease since"
             assert store.put("load/000000", b"another second version") > seen
             with pytest.raises(ConflictError):
                 store.put("load/000000", b"stale", version=2)
 
 
-def test_a_second_restore_gives_out_other_numbers(tmp_path: Path) -> None:
-    """Neither of the first one, nor of one of a later backup."""
+def test_second_restore_uses_higher_versions_and_zxids(tmp_path: Path) -> None:
+    """Versions and zxids must not collide with those of the first restore, or of a restore of a later backup."""
     with Ensemble(["quorate"], tmp_path / "old") as old, connected(old) as client:
         client.create("/a")
         quorate("backup", "zookeeper", old.members[0].config, tmp_path / "backup")
     seen = []
     for name, options in (("first", ()), ("second", ("--restored", 1))):
-        with_it = Ensemble(["quorate"], tmp_path / name)
-        quorate("restore", "zookeeper", with_it.members[0].config, tmp_path / "backup", *options)
-        with with_it, connected(with_it) as client:
+        restored = Ensemble(["quorate"], tmp_path / name)
+        quorate("restore", "zookeeper", restored.members[0].config, tmp_path / "backup", *options)
+        with restored, connected(restored) as client:
             stat = client.set("/a", b"")
             seen.append((stat.version, stat.mzxid))
     assert seen[1][0] - seen[0][0] == 1 << 24
     assert seen[1][1] - seen[0][1] >= 1 << 48
 
 
-def test_a_backup_that_is_not_whole_is_no_empty_ensemble(tmp_path: Path) -> None:
+def test_incomplete_zookeeper_backup_is_rejected(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Ensemble(["quorate"], tmp_path / "old") as old, connected(old) as client:
         client.create("/here")
         quorate("backup", "zookeeper", old.members[0].config, backup)
     (snapshot,) = (backup / "version-2").iterdir()
-    assert [path.stat().st_mode & 0o077 for path in (backup, snapshot)] == [0, 0], "it has everybody's data"
+    assert [path.stat().st_mode & 0o077 for path in (backup, snapshot)] == [0, 0], "a backup holds all clients' data"
     new = Ensemble(["quorate"], tmp_path / "new").members[0].config
     snapshot.write_bytes(snapshot.read_bytes()[: snapshot.stat().st_size // 2])
     assert "has no complete snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
@@ -209,7 +209,7 @@ def test_a_backup_that_is_not_whole_is_no_empty_ensemble(tmp_path: Path) -> None
     assert "has no complete snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
 
 
-def test_a_backup_that_is_not_whole_is_no_empty_store(tmp_path: Path) -> None:
+def test_incomplete_kv_backup_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "backup/groups/1").mkdir(parents=True)
     file = tmp_path / "1.toml"
     file.write_text(KvCluster(tmp_path, 1, started=False).configuration(1, False))
@@ -222,18 +222,18 @@ def test_a_data_folder_may_be_relative_and_new(tmp_path: Path) -> None:
         quorate("backup", "zookeeper", old.members[0].config, tmp_path / "backup")
     (tmp_path / "zoo.cfg").write_text(f"dataDir=data\nclientPort={free_ports(1)[0]}\n")
     command = [sys.executable, "-m", "quorate", "restore", "zookeeper", "zoo.cfg", "backup"]
-    subprocess.run(command, cwd=tmp_path, check=True, timeout=PATIENCE)
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=TIMEOUT_S)
     assert list(tmp_path.glob("data/version-2/snapshot.*"))
 
 
 @pytest.mark.parametrize("snapshots", [False, True])
-def test_a_copy_of_a_store_members_folder(tmp_path: Path, snapshots: bool) -> None:
+def test_restore_from_copy_of_kv_data_folder(tmp_path: Path, snapshots: bool) -> None:
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
     with KvCluster(tmp_path / "old", 1) as old, old.client() as store:
         store.put("before", b"1")
         if snapshots:
-            # it leaves a snapshot in the member's folder, which has nothing of what follows
+            # The backup leaves a snapshot in the member's folder that lacks the later writes.
             quorate("backup", "kv", tmp_path / "old", tmp_path / "backup")
         store.put("after", b"2")
     new = KvCluster(tmp_path / "new", 1, started=False)
@@ -259,12 +259,12 @@ def test_a_restored_folder_belongs_to_the_members_user(tmp_path: Path) -> None:
         mode = above.stat().st_mode
         if not mode & 0o001:
             above.chmod(mode | 0o011)
-    # in a process of its own: it gives root's rights up
+    # A subprocess is needed because the command drops root privileges.
     subprocess.run([sys.executable, "-m", "quorate", "restore", "zookeeper", new, backup], check=True)
     assert {path.stat().st_uid for path in (folder / "version-2", *(folder / "version-2").iterdir())} == {54321}
 
 
-def test_a_copy_with_a_shortened_log_is_refused(tmp_path: Path) -> None:
+def test_copy_with_truncated_log_is_rejected(tmp_path: Path) -> None:
     for name in ("kv", "zookeeper"):
         (tmp_path / name).mkdir()
     with KvCluster(tmp_path / "kv", 1) as cluster:

@@ -35,8 +35,8 @@ def test_a_failed_backup_leaves_no_folder(tmp_path: Path) -> None:
     assert not list((tmp_path / "backups").iterdir())
 
 
-def test_a_backup_begins_again_when_a_newer_snapshot_replaces_the_one_that_it_reads(tmp_path: Path) -> None:
-    """The backup reaches the member through a relay, which has a second backup made before the first read."""
+def test_backup_restarts_when_its_snapshot_is_replaced(tmp_path: Path) -> None:
+    """The backup connects through a relay, which triggers a second backup before the first read."""
     for name in ("old", "new", "relay"):
         (tmp_path / name).mkdir()
     with KvCluster(tmp_path / "old", 1) as old, old.client() as store, socket.socket(socket.AF_UNIX) as listener:
@@ -80,7 +80,7 @@ def test_a_backup_begins_again_when_a_newer_snapshot_replaces_the_one_that_it_re
             assert store.get("late") is not None
 
 
-def test_an_export_sets_the_older_metadata_of_apache_kafka_aside(tmp_path: Path) -> None:
+def test_export_moves_old_kafka_metadata_aside(tmp_path: Path) -> None:
     with Cluster(OURS, tmp_path) as cluster:
         [node] = cluster.nodes
         Topic(node, "kept").create()
@@ -93,7 +93,7 @@ def test_an_export_sets_the_older_metadata_of_apache_kafka_aside(tmp_path: Path)
     assert kept.read_text() == "from before the takeover"
 
 
-def test_a_sweep_rewrites_a_decision_log_of_forgotten_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sweep_compacts_the_decision_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "decisions"
     limit = local._REWRITE_BYTES
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1 << 40)  # in this process alone

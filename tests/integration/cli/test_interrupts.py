@@ -1,4 +1,4 @@
-"""Ctrl-C ends every command that runs long, at whatever moment it comes."""
+"""Ctrl-C stops every long-running command, at any moment."""
 
 import os
 import signal
@@ -11,7 +11,7 @@ from tests.support.processes import free_ports
 
 from quorate.cli.interrupts import INTERRUPTED
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
 MOMENTS = {
     "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_read", 2), ("select", 5)],
@@ -21,7 +21,7 @@ MOMENTS = {
     "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
     "zookeeper": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("call_at", 1)],
 }
-"""Functions, and which of their calls is interrupted."""
+"""For each command, pairs of a function and the number of the call to interrupt."""
 
 
 def words(command: str, folder: Path) -> list[str]:
@@ -45,7 +45,7 @@ def words(command: str, folder: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("command", MOMENTS)
-def test_a_command_ends_whenever_ctrl_c_comes(command: str, tmp_path: Path) -> None:
+def test_sigint_stops_command_at_any_point(command: str, tmp_path: Path) -> None:
     runner = str(Path(__file__).with_name("interrupted.py"))
     running: dict[str, subprocess.Popen[bytes]] = {}
     try:
@@ -60,7 +60,7 @@ def test_a_command_ends_whenever_ctrl_c_comes(command: str, tmp_path: Path) -> N
                 stderr=subprocess.PIPE,
             )
         for moment, process in running.items():
-            _, err = process.communicate(timeout=PATIENCE)
+            _, err = process.communicate(timeout=TIMEOUT_S)
             assert process.returncode in (0, INTERRUPTED), (moment, err)
             assert b"KeyboardInterrupt" not in err, (moment, err)
     finally:
@@ -70,18 +70,18 @@ def test_a_command_ends_whenever_ctrl_c_comes(command: str, tmp_path: Path) -> N
                 process.communicate()
 
 
-def test_a_command_that_waits_for_its_input_ends(tmp_path: Path) -> None:
+def test_sigint_stops_command_blocked_on_input(tmp_path: Path) -> None:
     pipe = tmp_path / "history"
     os.mkfifo(pipe)
     command = [sys.executable, "-m", "quorate", "check", str(pipe), "--model", "register"]
-    # the pipe opens once the program has opened the other end
+    # Opening the FIFO blocks until the program has opened the other end.
     with subprocess.Popen(command) as process, pipe.open("wb"):
         process.send_signal(signal.SIGINT)
-        assert process.wait(PATIENCE) == INTERRUPTED
+        assert process.wait(TIMEOUT_S) == INTERRUPTED
 
 
-def test_ctrl_c_that_was_to_be_ignored_is_ignored() -> None:
-    """As in a script that starts the program with ``&``."""
+def test_ignored_sigint_stays_ignored() -> None:
+    """A script that starts the program with ``&`` makes it ignore SIGINT."""
     command = [sys.executable, "-m", "quorate", "simulate", "tests.mutation.bugs.zab:acknowledge-before-durable"]
     command += ["--seeds", "1..1000000", "--workers", "1", "--stop-after", "2"]
     ignoring = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *command]
@@ -89,4 +89,4 @@ def test_ctrl_c_that_was_to_be_ignored_is_ignored() -> None:
         assert process.stdout is not None
         assert process.stdout.readline().startswith(b"seed ")
         process.send_signal(signal.SIGINT)
-        assert process.wait(PATIENCE) == 1
+        assert process.wait(TIMEOUT_S) == 1

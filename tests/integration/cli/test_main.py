@@ -1,4 +1,4 @@
-"""The program as a user types it: exit statuses, one-sentence errors, what is imported."""
+"""The command-line entry point: exit statuses, one-line errors and imported modules."""
 
 import socket
 import subprocess
@@ -40,7 +40,8 @@ def test_help_names_every_command() -> None:
         (["up", "--data-dir", "/usr"], "the data folder /usr is not empty and was not made by quorate"),
         (
             ["up", "--services", "kv,consul"],
-            "there is no service 'consul'; the services are: zookeeper, kv, sentinel, redis, kafka; consul comes with kv",
+            "there is no service 'consul'; the services are: zookeeper, kv, sentinel, redis, kafka; consul comes "
+            "with kv",
         ),
         (["zookeeper"], "ZOO.CFG"),
         (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: the file cannot be read (Not a directory)"),
@@ -54,7 +55,7 @@ def test_help_names_every_command() -> None:
         (["status", "localhost:1", "--timeout", "0"], "the timeout must be"),
     ],
 )
-def test_a_mistake_is_one_sentence_and_status_2(words: list[str], message: str) -> None:
+def test_usage_error_is_one_line_with_status_2(words: list[str], message: str) -> None:
     status, out, err = run(*words)
     assert (status, out) == (2, "")
     assert err.startswith("quorate: ")
@@ -62,8 +63,8 @@ def test_a_mistake_is_one_sentence_and_status_2(words: list[str], message: str) 
     assert message in err
 
 
-def test_a_taken_port_is_the_only_thing_that_is_told(tmp_path: Path) -> None:
-    """The start is given up while the data folder is being put in order, which is no fault of the folder."""
+def test_busy_port_is_the_only_error_reported(tmp_path: Path) -> None:
+    """Start-up aborts during recovery of the data folder, which must not be reported as a storage error."""
     config = tmp_path / "zoo.cfg"
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -76,7 +77,7 @@ def test_a_taken_port_is_the_only_thing_that_is_told(tmp_path: Path) -> None:
         )
 
 
-def test_a_mistake_in_a_file_names_the_line(tmp_path: Path) -> None:
+def test_configuration_error_names_the_line(tmp_path: Path) -> None:
     path = tmp_path / "zoo.cfg"
     path.write_text("dataDir=/data\ntickTime=5 ms\n")
     assert run("zookeeper", str(path)) == (
@@ -87,7 +88,7 @@ def test_a_mistake_in_a_file_names_the_line(tmp_path: Path) -> None:
 
 
 def imported(*words: str) -> set[str]:
-    """The modules loaded once the command ended in a user's mistake."""
+    """Return the modules that are loaded after the command ends with a usage error."""
     code = "import sys; from quorate.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     done = subprocess.run(
         [sys.executable, "-c", code, *words], capture_output=True, text=True, timeout=60, stdin=subprocess.DEVNULL
@@ -96,7 +97,7 @@ def imported(*words: str) -> set[str]:
 
 
 def test_a_command_loads_no_other_command() -> None:
-    """Start-up time: a member must not pay for what it does not use."""
+    """A member must not spend start-up time on modules that it does not use."""
     member = imported("zookeeper", "/dev/null/zoo.cfg")
     assert "quorate.zookeeper.config.parser" in member
     assert not member & {
@@ -112,7 +113,7 @@ def test_a_command_loads_no_other_command() -> None:
     assert not status & {"quorate.cli.commands.up", "quorate.cli.commands.zookeeper", "asyncio", "uvloop"}
 
 
-def test_a_unit_for_systemd(tmp_path: Path) -> None:
+def test_systemd_unit(tmp_path: Path) -> None:
     config = tmp_path / "my 100% zoo.cfg"
     config.write_text("dataDir=/data\n")
     status, out, _ = run("unit", "zookeeper", str(config), "--user", "zookeeper")

@@ -1,4 +1,4 @@
-"""How commands get their secrets, and that other users of the machine do not."""
+"""Commands read their secrets without exposing them to other users of the machine."""
 
 import argparse
 import socket
@@ -13,17 +13,17 @@ from quorate.cli.commands import registry
 from quorate.cli.main import main
 
 SECRET = "s3cr3t"
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.mark.parametrize(
     "words", [f"registry list --address {{}} --token={SECRET}", f"lock --address {{}} --token {SECRET} name true"]
 )
-def test_a_token_leaves_the_process_list(tmp_path: Path, words: str) -> None:
+def test_token_is_hidden_from_process_list(tmp_path: Path, words: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(PATIENCE)
+        server.settimeout(TIMEOUT_S)
         address = f"127.0.0.1:{server.getsockname()[1]}"
-        given = words.format(f"{address} --timeout {PATIENCE}").split()
+        given = words.format(f"{address} --timeout {TIMEOUT_S}").split()
         command = ServerProcess([sys.executable, "-m", "quorate", *given], tmp_path / "log")
         command.start()
         try:
@@ -36,7 +36,7 @@ def test_a_token_leaves_the_process_list(tmp_path: Path, words: str) -> None:
     assert SECRET not in shown + command.output()
 
 
-def test_the_sources_of_a_token_have_consuls_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_precedence_matches_consul(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def token(*words: str) -> str:
         parser = argparse.ArgumentParser()
         registry.connection_arguments(parser)
@@ -61,12 +61,10 @@ def test_the_sources_of_a_token_have_consuls_order(tmp_path: Path, monkeypatch: 
         ("serve", f'[acl.tokens]\ninitial_management = ["{SECRET}"]\n[node]\nid = 1'),
     ],
 )
-def test_a_mistake_is_told_without_the_secret(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], words: str, text: str
-) -> None:
+def test_errors_do_not_leak_secrets(tmp_path: Path, capsys: pytest.CaptureFixture[str], words: str, text: str) -> None:
     file = tmp_path / "file"
     file.write_text(text)
     assert main([*words.split(), str(file)]) == 2
-    said = capsys.readouterr().err
-    assert str(file) in said
-    assert SECRET not in said
+    output = capsys.readouterr().err
+    assert str(file) in output
+    assert SECRET not in output

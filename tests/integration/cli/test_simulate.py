@@ -1,4 +1,4 @@
-"""``quorate simulate`` as users type it: what it prints, its exit status, and that a seed gives the same run everywhere."""
+"""``quorate simulate``: output, exit status and determinism."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from tests.unit.simulation.lockservice import FORGETFUL, LOCATION, SIMULATION
+from tests.unit.simulation.lock_service import FORGETFUL, LOCATION, SIMULATION
 
 from quorate.cli import main as program
 from quorate.cli.commands.simulate import parse_seeds
@@ -27,7 +27,7 @@ BROKEN = "tests.mutation.bugs.zab:acknowledge-before-durable"
 
 @pytest.fixture(autouse=True)
 def lock_service(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """The small protocol of the tests is one that the command knows; files go to a folder of their own."""
+    """Register the test lock service as a protocol, and write files to a temporary folder."""
     monkeypatch.setitem(PROTOCOLS, "lock", LOCATION)
     monkeypatch.setitem(PROTOCOLS, "forgetful", LOCATION.replace("SIMULATION", "FORGETFUL"))
     monkeypatch.chdir(tmp_path)
@@ -47,7 +47,7 @@ def first_failing() -> int:
 # ---- many runs
 
 
-def test_seeds_that_pass_are_summed_up(capfd: pytest.CaptureFixture[str]) -> None:
+def test_passing_seeds_are_summarized(capfd: pytest.CaptureFixture[str]) -> None:
     status, out, err = simulate(capfd, "lock", "--seeds", SLICE, "--workers", "2")
     assert (status, err) == (0, "")
     lines = out.splitlines()
@@ -70,33 +70,33 @@ def test_each_failure_is_one_line_and_the_status_1(capfd: pytest.CaptureFixture[
     assert f"60 seeds, {len(expected)} failed" in out
 
 
-def test_a_breakdown_of_the_simulation_is_a_failure(capfd: pytest.CaptureFixture[str]) -> None:
+def test_simulator_exception_is_a_failure(capfd: pytest.CaptureFixture[str]) -> None:
     status, out, _ = simulate(capfd, EXPLODING, "--seeds", "4..6")
     assert status == 1
     assert "seed 5 failed: the simulator crashed: ZeroDivisionError: the simulator itself is wrong\n" in out
     assert "3 seeds, 1 failed" in out
 
 
-def test_it_stops_after_so_many_failures(capfd: pytest.CaptureFixture[str]) -> None:
+def test_stop_after_option(capfd: pytest.CaptureFixture[str]) -> None:
     words = ("--seeds", "1..100000", "--stop-after", "1", "--workers", "1")
     status, out, _ = simulate(capfd, "forgetful", *words)
     assert status == 1
     assert out.startswith(f"seed {first_failing()} failed: mutual exclusion")
 
 
-def test_the_time_budget_ends_it(capfd: pytest.CaptureFixture[str]) -> None:
+def test_time_budget_option(capfd: pytest.CaptureFixture[str]) -> None:
     status, out, _ = simulate(capfd, "lock", "--seeds", "1..100000000", "--time-budget", "1s", "--workers", "1")
     assert status == 0
     assert " with 1 worker\n" in out
 
 
-def test_verbose_lists_what_came_about(capfd: pytest.CaptureFixture[str]) -> None:
+def test_verbose_lists_probe_counts(capfd: pytest.CaptureFixture[str]) -> None:
     crashes = [SIMULATION.run(seed).probes["crash"] for seed in range(1, 11)]
     _, out, _ = simulate(capfd, "lock", "--seeds", "1..10", "--verbose")
     assert re.search(rf"^ *{sum(crashes)} times in +{sum(map(bool, crashes))} runs  crash$", out, re.MULTILINE)
 
 
-def test_fresh_seeds_are_named_so_that_they_can_be_repeated(capfd: pytest.CaptureFixture[str]) -> None:
+def test_random_seeds_are_printed_for_replay(capfd: pytest.CaptureFixture[str]) -> None:
     _, out, _ = simulate(capfd, "forgetful", "--seeds", "random:40", "--workers", "1")
     seeds = re.match(r"seeds (\d+\.\.\d+)\n", out)
     assert seeds is not None
@@ -112,7 +112,7 @@ def test_fresh_seeds_are_named_so_that_they_can_be_repeated(capfd: pytest.Captur
     ("text", "seeds"),
     [("7", [7]), ("1..4", [1, 2, 3, 4]), ("1..2,9,4..5", [1, 2, 9, 4, 5]), ("0..0", [0])],
 )
-def test_seeds_as_they_are_written(text: str, seeds: list[int]) -> None:
+def test_valid_seed_syntax(text: str, seeds: list[int]) -> None:
     found: tuple[Iterable[int], int] = parse_seeds(text)
     assert (list(found[0]), found[1]) == (seeds, len(seeds))
 
@@ -120,12 +120,12 @@ def test_seeds_as_they_are_written(text: str, seeds: list[int]) -> None:
 @pytest.mark.parametrize(
     "text", ["", "1..", "5..1", "a", "1...3", "1,,2", "-1", "random:0", "random:x", "1..9999999999999999"]
 )
-def test_seeds_that_are_none(text: str) -> None:
+def test_invalid_seed_syntax(text: str) -> None:
     with pytest.raises(UsageError, match="--seeds"):
         parse_seeds(text)
 
 
-def test_progress_goes_to_a_terminal_alone(tmp_path: Path) -> None:
+def test_progress_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     try:
         done = subprocess.run(
@@ -142,7 +142,7 @@ def test_progress_goes_to_a_terminal_alone(tmp_path: Path) -> None:
             while data := os.read(ours, 65536):
                 shown += data
         except OSError:
-            pass  # the end of a terminal that nobody writes to any more
+            pass  # The terminal has no writer left.
     finally:
         os.close(ours)
         if theirs >= 0:
@@ -152,7 +152,7 @@ def test_progress_goes_to_a_terminal_alone(tmp_path: Path) -> None:
     assert done.stdout.startswith(b"6 seeds, 0 failed")
 
 
-def test_what_was_run_is_summed_up_when_it_is_interrupted() -> None:
+def test_summary_is_printed_after_interrupt() -> None:
     with subprocess.Popen(
         [sys.executable, "-m", "quorate", "simulate", BROKEN, "--seeds", "1..1000000", "--workers", "1"],
         env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
@@ -169,7 +169,7 @@ def test_what_was_run_is_summed_up_when_it_is_interrupted() -> None:
     assert process.returncode == INTERRUPTED
 
 
-# ---- mistakes
+# ---- usage errors
 
 
 @pytest.mark.parametrize(
@@ -207,7 +207,7 @@ def test_what_was_run_is_summed_up_when_it_is_interrupted() -> None:
         (["zab", "--seed", "1", "--option", 'schedule=[[5,"storm"]]'], "simulation option schedule"),
     ],
 )
-def test_a_mistake_is_one_sentence_and_status_2(
+def test_usage_error_is_one_line_with_status_2(
     words: list[str], message: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     status, out, err = simulate(capfd, *words)
@@ -218,7 +218,7 @@ def test_a_mistake_is_one_sentence_and_status_2(
 
 
 @pytest.mark.parametrize("text", ["[1, 2]", "{", "\ufffd", "3"])
-def test_a_file_without_options_is_named(text: str, capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_invalid_options_file_is_named(text: str, capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     (tmp_path / "options.json").write_text(text)
     status, _, err = simulate(capfd, "lock", "--seed", "1", "--options", "options.json")
     assert status == 2
@@ -234,13 +234,13 @@ def digest(out: str) -> str:
     return match[1]
 
 
-def test_one_seed_is_told_with_its_digest(capfd: pytest.CaptureFixture[str]) -> None:
+def test_single_seed_prints_its_digest(capfd: pytest.CaptureFixture[str]) -> None:
     status, out, _ = simulate(capfd, "lock", "--seed", "3")
     assert status == 0
     assert digest(out) == f"{SIMULATION.run(3).digest:08x}"
 
 
-def test_a_failing_seed_is_drawn_and_shrunk_and_repeated(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_failing_seed_is_rendered_shrunk_and_replayed(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     seed = str(first_failing())
     (tmp_path / "drawn").mkdir()
     words = ("--seed", seed)
@@ -275,7 +275,7 @@ def test_a_run_that_passes_is_not_shrunk(capfd: pytest.CaptureFixture[str], tmp_
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_run_that_breaks_down_is_told_with_its_traceback(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_simulator_exception_prints_traceback(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     status, out, err = simulate(capfd, EXPLODING, "--seed", "5", "--trace", "out.html")
     assert status == 1
     assert out.startswith("seed 5 failed: the simulator crashed: ZeroDivisionError: the simulator itself is wrong\n")
@@ -283,11 +283,11 @@ def test_a_run_that_breaks_down_is_told_with_its_traceback(capfd: pytest.Capture
     assert list(tmp_path.iterdir()) == []
 
 
-# ---- the same run everywhere
+# ---- determinism
 
 
-def elsewhere(folder: Path, hash_seed: str, *words: str) -> tuple[str, bytes]:
-    """What another interpreter says, and the trace that it writes."""
+def run_in_subprocess(folder: Path, hash_seed: str, *words: str) -> tuple[str, bytes]:
+    """Run in another interpreter. Return its output and its trace."""
     file = folder / f"{hash_seed}.jsonl"
     done = subprocess.run(
         [sys.executable, "-m", "quorate", "simulate", *words, "--trace-json", str(file)],
@@ -301,10 +301,10 @@ def elsewhere(folder: Path, hash_seed: str, *words: str) -> tuple[str, bytes]:
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "6", "7"])
-def test_a_seed_gives_the_same_trace_whatever_the_hash_seed(seed: str, tmp_path: Path) -> None:
-    first = elsewhere(tmp_path, "1", "zab", "--seed", seed)
-    assert first == elsewhere(tmp_path, "2", "zab", "--seed", seed)
-    assert first == elsewhere(tmp_path, "random", "zab", "--seed", seed)
+def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
+    first = run_in_subprocess(tmp_path, "1", "zab", "--seed", seed)
+    assert first == run_in_subprocess(tmp_path, "2", "zab", "--seed", seed)
+    assert first == run_in_subprocess(tmp_path, "random", "zab", "--seed", seed)
     assert len(first[1].splitlines()) > 1000
 
 

@@ -1,4 +1,4 @@
-"""`quorate status` and what asks under it, against servers that answer in every way a server may."""
+"""``quorate status`` and its probes, against fake servers with valid and invalid responses."""
 
 import argparse
 import os
@@ -33,8 +33,8 @@ NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
 @contextmanager
-def server(answer: Callable[[bytes], bytes | None]) -> Iterator[str]:
-    """A server whose reply to a command is ``answer(command)``; None keeps the connection open without one."""
+def server(respond: Callable[[bytes], bytes | None]) -> Iterator[str]:
+    """Run a server that replies with ``respond(command)``. None keeps the connection open without a reply."""
     listener = socket.create_server(("127.0.0.1", 0))
     kept = ExitStack()
 
@@ -44,7 +44,7 @@ def server(answer: Callable[[bytes], bytes | None]) -> Iterator[str]:
                 connection, _ = listener.accept()
             except OSError:
                 return
-            reply = answer(connection.recv(4))
+            reply = respond(connection.recv(4))
             if reply is None:
                 kept.enter_context(connection)
                 continue
@@ -59,7 +59,7 @@ def server(answer: Callable[[bytes], bytes | None]) -> Iterator[str]:
     try:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
     finally:
-        # close alone would leave the thread in accept
+        # Closing the socket would not wake the thread from accept().
         listener.shutdown(socket.SHUT_RDWR)
         listener.close()
         thread.join()
@@ -73,7 +73,7 @@ def show(capsys: pytest.CaptureFixture[str], *members: str, timeout: float = 10.
     return result, rows[1:]
 
 
-def test_everything_that_a_member_tells(capsys: pytest.CaptureFixture[str]) -> None:
+def test_all_columns(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: (MNTR if word == b"mntr" else SRVR).encode()) as address:
         assert show(capsys, address) == (
             0,
@@ -81,12 +81,12 @@ def test_everything_that_a_member_tells(capsys: pytest.CaptureFixture[str]) -> N
         )
 
 
-def test_a_member_that_allows_srvr_alone(capsys: pytest.CaptureFixture[str]) -> None:
+def test_member_that_allows_only_srvr(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: (REFUSED if word == b"mntr" else SRVR).encode()) as address:
         assert show(capsys, address) == (0, [[address, "follower", "3", "0x300000007", "-", "-", "0/1.5/12"]])
 
 
-def test_members_that_do_not_serve_or_answer(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unavailable_members(capsys: pytest.CaptureFixture[str]) -> None:
     with (
         server(lambda word: (MNTR if word == b"mntr" else SRVR).encode()) as good,
         server(lambda word: NOT_SERVING.encode()) as electing,
@@ -109,7 +109,7 @@ def test_members_that_do_not_serve_or_answer(capsys: pytest.CaptureFixture[str])
     assert "unreachable (Connection refused)" in lines[4]
 
 
-def test_a_silent_member_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
+def test_silent_member_times_out(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: None) as address:
         assert status.run(argparse.Namespace(**PLAIN, members=[address], wait=0.0, timeout=0.05)) == 1
     assert "unreachable (no response in time)" in capsys.readouterr().out
@@ -124,52 +124,52 @@ def test_ipv6_and_unknown_hosts(capsys: pytest.CaptureFixture[str]) -> None:
     assert lines[2].startswith("host.invalid:2181  unreachable (")
 
 
-def test_fields_of_both_forms() -> None:
+def test_fields_parses_mntr_and_srvr() -> None:
     assert fields(MNTR)["zk_watch_count"] == "5"
     assert fields(SRVR)["Latency min/avg/max"] == "0/1.5/12"
     assert fields(NOT_SERVING) == {}
 
 
-def test_a_member_is_asked_only_what_it_understands(
+def test_member_receives_only_its_own_probes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Servers log each request that is none of theirs, and health checks come for ever."""
+    """Servers log every foreign request, and health checks repeat indefinitely."""
     monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
-    asked: list[bytes] = []
+    requests: list[bytes] = []
 
-    def answer(word: bytes) -> bytes:
-        asked.append(word)
+    def respond(word: bytes) -> bytes:
+        requests.append(word)
         return (MNTR if word == b"mntr" else SRVR).encode()
 
-    with server(answer) as address:
+    with server(respond) as address:
         show(capsys, address)
-    assert sorted(asked) == [b"mntr", b"srvr"]
+    assert sorted(requests) == [b"mntr", b"srvr"]
 
 
-def test_a_member_whose_service_is_known_is_not_asked_everything_again(
+def test_identified_member_is_not_probed_for_other_services(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status, "_FIRST_TIMEOUT", 10.0)
-    asked: list[bytes] = []
+    requests: list[bytes] = []
 
     def redis(word: bytes) -> bytes:
-        asked.append(word)
+        requests.append(word)
         text = b"role:master\r\nconnected_slaves:0\r\nmaster_repl_offset:0\r\n"
         return b"$%d\r\n%s\r\n" % (len(text), text) if word == b"INFO" else b""
 
     def late(word: bytes) -> bytes:
-        return SRVR.encode() if asked.count(b"INFO") > 4 else b""
+        return SRVR.encode() if requests.count(b"INFO") > 4 else b""
 
     with server(redis) as address, server(late) as other:
         assert status.run(argparse.Namespace(**PLAIN, members=[address, other], wait=60.0, timeout=10.0)) == 0
     assert "master" in capsys.readouterr().out
-    assert asked.count(b"srvr") == 2, "once as the first guess, once with all the rest"
+    assert requests.count(b"srvr") == 2, "once as the first guess, once with all the rest"
 
 
-def test_a_folder_that_is_about_to_be_made_is_waited_for(
+def test_waits_for_data_folder_to_be_created(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`quorate up &` and `quorate status --wait` begin at the same time."""
+    """``quorate up &`` and ``quorate status --wait`` start at the same time."""
     folder = str(tmp_path / "data")
     with server(lambda word: SRVR.encode()) as address:
 
@@ -185,15 +185,15 @@ def test_a_folder_that_is_about_to_be_made_is_waited_for(
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", address]
 
 
-def test_a_person_is_told_once_what_is_waited_for(
+def test_waiting_message_is_printed_once_on_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    asked: list[bytes] = []
+    requests: list[bytes] = []
 
     def late(word: bytes) -> bytes:
-        asked.append(word)
-        return SRVR.encode() if asked.count(b"srvr") > 4 else b""
+        requests.append(word)
+        return SRVR.encode() if requests.count(b"srvr") > 4 else b""
 
     with server(late) as address:
         assert status.run(argparse.Namespace(**PLAIN, members=[address], wait=60.0, timeout=10.0)) == 0

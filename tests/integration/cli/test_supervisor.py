@@ -1,4 +1,4 @@
-"""The supervisor's promises, with real processes: start, notice, restart, end."""
+"""The supervisor with real processes: start, failure detection, restart and shutdown."""
 
 import os
 import re
@@ -13,12 +13,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-PATIENCE = 30.0
-"""Seconds after which a condition that does not come fails the test; nothing waits so long when all is well."""
+TIMEOUT_S = 30.0
+"""Seconds to wait for a condition. A passing test never waits this long."""
 
 
 class Platform:
-    """A running platform.py; reads its standard error as it comes."""
+    """A running platform.py, whose standard error is read incrementally."""
 
     def __init__(self, folder: Path, behaviours: list[str], stop_seconds: float = 10.0) -> None:
         self.folder = folder
@@ -28,34 +28,34 @@ class Platform:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        self.said = ""
+        self.output = ""
 
     def wait_ready(self) -> None:
         assert self.process.stdout is not None
         assert self.process.stdout.readline() == b"ready\n"
 
-    def wait_said(self, pattern: str, times: int = 1) -> list[str]:
-        """Read on until standard error matches ``pattern`` so often; the matches."""
+    def wait_output(self, pattern: str, times: int = 1) -> list[str]:
+        """Read standard error until ``pattern`` has matched ``times`` times. Return the matches."""
         assert self.process.stderr is not None
-        deadline = time.monotonic() + PATIENCE
-        while len(found := re.findall(pattern, self.said)) < times:
-            assert select.select([self.process.stderr], [], [], deadline - time.monotonic())[0], self.said
+        deadline = time.monotonic() + TIMEOUT_S
+        while len(found := re.findall(pattern, self.output)) < times:
+            assert select.select([self.process.stderr], [], [], deadline - time.monotonic())[0], self.output
             data = os.read(self.process.stderr.fileno(), 65536)
-            assert data, f"ended without {pattern!r}: {self.said}"
-            self.said += data.decode()
+            assert data, f"ended without {pattern!r}: {self.output}"
+            self.output += data.decode()
         return found
 
     def members(self) -> list[psutil.Process]:
         return psutil.Process(self.process.pid).children()
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str]:
-        """Signal it and wait; its exit status and all that it said."""
+        """Send a signal and wait. Return the exit status and the whole standard error."""
         self.process.send_signal(number)
         return self.ended()
 
     def ended(self) -> tuple[int, str]:
-        _, err = self.process.communicate(timeout=PATIENCE)
-        return self.process.returncode, self.said + err.decode()
+        _, err = self.process.communicate(timeout=TIMEOUT_S)
+        return self.process.returncode, self.output + err.decode()
 
 
 @pytest.fixture
@@ -75,36 +75,36 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Platform]]:
 
 
 def wait_gone(processes: list[psutil.Process]) -> None:
-    _, alive = psutil.wait_procs(processes, timeout=PATIENCE)
+    _, alive = psutil.wait_procs(processes, timeout=TIMEOUT_S)
     assert alive == []
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_all_serve_then_all_end(start: Callable[..., Platform], number: signal.Signals) -> None:
+def test_signal_stops_all_members(start: Callable[..., Platform], number: signal.Signals) -> None:
     platform = start("serving", "serving", "serving")
     platform.wait_ready()
     members = platform.members()
     assert len(members) == 3
-    status, said = platform.end(number)
+    status, output = platform.end(number)
     assert status == 0
-    # a slow start shows them before, too
-    _, _, said = said.partition("a test: 3 of 3 serve")
-    assert said.count(" leader ") == 3
-    assert all(re.search(rf"member/{n} +{member.pid} ", said) for n, member in enumerate(members, 1))
+    # After a slow start, an earlier table lists the members too.
+    _, _, output = output.partition("a test: 3 of 3 serve")
+    assert output.count(" leader ") == 3
+    assert all(re.search(rf"member/{n} +{member.pid} ", output) for n, member in enumerate(members, 1))
     wait_gone(members)
 
 
-def test_a_member_that_served_is_started_again_at_once_however_often(start: Callable[..., Platform]) -> None:
+def test_member_that_served_is_always_restarted_at_once(start: Callable[..., Platform]) -> None:
     platform = start("serving", "serving")
     platform.wait_ready()
     known = {member.pid for member in platform.members()}
     for times in range(1, 6):
         victim = max(platform.members(), key=psutil.Process.create_time)
         victim.kill()
-        platform.wait_said(
+        platform.wait_output(
             r"member/\d was killed by SIGKILL and starts again at once; its log ends with: serving\n", times
         )
-        platform.wait_said(r"a test: 2 of 2 serve", times + 1)
+        platform.wait_output(r"a test: 2 of 2 serve", times + 1)
         known |= {member.pid for member in platform.members()}
         assert len(known) == 2 + times
     last = platform.members()
@@ -112,34 +112,34 @@ def test_a_member_that_served_is_started_again_at_once_however_often(start: Call
     wait_gone(last)
 
 
-def test_a_mistake_in_the_start_ends_everything(start: Callable[..., Platform]) -> None:
+def test_configuration_error_stops_all_members(start: Callable[..., Platform]) -> None:
     platform = start("serving", "mistaken")
-    status, said = platform.ended()
+    status, output = platform.ended()
     assert status == 1
     log = platform.folder / "2.log"
-    assert said.endswith(
+    assert output.endswith(
         f"error: member/2 does not start; its log {log} ends with: member: the configuration is wrong\n"
     )
 
 
-def test_a_member_that_never_starts_is_given_up(start: Callable[..., Platform]) -> None:
+def test_crash_loop_is_given_up_after_backoff(start: Callable[..., Platform]) -> None:
     platform = start("crashing", "serving")
-    status, said = platform.ended()
+    status, output = platform.ended()
     assert status == 1
     delays = re.findall(
-        r"member/1 ended with status 1 and starts again in (\S+) s; its log ends with: member: it broke", said
+        r"member/1 ended with status 1 and starts again in (\S+) s; its log ends with: member: it broke", output
     )
     assert delays == ["0.1", "0.2", "0.4", "0.8"]
-    assert "error: member/1 does not start" in said
+    assert "error: member/1 does not start" in output
 
 
-def test_a_member_that_does_not_end_is_killed(start: Callable[..., Platform]) -> None:
+def test_member_that_ignores_sigterm_is_killed(start: Callable[..., Platform]) -> None:
     platform = start("stubborn", "serving", stop_seconds=3.0)
     platform.wait_ready()
     members = platform.members()
-    status, said = platform.end()
+    status, output = platform.end()
     assert status == 0
-    assert said.endswith("member/1 did not end within 3 s and is killed\n")
+    assert output.endswith("member/1 did not end within 3 s and is killed\n")
     wait_gone(members)
 
 
@@ -159,17 +159,17 @@ def test_a_member_that_hangs_is_shown(start: Callable[..., Platform]) -> None:
     platform.wait_ready()
     stopped = platform.members()[0]
     stopped.suspend()
-    platform.wait_said(r"member/1 .* not answering ")
+    platform.wait_output(r"member/1 .* not answering ")
     stopped.resume()
-    platform.wait_said(r"a test: 2 of 2 serve", times=2)
+    platform.wait_output(r"a test: 2 of 2 serve", times=2)
     assert platform.end()[0] == 0
 
 
-def test_a_start_that_waits_for_somebody_shows_for_whom(start: Callable[..., Platform]) -> None:
+def test_slow_start_shows_pending_members(start: Callable[..., Platform]) -> None:
     platform = start("serving", "electing")
-    platform.wait_said(r"a test: 1 of 2 serve\n")
-    platform.wait_said(r"member/1 .* leader ")
-    platform.wait_said(r"member/2 .* electing ")
+    platform.wait_output(r"a test: 1 of 2 serve\n")
+    platform.wait_output(r"member/1 .* leader ")
+    platform.wait_output(r"member/2 .* electing ")
     platform.process.terminate()
-    out, _ = platform.process.communicate(timeout=PATIENCE)
+    out, _ = platform.process.communicate(timeout=TIMEOUT_S)
     assert (platform.process.returncode, out) == (0, b"")

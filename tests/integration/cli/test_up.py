@@ -1,17 +1,16 @@
-"""`quorate up` as a script uses it: the lines it prints, its data after a restart, its refusals, its end."""
+"""``quorate up`` as a script uses it: output, persistence across restarts, errors and shutdown."""
 
 import contextlib
 import json
 import os
 import re
-import select
 import signal
 import socket
 import ssl
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -22,57 +21,13 @@ import trustme
 from kazoo.client import KazooClient
 from tests.support.authority import issue
 from tests.support.processes import wait_until
+from tests.support.up import Up
 
 from quorate.cluster.data_dir import CONTROL, MARKER
 from quorate.kv.client.sync import Client
 from quorate.simulation import protocols
 
-PATIENCE = 60.0
-
-
-class Up:
-    """A running `quorate up`."""
-
-    def __init__(self, *words: str, lines: int = 1, program: Sequence[str] = ("-m", "quorate")) -> None:
-        """``lines``: how many follow ``ready``."""
-        self.lines = lines
-        self.process = subprocess.Popen(
-            [sys.executable, *program, "up", *words],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-
-    def services(self) -> dict[str, list[str]]:
-        """Wait for the lines, which come in one write: the addresses of each service."""
-        assert self.process.stdout is not None
-        if not select.select([self.process.stdout], [], [], PATIENCE)[0]:
-            pytest.fail(f"not ready within {PATIENCE:g} s: {self.end()}")
-        first = self.process.stdout.readline()
-        if not first:
-            pytest.fail(f"ended without being ready: {self.ended()}")
-        assert first == "ready\n"
-        found: dict[str, list[str]] = {}
-        while len(found) < self.lines:
-            name, _, addresses = self.process.stdout.readline().strip().partition(" ")
-            found[name] = addresses.split(",")
-        return found
-
-    def addresses(self) -> list[str]:
-        """The same, of ZooKeeper alone."""
-        return self.services()["zookeeper"]
-
-    def members(self) -> list[psutil.Process]:
-        return psutil.Process(self.process.pid).children()
-
-    def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str, str]:
-        self.process.send_signal(number)
-        return self.ended()
-
-    def ended(self) -> tuple[int, str, str]:
-        out, err = self.process.communicate(timeout=PATIENCE)
-        return self.process.returncode, out, err
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -95,30 +50,30 @@ def client(addresses: list[str]) -> KazooClient:
 
 
 def wait_gone(processes: list[psutil.Process]) -> None:
-    _, alive = psutil.wait_procs(processes, timeout=PATIENCE)
+    _, alive = psutil.wait_procs(processes, timeout=TIMEOUT_S)
     assert alive == []
 
 
-def test_all_services_serve_and_have_their_data_after_a_restart(tmp_path: Path) -> None:
+def test_all_services_start_and_keep_data_across_restart(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     first = Up("--data-dir", folder, lines=7)
     try:
         services = first.services()
         assert list(services) == ["zookeeper", "kv", "consul", "eureka", "sentinel", "redis", "kafka"]
         assert [len(addresses) for addresses in services.values()] == [3] * 7
-        with Client(services["kv"], timeout=PATIENCE) as kv:
+        with Client(services["kv"], timeout=TIMEOUT_S) as kv:
             assert kv.put("kept", b"across restarts") == 1
         assert len(first.members()) == 15
         assert first.end(signal.SIGINT)[0] == 0
         second = Up("--data-dir", folder, "--services", "kv", lines=3)
         assert second.services() == {"kv": services["kv"], "consul": services["consul"], "eureka": services["eureka"]}
-        with Client(services["kv"][0], timeout=PATIENCE) as kv:
+        with Client(services["kv"][0], timeout=TIMEOUT_S) as kv:
             item = kv.get("kept")
             assert item is not None
             assert (item.value, item.version) == (b"across restarts", 1)
         for address in services["consul"]:
-            with urllib.request.urlopen(f"http://{address}/quorate/v1/status") as answer:
-                assert len(json.load(answer)["groups"][0]["members"]) == 3
+            with urllib.request.urlopen(f"http://{address}/quorate/v1/status") as response:
+                assert len(json.load(response)["groups"][0]["members"]) == 3
         assert second.end()[0] == 0
     finally:
         for one in (first, locals().get("second")):
@@ -127,14 +82,14 @@ def test_all_services_serve_and_have_their_data_after_a_restart(tmp_path: Path) 
                 one.process.communicate()
 
 
-def test_the_elected_master_is_the_master_after_a_restart(tmp_path: Path) -> None:
+def test_elected_master_survives_restart(tmp_path: Path) -> None:
     words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis")
     first = Up(*words, lines=2)
     second = None
     try:
         services = first.services()
         host, port = services["sentinel"][0].split(":")
-        sentinel = client_of(host, int(port), PATIENCE)
+        sentinel = client_of(host, int(port), TIMEOUT_S)
 
         def master() -> tuple[str, int]:
             found = sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
@@ -142,24 +97,24 @@ def test_the_elected_master_is_the_master_after_a_restart(tmp_path: Path) -> Non
 
         done = subprocess.run(
             [sys.executable, "-m", "quorate", "status", *services["sentinel"], *services["redis"]],
-            capture_output=True, text=True, timeout=PATIENCE,
+            capture_output=True, text=True, timeout=TIMEOUT_S,
         )  # fmt: skip
         assert done.returncode == 0
         assert re.findall(r"^\S+ +(sentinel|master|replica) ", done.stdout, re.MULTILINE) == [
             *["sentinel"] * 3, "master", "replica", "replica",
         ]  # fmt: skip
         old = master()
-        with client_of(*old, PATIENCE) as connection:
+        with client_of(*old, TIMEOUT_S) as connection:
             connection.set("kept", "across a failover and a restart")
-        # the sentinel has to have heard from a replica
-        wait_until(lambda: accepted(sentinel, "SENTINEL", "FAILOVER", "mymaster"), PATIENCE, "the failover begins")
-        wait_until(lambda: master() != old, PATIENCE, "it ends")
+        # The failover is refused until the sentinel has discovered a replica.
+        wait_until(lambda: accepted(sentinel, "SENTINEL", "FAILOVER", "mymaster"), TIMEOUT_S, "the failover begins")
+        wait_until(lambda: master() != old, TIMEOUT_S, "the failover ends")
         new = master()
         assert first.end()[0] == 0
         second = Up(*words, lines=2)
         assert second.services() == services
         assert master() == new
-        with client_of(*new, PATIENCE) as connection:
+        with client_of(*new, TIMEOUT_S) as connection:
             assert connection.role()[0] == "master"
             assert connection.get("kept") == "across a failover and a restart"
         assert second.end()[0] == 0
@@ -183,7 +138,7 @@ def accepted(connection: Any, *words: str) -> bool:
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_a_service_is_a_row_in_the_table_and_a_process(
+def test_custom_service_needs_only_a_table_entry_and_a_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls: bool
 ) -> None:
     trusted = str(tmp_path / "ca.pem")
@@ -197,14 +152,14 @@ def test_a_service_is_a_row_in_the_table_and_a_process(
     try:
         addresses = running.services()["hello"]
         host, port = addresses[0].split(":")
-        connection = socket.create_connection((host, int(port)), PATIENCE)
+        connection = socket.create_connection((host, int(port)), TIMEOUT_S)
         if tls:
             connection = ssl.create_default_context(cafile=trusted).wrap_socket(connection, server_hostname=host)
         with connection:
             connection.sendall(b"?")
             assert connection.recv(100) == b"hello"
         words = [sys.executable, program, "status", *(("--cacert", trusted, "--wait", "50") if tls else ()), *addresses]
-        done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
+        done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert [line.split() for line in done.stdout.splitlines()] == [
             ["member", "role", "says"],
             *[[address, "greeting", "hello"] for address in addresses],
@@ -215,28 +170,28 @@ def test_a_service_is_a_row_in_the_table_and_a_process(
         running.process.communicate()
 
 
-def test_the_simulation_kit_works_for_that_service() -> None:
-    simulation = protocols.load("tests.integration.cli.greeterworld:SIMULATION")
+def test_custom_service_can_be_simulated() -> None:
+    simulation = protocols.load("tests.integration.cli.greeter_simulation:SIMULATION")
     results = [simulation.run(seed) for seed in range(10)]
     assert [result.failure for result in results] == [""] * 10
     assert min(result.operations for result in results) > 50
-    struck = {name for result in results for name in result.probes}
-    assert struck >= {f"fault: {name}" for name in ("crash", "power", "reset", "pause", "loss")}
+    injected = {name for result in results for name in result.probes}
+    assert injected >= {f"fault: {name}" for name in ("crash", "power", "reset", "pause", "loss")}
     assert simulation.run(1).digest == results[1].digest != results[2].digest
-    # a promise that holds only without faults is found broken, and its schedule breaks it again
+    # An invariant that holds only without faults is violated, and the recorded schedule reproduces that.
     assert simulation.run(1, {"always": True, "enabled": []}).failure == ""
     broken = simulation.run(1, {"always": True, "enabled": ["crash"], "faults": 200})
     assert broken.failure.startswith("a greeting is missing")
     assert simulation.run(1, broken.options).failure == broken.failure
 
 
-def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_reset_requires_faults_option(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     zk = client(up("--data-dir", folder, "--nodes", "1").addresses())
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     zk.create("/kept")
     words = [sys.executable, "-m", "quorate", "fault", "--data-dir", folder, "reset"]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 1
     assert "started with `quorate up --faults`" in done.stderr
     assert zk.retry(zk.exists, "/kept")
@@ -244,7 +199,7 @@ def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Pa
     zk.close()
 
 
-def test_without_any_redis_the_others_are_started(tmp_path: Path) -> None:
+def test_other_services_start_without_redis(tmp_path: Path) -> None:
     hidden = (
         "from quorate.cluster.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
     )
@@ -262,13 +217,13 @@ def test_without_any_redis_the_others_are_started(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_it_serves_and_has_its_data_after_a_restart(up: Callable[..., Up], tmp_path: Path, nodes: int) -> None:
+def test_zookeeper_keeps_data_across_restart(up: Callable[..., Up], tmp_path: Path, nodes: int) -> None:
     folder = str(tmp_path / "data")
     first = up("--data-dir", folder, "--nodes", str(nodes))
     addresses = first.addresses()
     assert len(addresses) == nodes
     zk = client(addresses)
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     zk.create("/kept", b"across restarts")
     zk.stop()
     zk.close()
@@ -276,7 +231,7 @@ def test_it_serves_and_has_its_data_after_a_restart(up: Callable[..., Up], tmp_p
     assert len(members) == nodes
     status, out, err = first.end(signal.SIGINT)
     assert (status, out) == (0, "")
-    # a slow start shows them before, too
+    # After a slow start, an earlier table lists the members too.
     _, _, err = err.partition(f"{nodes} of {nodes} serve")
     assert err.count("leader") + err.count("standalone") == 1
     assert "killed" not in err
@@ -285,18 +240,18 @@ def test_it_serves_and_has_its_data_after_a_restart(up: Callable[..., Up], tmp_p
     second = up("--data-dir", folder)
     assert second.addresses() == addresses
     zk = client(addresses)
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     assert zk.get("/kept")[0] == b"across restarts"
     zk.stop()
     zk.close()
     assert second.end()[0] == 0
 
 
-def test_every_member_tells_its_status(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_every_member_reports_its_status(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
     words = [sys.executable, "-m", "quorate", "status"]
-    done = subprocess.run([*words, *addresses], capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run([*words, *addresses], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stderr) == (0, "")
     rows = [line.split() for line in done.stdout.splitlines()[1:]]
     assert [row[0] for row in rows] == addresses
@@ -309,19 +264,19 @@ def test_every_member_tells_its_status(up: Callable[..., Up], tmp_path: Path) ->
     assert running.end()[0] == 0
 
 
-def test_a_killed_member_comes_back(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_killed_member_is_restarted(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
     victim = running.members()[0]
     victim.kill()
     wait_gone([victim])
     zk = client(addresses)
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     zk.create("/while-one-is-down", b"")
     zk.stop()
     zk.close()
     zk = client(addresses[:1])
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     zk.sync("/while-one-is-down")
     assert zk.exists("/while-one-is-down") is not None
     zk.stop()
@@ -330,11 +285,11 @@ def test_a_killed_member_comes_back(up: Callable[..., Up], tmp_path: Path) -> No
     assert "zookeeper/1 was killed by SIGKILL and starts again at once" in err
 
 
-def test_members_that_are_killed_again_and_again_serve_again_each_time(tmp_path: Path) -> None:
-    """All at once: ports, locks, elections and clients have to bear it, and no member waits longer than before."""
+def test_members_recover_from_repeated_kills(tmp_path: Path) -> None:
+    """Ports, locks, elections and clients must survive killing all members at once, and the backoff must not grow."""
     running = Up("--services", "kv", "--data-dir", str(tmp_path / "data"))
     try:
-        with Client(running.services()["kv"], timeout=PATIENCE) as store:
+        with Client(running.services()["kv"], timeout=TIMEOUT_S) as store:
             for number in range(3):
                 store.put(f"key/{number}", b"")
                 killed = running.members()
@@ -345,18 +300,18 @@ def test_members_that_are_killed_again_and_again_serve_again_each_time(tmp_path:
     finally:
         _, _, err = running.end()
     assert "starts again at once" in err
-    # a member that was killed before it served again is started after the shortest delay
+    # A member that was killed before it served again restarts after the shortest delay.
     assert set(re.findall(r"starts again in (\S+) s", err)) <= {"0.1", "0.2"}
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
-def test_killed_itself_it_leaves_nothing_and_starts_again(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_sigkill_leaves_no_orphans_and_allows_restart(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     first = up("--data-dir", folder)
     addresses = first.addresses()
     members = first.members()
     first.process.kill()
-    # its lock goes with it, and it is not gone at once
+    # The lock is released only when the process has exited.
     first.process.wait()
     second = up("--data-dir", folder)
     assert second.addresses() == addresses
@@ -364,7 +319,7 @@ def test_killed_itself_it_leaves_nothing_and_starts_again(up: Callable[..., Up],
     assert second.end()[0] == 0
 
 
-def test_two_on_one_folder(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_second_up_on_same_folder_is_rejected(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     running = up("--data-dir", folder, "--nodes", "1")
     running.addresses()
@@ -374,7 +329,7 @@ def test_two_on_one_folder(up: Callable[..., Up], tmp_path: Path) -> None:
     assert running.end()[0] == 0
 
 
-def test_a_taken_port_ends_it_before_anything_starts(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_busy_port_fails_before_members_start(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "one"), "--nodes", "1")
     port = int(running.addresses()[0].rpartition(":")[2])
     status, out, err = up("--data-dir", str(tmp_path / "two"), "--port-base", str(port)).ended()
@@ -384,8 +339,8 @@ def test_a_taken_port_ends_it_before_anything_starts(up: Callable[..., Up], tmp_
     assert running.end()[0] == 0
 
 
-def test_nobody_reads_what_it_says(up: Callable[..., Up], tmp_path: Path) -> None:
-    """A script that read the lines and closed its ends does not end the platform."""
+def test_closed_output_pipes_do_not_stop_the_cluster(up: Callable[..., Up], tmp_path: Path) -> None:
+    """A script may read the addresses and then close its ends of the pipes."""
     running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1")
     addresses = running.addresses()
     assert running.process.stdout is not None
@@ -396,17 +351,17 @@ def test_nobody_reads_what_it_says(up: Callable[..., Up], tmp_path: Path) -> Non
     member.kill()
     wait_gone([member])
     zk = client(addresses)
-    zk.start(PATIENCE)
+    zk.start(TIMEOUT_S)
     zk.stop()
     zk.close()
     running.process.terminate()
-    assert running.process.wait(PATIENCE) == 0
-    # communicate would read the closed ends
+    assert running.process.wait(TIMEOUT_S) == 0
+    # communicate() would read the closed pipes.
     running.process.stdout = running.process.stderr = None
 
 
-def test_it_does_not_need_its_directory_on_the_path(tmp_path: Path) -> None:
-    """The package is found by the members wherever `quorate` was started."""
+def test_works_from_any_directory(tmp_path: Path) -> None:
+    """Members find the package regardless of the working directory of ``quorate``."""
     process = subprocess.Popen(
         [sys.executable, "-m", "quorate", "up", "--nodes", "1"],
         cwd=tmp_path, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -418,12 +373,12 @@ def test_it_does_not_need_its_directory_on_the_path(tmp_path: Path) -> None:
         assert (tmp_path / "data" / MARKER).is_file()
     finally:
         process.terminate()
-        process.communicate(timeout=PATIENCE)
+        process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 0
 
 
-def test_no_request_for_a_fault_ends_it(up: Callable[..., Up], tmp_path: Path) -> None:
-    """Each is answered by what is wrong with it."""
+def test_invalid_fault_requests_do_not_stop_the_cluster(up: Callable[..., Up], tmp_path: Path) -> None:
+    """Each invalid request gets an error response."""
     running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1", "--faults")
     running.addresses()
     path = (tmp_path / "data" / CONTROL).read_text()
@@ -439,17 +394,17 @@ def test_no_request_for_a_fault_ends_it(up: Callable[..., Up], tmp_path: Path) -
     ]
     for request in wrong:
         with socket.socket(socket.AF_UNIX) as line:
-            line.settimeout(PATIENCE)
+            line.settimeout(TIMEOUT_S)
             line.connect(path)
             line.sendall(request + b"\n")
             assert line.recv(1 << 16).startswith(b'{"error":'), request[:60]
     with contextlib.ExitStack() as opened:
-        crowd = [opened.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(150)]
-        for line in crowd:
+        clients = [opened.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(150)]
+        for line in clients:
             line.connect(path)
-        crowd[-1].settimeout(PATIENCE)
+        clients[-1].settimeout(TIMEOUT_S)
         with contextlib.suppress(ConnectionError):
-            assert crowd[-1].recv(1) == b"", "it is one too many"
-        crowd[0].sendall(b'{"do":"members"}\n')
-        assert crowd[0].recv(1 << 16).startswith(b'{"ok":')
+            assert clients[-1].recv(1) == b"", "the connection exceeds the limit"
+        clients[0].sendall(b'{"do":"members"}\n')
+        assert clients[0].recv(1 << 16).startswith(b'{"ok":')
     assert running.end()[0] == 0

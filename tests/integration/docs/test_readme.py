@@ -1,4 +1,4 @@
-"""The README and the page for operations do what they say: its program prints what stands below it, its transcript is that of a real run, and the Chinese one is equal."""
+"""The examples in the README and the docs run and print the documented output. The Chinese README matches."""
 
 import os
 import re
@@ -15,30 +15,30 @@ from tests.support.processes import ROOT, free_ports
 from quorate.testing import Cluster
 
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
-PATIENCE = 60
+TIMEOUT_S = 60
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
-"""As the README has them."""
+"""The addresses that the README uses."""
 
 
 class Up:
-    """``quorate up`` with an ensemble alone."""
+    """``quorate up`` with only ZooKeeper."""
 
     def __init__(self, folder: Path) -> None:
-        self._said = folder / "said"
-        with self._said.open("wb") as said:
+        self._log = folder / "stderr"
+        with self._log.open("wb") as output:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "quorate", "up", "--services", "zookeeper", "--data-dir", str(folder / "data")],
                 stdout=subprocess.PIPE,
-                stderr=said,
+                stderr=output,
                 text=True,
             )
         assert self.process.stdout is not None
-        assert self.process.stdout.readline() == "ready\n", self._said.read_text()
+        assert self.process.stdout.readline() == "ready\n", self._log.read_text()
         self.addresses = self.process.stdout.readline().split()[1]
 
     def leader(self) -> int:
-        """Its process id, by the table that is shown."""
-        return int(re.findall(r"^zookeeper/\d +(\d+) +leader ", self._said.read_text(), re.MULTILINE)[-1])
+        """Return the leader's process ID from the status table."""
+        return int(re.findall(r"^zookeeper/\d +(\d+) +leader ", self._log.read_text(), re.MULTILINE)[-1])
 
 
 @pytest.fixture(scope="module")
@@ -46,33 +46,33 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     running = Up(tmp_path_factory.mktemp("up"))
     yield running
     running.process.terminate()
-    running.process.communicate(timeout=PATIENCE)
+    running.process.communicate(timeout=TIMEOUT_S)
 
 
 def indented_after(text: str, what: str) -> str:
-    """The block that follows ``what``, without its indentation."""
+    """Return the block that follows ``what``, without its indentation."""
     block = re.match(r"\n*((?:    .*\n|\n)+)", text.partition(what)[2])
     assert block is not None
     return re.sub(r"^    ", "", block[1], flags=re.MULTILINE).strip() + "\n"
 
 
-def test_the_program_for_kazoo_prints_what_it_says(up: Up) -> None:
+def test_kazoo_example_output(up: Up) -> None:
     text = README.read_text()
     program = re.search(r"```python\n(from kazoo.*?)```", text, re.DOTALL)
     assert program is not None
     code = program[1].replace(ADDRESSES, up.addresses)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.stdout == indented_after(text, "It prints\n"), done.stderr
 
 
-def test_the_program_with_a_fenced_lock_prints_what_it_says(up: Up) -> None:
+def test_fenced_lock_example_output(up: Up) -> None:
     text = (ROOT / "docs/locks.md").read_text()
     code = text.partition("```python\n")[2].partition("```")[0].replace(ADDRESSES, up.addresses)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.stdout == indented_after(text, "It prints\n"), done.stderr
 
 
-def test_the_transcript_of_a_failover_is_a_real_one(up: Up) -> None:
+def test_failover_transcript_matches_real_run(up: Up) -> None:
     shown = indented_after(README.read_text(), "with `pip install kazoo`:\n").splitlines()
     command, *lines = shown
     words = command.removeprefix("$ python ").replace(ADDRESSES, up.addresses).split()
@@ -81,15 +81,15 @@ def test_the_transcript_of_a_failover_is_a_real_one(up: Up) -> None:
     ) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == f"{lines[0]}\n"
-        # its client may be connected to any member, and notices only the death of its own or of the leader
+        # The client may be connected to any member, and notices only the failure of that member or of the leader.
         subprocess.run(["kill", f"-{signal.SIGKILL:d}", str(up.leader())], check=True)
         line = writer.stdout.readline()
         writer.kill()
     assert re.sub(r"\d+", "N", line) == re.sub(r"\d+", "N", lines[1]) + "\n"
 
 
-def test_the_test_is_the_one_that_the_docs_have() -> None:
-    """Which runs (tests/integration/testing/test_cluster.py)."""
+def test_pytest_example_matches_the_docs() -> None:
+    """tests/integration/testing/test_cluster.py runs that example."""
     found = [
         re.sub(r"  # .*", "", path.read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0])
         for path in (README, ROOT / "docs/testing.md")
@@ -108,7 +108,7 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
         env={**os.environ, "PATH": path},
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == 0, done.stderr
     first, *_, last = done.stdout.splitlines()
@@ -120,8 +120,8 @@ def test_the_first_example_of_kafka() -> None:
     example = (ROOT / "docs/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
     with Cluster(kafka=1) as cluster:
         code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
-        code = code.replace("poll(10)", f"poll({2 * PATIENCE})")  # for a busy machine
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=4 * PATIENCE)
+        code = code.replace("poll(10)", f"poll({2 * TIMEOUT_S})")  # for a busy machine
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=4 * TIMEOUT_S)
     assert (done.returncode, done.stdout) == (0, "b'apples'\n"), done.stderr
 
 
@@ -132,13 +132,13 @@ def test_the_readme_names_every_extra() -> None:
 
 
 def code_of(path: Path) -> list[str]:
-    """Every block of code, without the comments of shells, which are translated."""
+    """Return every code block, without shell comments, which are translated."""
     blocks = re.findall(r"```[\s\S]*?```|(?:^    .*\n)+", path.read_text(), re.MULTILINE)
     return [re.sub(r" +# .*", "", block) if not block.startswith("```") else block for block in blocks]
 
 
 def names_of(path: Path) -> list[list[str]]:
-    """Of each row of a table what stands in backquotes, and whether a cell is empty."""
+    """Return the code spans and the empty cells of each table row."""
     rows = [line for line in path.read_text().splitlines() if line.startswith("| ")]
     return [[*re.findall(r"`[^`]+`", row), *["" for cell in row.split("|")[1:-1] if not cell.strip()]] for row in rows]
 

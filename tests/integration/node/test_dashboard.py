@@ -1,18 +1,18 @@
-"""The page at a node's address, in a real browser: what is registered, what changes, and how the members do."""
+"""The dashboard in a real browser: registered services, live changes and member health."""
 
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.cli.test_up import Up
 from tests.support.browser import CHROMIUM, Page
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
+from tests.support.up import Up
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
 NARROW = 360
-"""Pixels of a phone."""
+"""The width of a phone screen in pixels."""
 
 
 @pytest.fixture(scope="module")
@@ -30,14 +30,14 @@ def register(node: RegistryNode, number: int, **more: Any) -> None:
     node.request("PUT", "/v1/agent/service/register", service)
 
 
-def test_services_change_while_somebody_looks(node: RegistryNode, tmp_path: Path) -> None:
+def test_services_update_live(node: RegistryNode, tmp_path: Path) -> None:
     register(node, 1, Tags=["<i>blue</i>"], Meta={"zone": "a"})
     with Page(f"http://{node.address}/", tmp_path, NARROW) as page:
         page.until("document.querySelector('#services summary')?.innerText.includes('1 of 1 passing')")
-        assert page.run("document.querySelector('#services i')") is None, "what clients register is no markup"
+        assert page.run("document.querySelector('#services i')") is None, "registered values must be escaped"
         register(node, 2, Check={"TTL": "60s"})
         page.until("byId('changes').innerText.includes('web: 1 of 2 passing, before 1 of 1')")
-        # by keyboard: the filter is the first thing, the service the next
+        # In tab order, the filter comes first and the service second.
         for _ in range(2):
             page.press("Tab", 9)
         page.press("Enter", 13)
@@ -53,13 +53,14 @@ def test_services_change_while_somebody_looks(node: RegistryNode, tmp_path: Path
 def test_members_are_shown_with_their_roles(node: RegistryNode, tmp_path: Path) -> None:
     with Page(f"http://{node.address}/ui/", tmp_path) as page:
         text = page.until(
-            "byId('members').innerText.includes('unreachable') && byId('members').innerText.includes('standalone') && byId('members').innerText"
+            "byId('members').innerText.includes('unreachable') && byId('members').innerText.includes('standalone') "
+            "&& byId('members').innerText"
         )
     assert "Members of zookeeper" in text
     assert "Members of kv" in text
 
 
-def test_every_part_of_a_platform_has_a_role_an_epoch_and_a_lag(tmp_path: Path) -> None:
+def test_every_service_shows_role_epoch_and_lag(tmp_path: Path) -> None:
     up = Up("--data-dir", str(tmp_path / "data"), "--nodes", "1", lines=7)
     rows = "[...document.querySelectorAll('#members tbody tr')]"
     try:

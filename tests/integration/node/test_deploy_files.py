@@ -1,4 +1,4 @@
-"""What deploy/ has for Prometheus and Grafana is about metrics that running servers really show."""
+"""The Prometheus and Grafana files in deploy/ use only metrics that running servers export."""
 
 import json
 import re
@@ -18,12 +18,12 @@ from tests.support.redis import OURS, SentinelNode
 RULES = ROOT / "deploy/prometheus"
 DASHBOARD = ROOT / "deploy/grafana/quorate.json"
 OF_PROMETHEUS = {"up"}
-"""Prometheus makes it for each server that it asks."""
+"""Prometheus generates this metric for each scrape target."""
 WORDS = {"by", "without", "on", "ignoring", "group_left", "group_right", "and", "or", "unless", "offset", "bool"}
 
 
 def names_in(expression: str) -> set[str]:
-    """Of metrics in PromQL."""
+    """Return the metric names in a PromQL expression."""
     bare = re.sub(
         r"\{[^}]*\}|\[[^]]*\]|\b(?:by|without|on|ignoring|group_left|group_right) *\([^)]*\)", " ", expression
     )
@@ -31,9 +31,9 @@ def names_in(expression: str) -> set[str]:
 
 
 def names_at(port: int) -> set[str]:
-    """Of the samples that are shown there, and of what has none yet."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
-        text = answer.read().decode()
+    """Return the metric names exported at ``port``, including those without samples."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+        text = response.read().decode()
     return set(re.findall(r"^(?:# TYPE )?([a-z_:][a-z0-9_:]*)", text, re.MULTILINE))
 
 
@@ -42,7 +42,7 @@ def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[set[str]]:
     folder = tmp_path_factory.mktemp("metrics")
     admin, sentinel_port, kafka_port = free_ports(3)
     settings = {"admin.enableServer": "true", "admin.serverAddress": "127.0.0.1", "admin.serverPort": str(admin)}
-    # one member that leads itself shows what leaders do
+    # A one-member quorum exports the leader's metrics.
     ensemble = Ensemble(["quorate"], folder / "zookeeper", {**settings, "standaloneEnabled": "false"})
     member = ensemble.members[0]
     with member.config.open("a") as config:
@@ -60,7 +60,7 @@ def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[set[str]]:
             sentinel.kill()
 
 
-def test_alerts_are_about_metrics_that_exist(shown: set[str]) -> None:
+def test_alerts_use_existing_metrics(shown: set[str]) -> None:
     rules = re.findall(r"- alert: (\w+)\n +expr: (.+)\n", (RULES / "alerts.yml").read_text())
     assert len(rules) > 10
     for alert, expression in rules:
@@ -68,7 +68,7 @@ def test_alerts_are_about_metrics_that_exist(shown: set[str]) -> None:
         assert not names_in(expression) - shown - OF_PROMETHEUS, alert
 
 
-def test_the_dashboard_is_about_metrics_that_exist(shown: set[str]) -> None:
+def test_dashboard_uses_existing_metrics(shown: set[str]) -> None:
     panels = [panel for panel in json.loads(DASHBOARD.read_text())["panels"] if panel["type"] != "row"]
     for panel in panels:
         for target in panel["targets"]:

@@ -15,8 +15,8 @@ import redis
 import trustme
 from confluent_kafka import Consumer, Producer, TopicPartition
 from kazoo.client import KazooClient
-from tests.integration.cli.test_up import Up
 from tests.support.processes import ROOT
+from tests.support.up import Up
 
 from quorate.errors import UsageError
 from quorate.kv.client.sync import Client
@@ -50,7 +50,7 @@ assert prctl(22, 2, struct.pack("HP", {len(program)}, ctypes.addressof(code))) =
 
 @pytest.fixture(params=["old Python", "sandbox"])
 def missing(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Restricts every Python process that the test starts. Returns the calls that they report as missing."""
+    """Restrict every Python process that the test starts. Return the calls that they report as missing."""
     (tmp_path / "sitecustomize.py").write_text(sandbox() if request.param == "sandbox" else OLD_PYTHON)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     return "RWF_NOWAIT, sendfile, memfd_create" + (", io_submit" if request.param == "sandbox" else "")
@@ -86,12 +86,14 @@ def use_every_service(services: dict[str, list[str]]) -> None:
     http = f"http://{services['consul'][0]}"
     with urllib.request.urlopen(f"{http}/v1/kv/a?raw") as response:
         assert response.read() == b"1"
-    urllib.request.urlopen(urllib.request.Request(f"{http}/v1/agent/service/register", b'{"Name": "web"}', method="PUT")).close()  # fmt: skip
+    urllib.request.urlopen(
+        urllib.request.Request(f"{http}/v1/agent/service/register", b'{"Name": "web"}', method="PUT")
+    ).close()
     with urllib.request.urlopen(f"{http}/eureka/apps") as response:
         assert b"WEB" in response.read()
     host, port = services["sentinel"][0].split(":")
     with redis.Redis(host, int(port)) as sentinel:
-        # it answers once the setting is on disk
+        # The sentinel responds once the setting is on disk.
         assert sentinel.sentinel_set("mymaster", "parallel-syncs", "2")
 
 

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.integration.cli.test_up import Up
 from tests.support import planted
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
+from tests.support.up import Up
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.cluster.data_dir import recorded_ports

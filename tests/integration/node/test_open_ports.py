@@ -1,4 +1,4 @@
-"""Each server says in one line, when it starts, which of its ports the network may use without a login, and what closes them."""
+"""At start-up, each server logs one line that names its unauthenticated ports and the settings that secure them."""
 
 import socket
 import subprocess
@@ -14,17 +14,23 @@ import trustme
 from tests.support.authority import issue
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
-PATIENCE = 30.0
-SAID = "open to the network without authentication"
+TIMEOUT_S = 30.0
+WARNING = "open to the network without authentication"
 LOGIN = 'org.apache.kafka.common.security.plain.PlainLoginModule required username="a" password="b" user_a="b";'
 
 
 class Server(NamedTuple):
-    """``file``: its configuration with names of ports in braces. ``says``: by port the setting that closes it. ``closed``: what to change in the file, so that nothing is open."""
+    """A server under test.
+
+    Attributes:
+        file: The configuration, with port names in braces.
+        settings: For each port, the setting that secures it.
+        closed: The replacements in ``file`` that secure all ports.
+    """
 
     command: str
     file: str
-    says: Mapping[str, str]
+    settings: Mapping[str, str]
     closed: Mapping[str, str]
 
 
@@ -114,7 +120,7 @@ def listens(port: int) -> bool:
 
 @pytest.mark.parametrize("closed", [False, True])
 @pytest.mark.parametrize("name", SERVERS)
-def test_a_server_says_what_is_open(name: str, closed: bool, tmp_path: Path) -> None:
+def test_server_warns_of_open_ports(name: str, closed: bool, tmp_path: Path) -> None:
     server = SERVERS[name]
     ports = dict(zip("abcdefgh", free_ports(8), strict=True))
     text = server.file
@@ -131,16 +137,16 @@ def test_a_server_says_what_is_open(name: str, closed: bool, tmp_path: Path) -> 
     with open(log, "wb") as output:
         process = subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
-        wait_until(lambda: process.poll() is not None or listens(ports["a"]), PATIENCE, "it listens")
-        wait_until(lambda: closed or SAID in log.read_text(), PATIENCE, "it says what is open")
+        wait_until(lambda: process.poll() is not None or listens(ports["a"]), TIMEOUT_S, "the server listens")
+        wait_until(lambda: closed or WARNING in log.read_text(), TIMEOUT_S, "the warning is logged")
         assert process.poll() is None, log.read_text()
     finally:
         process.terminate()
-        process.wait(PATIENCE)
-    said = [line for line in log.read_text().splitlines() if SAID in line]
-    assert len(said) == (not closed), log.read_text()
-    for port, setting in {} if closed else server.says.items():
-        (about,) = [part for part in said[0].split("; ") if f"at port {ports[port]} " in part]
+        process.wait(TIMEOUT_S)
+    warnings = [line for line in log.read_text().splitlines() if WARNING in line]
+    assert len(warnings) == (not closed), log.read_text()
+    for port, setting in {} if closed else server.settings.items():
+        (about,) = [part for part in warnings[0].split("; ") if f"at port {ports[port]} " in part]
         assert setting in about
 
 
@@ -148,7 +154,8 @@ MONITORED = {
     "admin": ("zookeeper", "dataDir={folder}\nclientPort={a}\nadmin.serverAddress={host}\nadmin.serverPort={c}\n"),
     "zookeeper": (
         "zookeeper",
-        "dataDir={folder}\nclientPort={a}\nadmin.enableServer=false\nmetricsProvider.httpHost={host}\nmetricsProvider.httpPort={c}\n"
+        "dataDir={folder}\nclientPort={a}\nadmin.enableServer=false\nmetricsProvider.httpHost={host}\n"
+        "metricsProvider.httpPort={c}\n"
         "metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider\n",
     ),
     "sentinel": ("sentinel", "port {a}\nrequirepass secret\nbind {host}\nsentinel metrics-port {c}\n"),
@@ -158,15 +165,15 @@ MONITORED = {
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
 @pytest.mark.parametrize("name", MONITORED)
-def test_a_port_for_monitoring_is_called_open_or_refuses_unknown_names(name: str, host: str, tmp_path: Path) -> None:
+def test_monitoring_port_is_reported_open_or_rejects_unknown_hosts(name: str, host: str, tmp_path: Path) -> None:
     command, text = MONITORED[name]
     ports = dict(zip("abc", free_ports(3), strict=True))
     file = tmp_path / "configuration"
     file.write_text(text.format(folder=tmp_path, host=host, **ports))
 
     def status(named: str, codings: str = "gzip") -> int:
-        """As Prometheus asks; a browser takes more codings."""
-        with closing(HTTPConnection("127.0.0.1", ports["c"], timeout=PATIENCE)) as connection:
+        """Send a request as Prometheus does. A browser accepts more encodings."""
+        with closing(HTTPConnection("127.0.0.1", ports["c"], timeout=TIMEOUT_S)) as connection:
             connection.request(
                 "GET",
                 "/commands/ruok" if name == "admin" else "/metrics",
@@ -177,7 +184,7 @@ def test_a_port_for_monitoring_is_called_open_or_refuses_unknown_names(name: str
     server = ServerProcess([sys.executable, "-m", "quorate", command, str(file)], tmp_path / "log")
     server.start()
     try:
-        wait_until(lambda: listens(ports["c"]), PATIENCE, "it listens")
+        wait_until(lambda: listens(ports["c"]), TIMEOUT_S, "the server listens")
         assert status("localhost") == 200
         assert status("monitoring.example", "gzip, deflate") == 403
         found = status("monitoring.example"), f"at port {ports['c']} (closed by" in server.output()

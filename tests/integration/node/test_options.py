@@ -1,4 +1,4 @@
-"""The keys of node.toml have their effect in real processes."""
+"""The settings of node.toml take effect in real processes."""
 
 import json
 import signal
@@ -34,7 +34,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 
 def status(address: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT_S) -> int:
-    """Of a PUT, or without a body of a GET; 0 for a timeout."""
+    """Return the status of a PUT, or of a GET if there is no body. Return 0 on timeout."""
     request = urllib.request.Request(f"http://{address}/v1/{path}", body, method="GET" if body is None else "PUT")
     try:
         with urllib.request.urlopen(request, timeout=timeout) as response:
@@ -45,7 +45,7 @@ def status(address: str, path: str, body: bytes | None = None, timeout: float = 
         return 0
 
 
-def test_the_limits_of_consuls_api(store: KvCluster) -> None:
+def test_consul_api_limits(store: KvCluster) -> None:
     address = store.http(1)
     assert [status(address, "kv/key", bytes(size)) for size in (100, 101)] == [200, 413]
     reads = [json.dumps([{"KV": {"Verb": "get", "Key": "key"}}] * count).encode() for count in (1, 20)]
@@ -53,7 +53,7 @@ def test_the_limits_of_consuls_api(store: KvCluster) -> None:
     assert [status(address, "session/create", b'{"TTL": "%ds"}' % ttl) == 200 for ttl in (2, 1)] == [True, False]
 
 
-def test_a_leader_with_a_lease_reads_without_the_others(store: KvCluster) -> None:
+def test_leader_with_lease_reads_without_quorum(store: KvCluster) -> None:
     def reads_alone() -> bool:
         leader = store.steady()
         assert status(store.http(leader), "kv/leased", b"value") == 200
@@ -66,7 +66,7 @@ def test_a_leader_with_a_lease_reads_without_the_others(store: KvCluster) -> Non
     wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
 
 
-def test_a_registry_listens_everywhere_and_shows_spring_its_instances(tmp_path: Path) -> None:
+def test_registry_listen_address_and_spring_payload(tmp_path: Path) -> None:
     with Ensemble([OURS], tmp_path) as ensemble, ExitStack() as stack:
         node = RegistryNode(tmp_path, 1, ensemble, 'curator = "/discovery"\nspring = true\n')
         port = int(node.address.rpartition(":")[2])

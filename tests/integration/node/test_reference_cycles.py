@@ -23,7 +23,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 @contextlib.contextmanager
 def no_cycles() -> Iterator[None]:
-    """Fails if the block leaves a function of ours that only the garbage collector can free."""
+    """Fail if the block leaves a Quorate function that only the garbage collector can free."""
     while gc.collect():
         pass
     gc.set_debug(gc.DEBUG_SAVEALL)
@@ -57,7 +57,7 @@ def test_registrations(tmp_path: Path) -> None:
         run(ensemble, main)
 
 
-def test_a_response_that_is_made_in_parts() -> None:
+def test_incremental_response() -> None:
     async def main() -> None:
         backlog, done = Backlog(AsyncioEnvironment(asyncio.get_running_loop())), asyncio.Event()
         with no_cycles():

@@ -1,4 +1,4 @@
-"""The disk over real files: order, group commit, failure, the lock, and that a busy loop does not starve it."""
+"""``FileDisk``: ordering, group commit, failures, the lock, and progress under a busy event loop."""
 
 import asyncio
 import errno
@@ -32,14 +32,14 @@ from quorate.runtime.disk.open_files import OpenFile
 from quorate.runtime.process import file_limits
 
 
-class Bench:
+class Harness:
     def __init__(self, path: Path, asynchronous: bool = True) -> None:
         self.loop = asyncio.new_event_loop()
         self.disk = FileDisk(str(path), self.loop, asynchronous=asynchronous)
         self.path = path
 
     def run(self, *submissions: Sequence[Operation]) -> list[StorageError | None]:
-        """Submit all at once; what each ended with."""
+        """Submit all batches at once and return their results."""
         ends: list[StorageError | None] = []
         finished = self.loop.create_future()
 
@@ -57,7 +57,8 @@ class Bench:
         found = self.loop.create_future()
         self.disk.file(path).read(offset, length, found.set_result)
         assert not found.done()
-        return self.loop.run_until_complete(asyncio.wait_for(found, 30))  # type: ignore[no-any-return]  # it is
+        # the future is untyped
+        return self.loop.run_until_complete(asyncio.wait_for(found, 30))  # type: ignore[no-any-return]
 
     def close(self) -> None:
         self.disk.close()
@@ -65,25 +66,25 @@ class Bench:
 
 
 @pytest.fixture(params=[True, False], ids=["kernel", "thread"])
-def bench(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Bench]:
-    """Syncs by the kernel where it can, and by the thread."""
-    bench = Bench(tmp_path, request.param)
-    yield bench
-    bench.close()
+def harness(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Harness]:
+    """A disk that syncs through kernel AIO where possible, and one that syncs on a thread."""
+    harness = Harness(tmp_path, request.param)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
-def thread_bench(tmp_path: Path) -> Iterator[Bench]:
-    bench = Bench(tmp_path, False)
-    yield bench
-    bench.close()
+def thread_harness(tmp_path: Path) -> Iterator[Harness]:
+    harness = Harness(tmp_path, False)
+    yield harness
+    harness.close()
 
 
-def test_operations_in_order(bench: Bench) -> None:
-    disk: Disk = bench.disk
+def test_operations_in_order(harness: Harness) -> None:
+    disk: Disk = harness.disk
     disk.make_folder("a/b")
     assert (
-        bench.run(
+        harness.run(
             [Write("a/b/f", 0, [b"hello ", b"", b"world"]), Write("a/b/f", 11, [b"!"]), Sync("a/b/f"), Sync("a/b")],
             [Write("a/b/f", 0, [b"J"])],
             [Rename("a/b/f", "a/b/g"), Write("a/b/f", 3, [b"x"]), Sync("a/b/f")],
@@ -102,60 +103,62 @@ def test_operations_in_order(bench: Bench) -> None:
     assert disk.exists("a/b/g")
     assert not disk.exists("a/b/h")
     assert disk.list("nowhere") == []
-    assert bench.run([Remove("a/b/g"), Sync("a/b")]) == [None]
+    assert harness.run([Remove("a/b/g"), Sync("a/b")]) == [None]
     assert disk.list("a/b") == ["f"]
 
 
-def test_a_file_removed_and_made_anew_is_a_new_file(bench: Bench) -> None:
-    bench.run([Write("f", 0, [b"long content"])])
-    bench.run([Remove("f"), Write("f", 0, [b"new"])])
-    assert bench.disk.read("f") == b"new"
-    bench.run([Write("g", 0, [b"other"]), Rename("g", "f"), Write("f", 5, [b"!"])])
-    assert bench.disk.read("f") == b"other!"
-    assert bench.disk.list("") == ["f"]
+def test_recreated_file_is_new(harness: Harness) -> None:
+    harness.run([Write("f", 0, [b"long content"])])
+    harness.run([Remove("f"), Write("f", 0, [b"new"])])
+    assert harness.disk.read("f") == b"new"
+    harness.run([Write("g", 0, [b"other"]), Rename("g", "f"), Write("f", 5, [b"!"])])
+    assert harness.disk.read("f") == b"other!"
+    assert harness.disk.list("") == ["f"]
 
 
-def test_a_write_of_no_pieces_creates_the_file(bench: Bench) -> None:
-    assert bench.run([Write("f", 0, []), Rename("f", "g")]) == [None]
-    assert bench.disk.size("g") == 0
+def test_empty_write_creates_the_file(harness: Harness) -> None:
+    assert harness.run([Write("f", 0, []), Rename("f", "g")]) == [None]
+    assert harness.disk.size("g") == 0
 
 
-def test_allocated_bytes_are_zeros(bench: Bench) -> None:
-    assert bench.run([Write("f", 0, [b"abc"]), Allocate("f", 100_000), Allocate("f", 10)]) == [None]
-    assert bench.disk.read("f") == b"abc" + bytes(99_997)
+def test_allocated_bytes_are_zeros(harness: Harness) -> None:
+    assert harness.run([Write("f", 0, [b"abc"]), Allocate("f", 100_000), Allocate("f", 10)]) == [None]
+    assert harness.disk.read("f") == b"abc" + bytes(99_997)
 
 
-def test_what_is_allocated_takes_no_space_before_it_is_written(bench: Bench) -> None:
-    """Each restart of a member begins a log; a small disk would be full after a few."""
-    assert bench.run([Allocate("f", 64 << 20), Write("f", 0, [b"abc"]), Sync("f")]) == [None]
-    found = os.stat(f"{bench.disk.root}/f")
+def test_allocation_is_sparse(harness: Harness) -> None:
+    """Each restart of a member preallocates a log, which would soon fill a small disk."""
+    assert harness.run([Allocate("f", 64 << 20), Write("f", 0, [b"abc"]), Sync("f")]) == [None]
+    found = os.stat(f"{harness.disk.root}/f")
     assert found.st_size == 64 << 20
     assert found.st_blocks * 512 < 1 << 20
 
 
-def test_more_pieces_than_one_call_takes(bench: Bench) -> None:
+def test_more_buffers_than_one_system_call_accepts(harness: Harness) -> None:
     writes = [Write("f", index * 3, [b"%03d" % (index % 1000)]) for index in range(5000)]
-    assert bench.run(*[[write] for write in writes[:2500]], writes[2500:]) == [None] * 2501
-    assert bench.disk.read("f") == b"".join(b"%03d" % (index % 1000) for index in range(5000))
+    assert harness.run(*[[write] for write in writes[:2500]], writes[2500:]) == [None] * 2501
+    assert harness.disk.read("f") == b"".join(b"%03d" % (index % 1000) for index in range(5000))
 
 
 def written(path: str, index: int, data: bytes) -> list[Operation]:
     return [Write(path, index, [data]), Sync(path)]
 
 
-def test_one_sync_covers_all_that_is_queued(bench: Bench) -> None:
-    bench.run([Write("f", 0, [b"x"]), Sync("f")])
-    before = bench.disk.syncs.count
+def test_one_sync_covers_all_that_is_queued(harness: Harness) -> None:
+    harness.run([Write("f", 0, [b"x"]), Sync("f")])
+    before = harness.disk.syncs.count
     count = 200
-    bench.run(*[written("f", index, b"y") for index in range(count)])
-    syncs = bench.disk.syncs
+    harness.run(*[written("f", index, b"y") for index in range(count)])
+    syncs = harness.disk.syncs
     assert 1 <= syncs.count - before < count // 4
     assert 0 < syncs.last_ms <= syncs.max_ms <= syncs.total_ms
     syncs.reset()
     assert (syncs.count, syncs.total_ms, syncs.max_ms, syncs.slow) == (0, 0.0, 0.0, 0)
 
 
-def test_a_sync_comes_before_the_rename_that_follows_it(thread_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sync_comes_before_the_rename_that_follows_it(
+    thread_harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     calls: list[str] = []
     real_sync, real_rename = os.fdatasync, os.rename
 
@@ -169,12 +172,12 @@ def test_a_sync_comes_before_the_rename_that_follows_it(thread_bench: Bench, mon
 
     monkeypatch.setattr(os, "fdatasync", sync)
     monkeypatch.setattr(os, "rename", rename)
-    thread_bench.run([Write("t", 0, [b"1"]), Sync("t"), Rename("t", "f")], [Write("f", 1, [b"2"]), Sync("f")])
+    thread_harness.run([Write("t", 0, [b"1"]), Sync("t"), Rename("t", "f")], [Write("f", 1, [b"2"]), Sync("f")])
     assert calls == ["sync", "rename", "sync"]
 
 
-def test_folders_are_synced_whole(thread_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    """fdatasync leaves out what only fsync writes of a folder on some file systems."""
+def test_folders_use_fsync(thread_harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On some file systems fdatasync omits directory data that fsync writes."""
     synced: list[str] = []
     real = os.fsync
 
@@ -183,36 +186,36 @@ def test_folders_are_synced_whole(thread_bench: Bench, monkeypatch: pytest.Monke
         real(fd)
 
     monkeypatch.setattr(os, "fsync", sync)
-    thread_bench.run([Write("f", 0, [b"1"]), Sync("f"), Sync("")])
-    assert synced == [str(thread_bench.path)]
+    thread_harness.run([Write("f", 0, [b"1"]), Sync("f"), Sync("")])
+    assert synced == [str(thread_harness.path)]
 
 
 def test_without_syncs(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
-    bench.disk = FileDisk(str(tmp_path), bench.loop, sync=False)
-    bench.run([Write("f", 0, [b"x"]), Sync("f")])
-    assert bench.disk.syncs.count == 0
-    assert bench.disk.read("f") == b"x"
-    bench.close()
+    harness = Harness(tmp_path)
+    harness.disk = FileDisk(str(tmp_path), harness.loop, sync=False)
+    harness.run([Write("f", 0, [b"x"]), Sync("f")])
+    assert harness.disk.syncs.count == 0
+    assert harness.disk.read("f") == b"x"
+    harness.close()
 
 
 @pytest.mark.parametrize("asynchronous", [True, False])
-def test_as_many_files_stay_open_as_may(tmp_path: Path, asynchronous: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those that were used last; and one that is in use may be closed at any time."""
+def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The most recently used files stay open, and a file in use may be closed at any time."""
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)
-    bench = Bench(tmp_path, asynchronous)
-    bench.run([operation for index in range(100) for operation in written(f"f{index}", 0, b"x")])
+    harness = Harness(tmp_path, asynchronous)
+    harness.run([operation for index in range(100) for operation in written(f"f{index}", 0, b"x")])
     for index in range(100):
-        assert bench.read(f"f{index}") == b"x"
-        assert bench.read("f7") == b"x"
+        assert harness.read(f"f{index}") == b"x"
+        assert harness.read("f7") == b"x"
     here = [target for name in os.listdir("/proc/self/fd") if (target := _target(name)).startswith(f"{tmp_path}/f")]
     assert sorted(here) == sorted(f"{tmp_path}/f{index}" for index in (95, 96, 97, 98, 99, 7, 96, 97, 98, 99))
-    bench.close()
+    harness.close()
 
 
 @pytest.mark.parametrize("in_memory", [True, False])
-def test_reads_later(bench: Bench, in_memory: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On the loop's thread if the data are in memory, else on another."""
+def test_asynchronous_reads(harness: Harness, in_memory: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The read runs on the loop's thread if the data is in the page cache, and on another thread otherwise."""
     threads: set[int] = set()
     real = os.pread
 
@@ -223,36 +226,36 @@ def test_reads_later(bench: Bench, in_memory: bool, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(os, "pread", pread)
     if not in_memory:
         monkeypatch.setattr(OpenFile, "in_memory", lambda *_: False)
-    bench.run([Write("f", 0, [b"0123456789"]), Write("g", 0, [b"other"])])
-    assert bench.read("f") == b"0123456789"
-    assert bench.read("f", 3, 5) == b"34567"
-    assert bench.read("f", 10) == b""
+    harness.run([Write("f", 0, [b"0123456789"]), Write("g", 0, [b"other"])])
+    assert harness.read("f") == b"0123456789"
+    assert harness.read("f", 3, 5) == b"34567"
+    assert harness.read("f", 10) == b""
     assert (threads == {threading.get_ident()}) is in_memory
     with pytest.raises(StorageError, match="none: no such file or directory"):
-        bench.read("none")
-    bench.run([Write("f", 0, [b"A"])])
-    assert bench.read("f", 0, 2) == b"A1"
-    bench.run([Rename("g", "f")])
-    assert bench.read("f") == b"other"
+        harness.read("none")
+    harness.run([Write("f", 0, [b"A"])])
+    assert harness.read("f", 0, 2) == b"A1"
+    harness.run([Rename("g", "f")])
+    assert harness.read("f") == b"other"
     with pytest.raises(StorageError, match="g: no such file or directory"):
-        bench.read("g")
-    bench.run([Remove("f"), Write("f", 0, [b"new"])])
-    assert bench.read("f") == b"new"
+        harness.read("g")
+    harness.run([Remove("f"), Write("f", 0, [b"new"])])
+    assert harness.read("f") == b"new"
 
     def broken(fd: int, length: int, offset: int) -> bytes:
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(os, "pread", broken)
-    assert "f: input/output error" in str(bench.read("f"))
+    assert "f: input/output error" in str(harness.read("f"))
     monkeypatch.undo()
-    assert bench.run([Write("f", 0, [b"NEW"])]) == [None]
-    assert bench.read("f") == b"NEW"
-    bench.disk.close()
+    assert harness.run([Write("f", 0, [b"NEW"])]) == [None]
+    assert harness.read("f") == b"NEW"
+    harness.disk.close()
     with pytest.raises(StorageError, match="f: the disk is closed"):
-        bench.read("f")
+        harness.read("f")
 
 
-def test_what_is_not_in_memory(tmp_path: Path) -> None:
+def test_in_memory_detects_evicted_pages(tmp_path: Path) -> None:
     file = OpenFile(os.open(tmp_path / "f", os.O_RDWR | os.O_CREAT), False)
     os.pwrite(file.fd, bytes(1 << 20), 0)
     assert file.in_memory(0, 1 << 20)
@@ -269,7 +272,7 @@ def _target(fd: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("operation", "says"),
+    ("operation", "message"),
     [
         (Write("no/f", 0, [b"x"]), "no/f: no such file or directory"),
         (Sync("none"), "none: no such file or directory"),
@@ -277,69 +280,69 @@ def _target(fd: str) -> str:
         (Rename("none", "f"), "none: no such file or directory"),
     ],
 )
-def test_after_the_first_failure_the_disk_is_dead(bench: Bench, operation: Operation, says: str) -> None:
-    assert bench.run([Write("before", 0, [b"x"]), Sync("before")]) == [None]
-    (error,) = bench.run([operation])
+def test_first_failure_fails_the_disk(harness: Harness, operation: Operation, message: str) -> None:
+    assert harness.run([Write("before", 0, [b"x"]), Sync("before")]) == [None]
+    (error,) = harness.run([operation])
     assert isinstance(error, StorageError)
-    assert says in str(error)
-    assert str(error).startswith(str(bench.path))
-    assert bench.run([Write("after", 0, [b"x"])], [Sync("before")]) == [error, error]
-    assert bench.disk.list("") == ["before"]
+    assert message in str(error)
+    assert str(error).startswith(str(harness.path))
+    assert harness.run([Write("after", 0, [b"x"])], [Sync("before")]) == [error, error]
+    assert harness.disk.list("") == ["before"]
 
 
-def test_a_failed_sync_fails_all_that_it_covers(thread_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    thread_bench.run([Write("f", 0, [b"x"]), Sync("f")])
+def test_a_failed_sync_fails_all_that_it_covers(thread_harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    thread_harness.run([Write("f", 0, [b"x"]), Sync("f")])
 
     def broken(fd: int) -> None:
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(os, "fdatasync", broken)
-    errors = thread_bench.run(*[written("f", index, b"y") for index in range(5)])
+    errors = thread_harness.run(*[written("f", index, b"y") for index in range(5)])
     assert all("f: input/output error" in str(error) for error in errors)
     monkeypatch.undo()
-    # it would succeed now, without the data
-    assert all(isinstance(error, StorageError) for error in thread_bench.run([Sync("f")]))
+    # A retried sync would succeed although the data is lost.
+    assert all(isinstance(error, StorageError) for error in thread_harness.run([Sync("f")]))
 
 
-def test_a_sync_that_fails_in_the_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = Bench(tmp_path)
-    bench.run(written("f", 0, b"x"))
+def test_kernel_sync_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness(tmp_path)
+    harness.run(written("f", 0, b"x"))
     real = KernelSync.ended
 
     def broken(kernel: KernelSync, at_least: int = 0) -> list[tuple[int, int]]:
         return [(tag, errno.EIO) for tag, _ in real(kernel, at_least)]
 
     monkeypatch.setattr(KernelSync, "ended", broken)
-    errors = bench.run(*[written("f", index, b"y") for index in range(5)])
+    errors = harness.run(*[written("f", index, b"y") for index in range(5)])
     assert ["f: input/output error" in str(error) for error in errors] == [True] * 5
     monkeypatch.undo()
-    assert all(isinstance(error, StorageError) for error in bench.run([Sync("f")], written("f", 9, b"z")))
+    assert all(isinstance(error, StorageError) for error in harness.run([Sync("f")], written("f", 9, b"z")))
     assert (tmp_path / "f").read_bytes() == b"y"
-    bench.close()
+    harness.close()
 
 
-def test_what_the_kernel_does_not_take_the_thread_does(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """A pipe has no fsync: the kernel refuses it at once, as an old kernel refuses every file."""
-    bench = Bench(tmp_path)
-    bench.run(written("f", 0, b"x"))
+def test_unsupported_kernel_sync_falls_back_to_thread(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """A pipe does not support fsync, so the kernel rejects it at once, as an old kernel rejects every file."""
+    harness = Harness(tmp_path)
+    harness.run(written("f", 0, b"x"))
     os.mkfifo(tmp_path / "pipe")
-    (error,) = bench.run([Sync("pipe")])
+    (error,) = harness.run([Sync("pipe")])
     assert "pipe: invalid argument" in str(error)
     assert "falling back to a thread" in caplog.text
-    bench.close()
+    harness.close()
 
 
-def test_many_files_in_one_batch(bench: Bench) -> None:
-    """More syncs than the kernel is given at once."""
+def test_many_files_in_one_batch(harness: Harness) -> None:
+    """The batch has more syncs than are submitted to the kernel at once."""
     for _ in range(3):
-        assert bench.run([], [op for index in range(40) for op in written(f"f{index}", 0, b"x")]) == [None, None]
-    assert bench.disk.syncs.count == 120
+        assert harness.run([], [op for index in range(40) for op in written(f"f{index}", 0, b"x")]) == [None, None]
+    assert harness.disk.syncs.count == 120
 
 
-def test_small_and_large_batches_keep_their_order(bench: Bench) -> None:
-    """Some are carried out on the loop's thread, some by the worker."""
+def test_small_and_large_batches_keep_their_order(harness: Harness) -> None:
+    """Some batches run on the loop's thread and some on the worker."""
     ends: list[int] = []
-    finished = bench.loop.create_future()
+    finished = harness.loop.create_future()
     size = 0
     for index in range(60):
         data = bytes([index]) * (3_000_000 if index % 10 == 5 else 100)
@@ -351,92 +354,92 @@ def test_small_and_large_batches_keep_their_order(bench: Bench) -> None:
                 finished.set_result(None)
 
         extra: list[Operation] = [Remove("none")] if index % 7 == 3 else []
-        bench.disk.submit([Write("f", size, [data, b""]), Sync("f"), *extra], done)
+        harness.disk.submit([Write("f", size, [data, b""]), Sync("f"), *extra], done)
         size += len(data)
         if index % 4 == 0:
-            bench.loop.run_until_complete(asyncio.sleep(0))
-    bench.loop.run_until_complete(asyncio.wait_for(finished, 60))
+            harness.loop.run_until_complete(asyncio.sleep(0))
+    harness.loop.run_until_complete(asyncio.wait_for(finished, 60))
     assert ends == list(range(60))
-    content = bench.disk.read("f")
+    content = harness.disk.read("f")
     assert len(content) == size
     assert bytes(sorted(content)) == content
 
 
-def test_a_slow_sync_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    bench = Bench(tmp_path)
+def test_slow_sync_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    harness = Harness(tmp_path)
     slow: list[tuple[str, float]] = []
-    bench.disk = FileDisk(
-        str(tmp_path), bench.loop, slow_sync_ms=0.0, on_slow_sync=lambda path, ms: slow.append((path, ms))
+    harness.disk = FileDisk(
+        str(tmp_path), harness.loop, slow_sync_ms=0.0, on_slow_sync=lambda path, ms: slow.append((path, ms))
     )
-    bench.run([Write("f", 0, [b"x"]), Sync("f")])
-    assert bench.disk.syncs.slow == 1
-    assert slow == [("f", bench.disk.syncs.last_ms)]
+    harness.run([Write("f", 0, [b"x"]), Sync("f")])
+    assert harness.disk.syncs.slow == 1
+    assert slow == [("f", harness.disk.syncs.last_ms)]
     assert f"sync of {tmp_path}/f took" in caplog.text
-    bench.close()
+    harness.close()
 
 
-def test_reads_that_cannot_be(bench: Bench) -> None:
-    for read in (lambda: bench.disk.read("none"), lambda: bench.disk.size("none")):
+def test_read_errors(harness: Harness) -> None:
+    for read in (lambda: harness.disk.read("none"), lambda: harness.disk.size("none")):
         with pytest.raises(StorageError, match="none: no such file"):
             read()
-    bench.run([Write("f", 0, [b"x"])])
+    harness.run([Write("f", 0, [b"x"])])
     with pytest.raises(StorageError, match="not a directory"):
-        bench.disk.list("f")
+        harness.disk.list("f")
     with pytest.raises(StorageError, match="/f: it is a file, not a folder"):
-        bench.disk.make_folder("f/g")
+        harness.disk.make_folder("f/g")
 
 
 @pytest.mark.parametrize("asynchronous", [True, False])
-def test_close_carries_out_what_is_queued(tmp_path: Path, asynchronous: bool) -> None:
-    bench = Bench(tmp_path, asynchronous)
+def test_close_drains_the_queue(tmp_path: Path, asynchronous: bool) -> None:
+    harness = Harness(tmp_path, asynchronous)
     ends: list[StorageError | None] = []
     for index in range(100):
-        bench.disk.submit([Write("f", index, [b"x"]), Sync("f")], ends.append)
-    bench.disk.close()
+        harness.disk.submit([Write("f", index, [b"x"]), Sync("f")], ends.append)
+    harness.disk.close()
     assert (tmp_path / "f").read_bytes() == b"x" * 100
-    bench.disk.close()
-    bench.disk.submit([Write("f", 0, [b"y"])], ends.append)
-    bench.loop.run_until_complete(asyncio.sleep(0))
-    bench.loop.run_until_complete(asyncio.sleep(0))
+    harness.disk.close()
+    harness.disk.submit([Write("f", 0, [b"y"])], ends.append)
+    harness.loop.run_until_complete(asyncio.sleep(0))
+    harness.loop.run_until_complete(asyncio.sleep(0))
     assert ends[:100] == [None] * 100
     assert "the disk is closed" in str(ends[100])
-    bench.close()
+    harness.close()
 
 
 @pytest.mark.parametrize("asynchronous", [True, False])
 def test_close_after_a_failure(tmp_path: Path, asynchronous: bool) -> None:
-    """What waits behind a batch that fails while the disk is being closed fails too."""
-    bench = Bench(tmp_path, asynchronous)
+    """Batches queued behind one that fails during close also fail."""
+    harness = Harness(tmp_path, asynchronous)
     ends: list[StorageError | None] = []
-    bench.disk.submit([Rename("none", "f")], ends.append)
-    bench.disk.submit([Write("g", 0, [b"x"])], ends.append)
-    bench.disk.close()
+    harness.disk.submit([Rename("none", "f")], ends.append)
+    harness.disk.submit([Write("g", 0, [b"x"])], ends.append)
+    harness.disk.close()
     for _ in range(3):
-        bench.loop.run_until_complete(asyncio.sleep(0))
+        harness.loop.run_until_complete(asyncio.sleep(0))
     assert len(ends) == 2
     assert all(isinstance(error, StorageError) for error in ends)
     assert os.listdir(tmp_path) == []
-    bench.close()
+    harness.close()
 
 
-def test_a_completion_that_fails_does_not_keep_the_others(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_callback_does_not_block_others(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     def fails(error: StorageError | None) -> None:
         raise ValueError("from the completion")
 
-    bench.disk.submit([Write("f", 0, [b"x"])], fails)
-    assert bench.run([Write("f", 1, [b"y"])]) == [None]
+    harness.disk.submit([Write("f", 0, [b"x"])], fails)
+    assert harness.run([Write("f", 1, [b"y"])]) == [None]
     assert "from the completion" in caplog.text
 
 
-def test_a_busy_loop_does_not_starve_the_disk(bench: Bench) -> None:
-    """Turns of a tenth of a millisecond without a pause held the worker up for seconds until it was hurried."""
+def test_a_busy_loop_does_not_starve_the_disk(harness: Harness) -> None:
+    """Back-to-back callbacks of 0.1 ms once delayed the worker for seconds, until the switch interval was lowered."""
     interval = sys.getswitchinterval()
     ends: list[StorageError | None] = []
     turns = 0
 
     def next_write() -> None:
         at = len(ends)
-        bench.disk.submit([Write("f", at, [b"x"]), Sync("f")], done)
+        harness.disk.submit([Write("f", at, [b"x"]), Sync("f")], done)
 
     def done(error: StorageError | None) -> None:
         ends.append(error)
@@ -450,44 +453,48 @@ def test_a_busy_loop_does_not_starve_the_disk(bench: Bench) -> None:
         while time.perf_counter() < end:
             len(ends)
         if len(ends) < 30 and turns < 100_000:
-            bench.loop.call_soon(burn)
+            harness.loop.call_soon(burn)
         else:
-            bench.loop.stop()
+            harness.loop.stop()
 
     next_write()
-    bench.loop.call_soon(burn)
-    bench.loop.run_forever()
+    harness.loop.call_soon(burn)
+    harness.loop.run_forever()
     assert ends == [None] * 30
-    while sys.getswitchinterval() != pytest.approx(interval):  # it goes back when the disk is idle
-        bench.loop.run_until_complete(asyncio.sleep(0.001))
+    while sys.getswitchinterval() != pytest.approx(interval):  # It is restored when the disk is idle.
+        harness.loop.run_until_complete(asyncio.sleep(0.001))
 
 
-def test_the_lock(tmp_path: Path) -> None:
+def test_lock_excludes_other_users(tmp_path: Path) -> None:
     folder = tmp_path / "made"
-    bench = Bench(folder)
-    bench.disk.lock()
+    harness = Harness(folder)
+    harness.disk.lock()
     assert (folder / LOCK_FILE).read_text() == f"{os.getpid()}\n"
-    other = FileDisk(str(folder), bench.loop)
+    other = FileDisk(str(folder), harness.loop)
     with pytest.raises(UsageError, match=f"data folder {folder} is in use by process {os.getpid()}"):
         other.lock()
     program = (
-        "import asyncio, sys\nfrom quorate.errors import UsageError\nfrom quorate.runtime.disk.file_disk import FileDisk\n"
+        "import asyncio, sys\nfrom quorate.errors import UsageError\nfrom quorate.runtime.disk.file_disk import "
+        "FileDisk\n"
         "try:\n    FileDisk(sys.argv[1], asyncio.new_event_loop()).lock()\n"
         "except UsageError as error:\n    sys.exit(str(error))\n"
     )
     command = [sys.executable, "-c", program, str(folder)]
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert "is in use by process" in refused.stderr
-    bench.close()
+    harness.close()
     assert subprocess.run(command, check=False, timeout=60).returncode == 0
-    # that process is gone, and its lock with it
+    # That process has exited and released its lock.
     other.lock()
     other.close()
 
 
-def test_the_lock_of_a_folder_that_takes_no_byte_more(tmp_path: Path) -> None:
-    program = "import asyncio, sys; from quorate.runtime.disk.file_disk import FileDisk; FileDisk(sys.argv[1], asyncio.new_event_loop()).lock()"
-    # as on a full disk: files can be made, and nothing can be written to them
+def test_lock_on_full_disk(tmp_path: Path) -> None:
+    program = (
+        "import asyncio, sys; from quorate.runtime.disk.file_disk import FileDisk; FileDisk(sys.argv[1], "
+        "asyncio.new_event_loop()).lock()"
+    )
+    # As on a full disk, files can be created but not written.
     done = subprocess.run(
         ["prlimit", "--fsize=0", sys.executable, "-B", "-c", program, str(tmp_path)], capture_output=True, text=True
     )
@@ -505,10 +512,10 @@ def test_a_folder_that_cannot_be_locked(tmp_path: Path) -> None:
     loop.close()
 
 
-def _beside(bench: Bench, *calls: tuple[Callable[[str, Done], None], str]) -> list[StorageError | None]:
-    """Make all of these calls at once; what each ended with."""
+def _call_all(harness: Harness, *calls: tuple[Callable[[str, Done], None], str]) -> list[StorageError | None]:
+    """Make all calls at once and return their results."""
     ends: list[StorageError | None] = []
-    finished = bench.loop.create_future()
+    finished = harness.loop.create_future()
 
     def done(error: StorageError | None) -> None:
         ends.append(error)
@@ -518,70 +525,71 @@ def _beside(bench: Bench, *calls: tuple[Callable[[str, Done], None], str]) -> li
     for call, path in calls:
         call(path, done)
     assert not ends
-    bench.loop.run_until_complete(asyncio.wait_for(finished, 30))
+    harness.loop.run_until_complete(asyncio.wait_for(finished, 30))
     return ends
 
 
 @pytest.mark.parametrize("by", ["kernel", "thread"])
-def test_flushes_beside_the_queue(bench: Bench, by: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_outside_the_queue(harness: Harness, by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if by == "thread":
         monkeypatch.setattr("quorate.runtime.disk.fsync.open_kernel_sync", lambda: None)
-    disk: LogDisk = bench.disk
-    bench.run([MakeFolder("a"), MakeFolder("a")])
+    disk: LogDisk = harness.disk
+    harness.run([MakeFolder("a"), MakeFolder("a")])
     paths = [f"a/{number}" for number in range(20)]
-    bench.run([Write(path, 0, [b"x"]) for path in paths])
-    before = bench.disk.syncs.count
-    assert _beside(bench, *((disk.flush, path) for path in (*paths, "a"))) == [None] * 21
-    assert bench.disk.syncs.count == before + 21
-    assert _beside(bench, (disk.flush, "a/none")) == [None]
+    harness.run([Write(path, 0, [b"x"]) for path in paths])
+    before = harness.disk.syncs.count
+    assert _call_all(harness, *((disk.flush, path) for path in (*paths, "a"))) == [None] * 21
+    assert harness.disk.syncs.count == before + 21
+    assert _call_all(harness, (disk.flush, "a/none")) == [None]
 
 
-def test_a_failed_flush_ends_the_disk(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_flush_fails_the_disk(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.runtime.disk.fsync.open_kernel_sync", lambda: None)
-    bench.run([Write("f", 0, [b"x"])])
+    harness.run([Write("f", 0, [b"x"])])
 
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     monkeypatch.setattr(os, "fdatasync", fail)
-    (error,) = _beside(bench, (bench.disk.flush, "f"))
+    (error,) = _call_all(harness, (harness.disk.flush, "f"))
     assert "input/output error" in str(error)
-    assert bench.run([Write("f", 1, [b"y"])]) == [error]
+    assert harness.run([Write("f", 1, [b"y"])]) == [error]
 
 
-def test_flushes_end_with_the_disk(bench: Bench) -> None:
-    bench.run([Write("f", 0, [b"x"])])
+def test_close_completes_pending_flushes(harness: Harness) -> None:
+    harness.run([Write("f", 0, [b"x"])])
     ends: list[StorageError | None] = []
     for _ in range(20):
-        bench.disk.flush("f", ends.append)
-    bench.disk.close()
-    bench.disk.flush("f", ends.append)
+        harness.disk.flush("f", ends.append)
+    harness.disk.close()
+    harness.disk.flush("f", ends.append)
     while len(ends) < 21:
-        bench.loop.run_until_complete(asyncio.sleep(0))
+        harness.loop.run_until_complete(asyncio.sleep(0))
     assert ends[:20] == [None] * 20
     assert "closed" in str(ends[20])
 
 
-def test_a_peek_gives_all_or_nothing(bench: Bench) -> None:
-    bench.run([Write("f", 0, [b"abcdef"])])
-    file = bench.disk.file("f")
+def test_a_peek_gives_all_or_nothing(harness: Harness) -> None:
+    harness.run([Write("f", 0, [b"abcdef"])])
+    file = harness.disk.file("f")
     assert file.peek(4, 3) is None
     assert file.peek(6, 1) is None
-    # tmpfs, for one, cannot tell what is in memory
+    # Some file systems, such as tmpfs, cannot report what is cached.
     assert file.peek(1, 5) == (b"bcdef" if file.file.in_memory(1, 5) else None)
 
 
-def test_a_folder_is_renamed_and_discarded(bench: Bench) -> None:
-    bench.run([MakeFolder("a"), Write("a/f", 0, [b"old"]), Write("a/g", 0, [b"x"])])
-    assert bench.read("a/f") == b"old"
-    file = bench.disk.file("a/f")
-    assert bench.run([Rename("a", "b")]) == [None]
-    bench.run([MakeFolder("a"), Write("a/f", 0, [b"new"])])
-    assert (bench.read("a/f"), bench.read("b/f")) == (b"new", b"old")
+def test_a_folder_is_renamed_and_discarded(harness: Harness) -> None:
+    harness.run([MakeFolder("a"), Write("a/f", 0, [b"old"]), Write("a/g", 0, [b"x"])])
+    assert harness.read("a/f") == b"old"
+    file = harness.disk.file("a/f")
+    assert harness.run([Rename("a", "b")]) == [None]
+    harness.run([MakeFolder("a"), Write("a/f", 0, [b"new"])])
+    assert (harness.read("a/f"), harness.read("b/f")) == (b"new", b"old")
     assert (
-        _beside(bench, (bench.disk.discard, "b"), (bench.disk.discard, "b"), (bench.disk.discard, "a/f")) == [None] * 3
+        _call_all(harness, (harness.disk.discard, "b"), (harness.disk.discard, "b"), (harness.disk.discard, "a/f"))
+        == [None] * 3
     )
-    assert (bench.disk.list(""), bench.disk.list("a")) == (["a"], [])
-    found = bench.loop.create_future()
+    assert (harness.disk.list(""), harness.disk.list("a")) == (["a"], [])
+    found = harness.loop.create_future()
     file.read(0, 10, found.set_result)
-    assert bench.loop.run_until_complete(found) == b"old"
+    assert harness.loop.run_until_complete(found) == b"old"

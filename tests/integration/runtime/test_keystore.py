@@ -1,4 +1,4 @@
-"""Java's key stores, made by keytool, and its names of cipher suites."""
+"""Java key stores made by keytool, and Java's cipher suite names."""
 
 import os
 import shutil
@@ -18,8 +18,8 @@ from quorate.runtime.tls.context import accepting
 from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 
-WITHOUT = "keytool is not installed (make test-deps)"
-pytestmark = pytest.mark.skipif(shutil.which("keytool") is None and not os.environ.get("CI"), reason=WITHOUT)
+SKIP_REASON = "keytool is not installed (make test-deps)"
+pytestmark = pytest.mark.skipif(shutil.which("keytool") is None and not os.environ.get("CI"), reason=SKIP_REASON)
 
 
 class Files:
@@ -39,8 +39,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
     return Files(tmp_path_factory.mktemp("stores"))
 
 
-def shakes_hands(stores: KeyStoreSource, authority: Path, holder: Holder) -> bool:
-    """Whether a client of ``authority`` and a port with ``stores`` accept each other's certificates."""
+def handshake_succeeds(stores: KeyStoreSource, authority: Path, holder: Holder) -> bool:
+    """Return whether a client that trusts ``authority`` and a server with ``stores`` accept each other."""
     port = accepting("required")
     stores.load(port)
     client = ssl.create_default_context(cafile=authority)
@@ -63,39 +63,39 @@ def shakes_hands(stores: KeyStoreSource, authority: Path, holder: Holder) -> boo
 def test_stores_of_every_type(files: Files, kind: str) -> None:
     path = {"JKS": files.jks, "PKCS12": files.holder.p12, "PEM": files.pem}[kind]
     stores = KeyStoreSource(StoreFile(str(path), kind, PASSWORD), StoreFile(str(files.trusted[kind]), kind, PASSWORD))
-    assert shakes_hands(stores, files.trusted["PEM"], files.holder)
+    assert handshake_succeeds(stores, files.trusted["PEM"], files.holder)
 
 
-def test_either_name_stands_for_both_of_java_s_formats(files: Files) -> None:
+def test_jks_and_pkcs12_types_are_interchangeable(files: Files) -> None:
     stores = KeyStoreSource(
         StoreFile(str(files.holder.p12), "JKS", PASSWORD), StoreFile(str(files.trusted["JKS"]), "PKCS12", PASSWORD)
     )
-    assert shakes_hands(stores, files.trusted["PEM"], files.holder)
+    assert handshake_succeeds(stores, files.trusted["PEM"], files.holder)
 
 
-def refusal(keys: StoreFile, trusted: StoreFile | None = None) -> str:
+def load_error(keys: StoreFile, trusted: StoreFile | None = None) -> str:
     with pytest.raises(UsageError) as caught:
         KeyStoreSource(keys, trusted).load(accepting())
     return str(caught.value)
 
 
-def test_mistakes_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     p12, jks = str(files.holder.p12), str(files.jks)
     trusted = str(files.trusted["JKS"])
-    assert refusal(StoreFile(p12, "PKCS12", "no")).startswith(f"{p12}: the password is wrong")
-    assert refusal(StoreFile(jks, "JKS", "no")).startswith(f"{jks}: the password is wrong")
-    assert refusal(StoreFile(trusted, "JKS", PASSWORD)) == f"{trusted}: holds no private key"
+    assert load_error(StoreFile(p12, "PKCS12", "no")).startswith(f"{p12}: the password is wrong")
+    assert load_error(StoreFile(jks, "JKS", "no")).startswith(f"{jks}: the password is wrong")
+    assert load_error(StoreFile(trusted, "JKS", PASSWORD)) == f"{trusted}: holds no private key"
     keys = StoreFile(p12, "PKCS12", PASSWORD)
-    # a key with its certificate is shown, and not believed
-    assert refusal(keys, keys) == f"{p12}: holds no trusted certificate"
-    assert refusal(StoreFile("/no/such.pem", "PEM")) == "/no/such.pem: no such file or directory"
-    assert refusal(StoreFile(p12, "PKCS12", "", "/no/password")) == "/no/password: no such file or directory"
+    # A certificate that comes with its key is presented, not trusted.
+    assert load_error(keys, keys) == f"{p12}: holds no trusted certificate"
+    assert load_error(StoreFile("/no/such.pem", "PEM")) == "/no/such.pem: no such file or directory"
+    assert load_error(StoreFile(p12, "PKCS12", "", "/no/password")) == "/no/password: no such file or directory"
     (tmp_path / "cut.jks").write_bytes(files.jks.read_bytes()[:-100])
-    assert "the password is wrong, or the file is damaged" in refusal(
+    assert "the password is wrong, or the file is damaged" in load_error(
         StoreFile(str(tmp_path / "cut.jks"), "JKS", PASSWORD)
     )
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives", None)
-    assert "needs the package cryptography (pip install cryptography)" in refusal(keys)
+    assert "needs the package cryptography (pip install cryptography)" in load_error(keys)
 
 
 WATCHED = """
@@ -106,7 +106,9 @@ from quorate.runtime.tls.context import accepting
 context = accepting()
 KeyStoreSource(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
 written = []
-sys.addaudithook(lambda event, seen: written.append(seen) if event == "open" and seen[2] & (os.O_WRONLY | os.O_RDWR) else None)
+sys.addaudithook(
+    lambda event, seen: written.append(seen) if event == "open" and seen[2] & (os.O_WRONLY | os.O_RDWR) else None
+)
 KeyStoreSource(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
 print([path for path, *_ in written if not isinstance(path, int)])
 """
@@ -123,23 +125,25 @@ def names(context: ssl.SSLContext) -> list[str]:
     return [cipher["name"] for cipher in context.get_ciphers() if not cipher["name"].startswith("TLS_")]
 
 
-def test_java_s_names_of_suites_are_openssl_s() -> None:
+def test_java_suite_names_map_to_openssl() -> None:
     suites = [
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "TLS_RSA_WITH_AES_256_CBC_SHA",
-        "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA384", "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA", "TLS_DHE_RSA_WITH_AES_128_GCM_SHA256",
+        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+        "TLS_RSA_WITH_AES_256_CBC_SHA",
+        "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA384", "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+        "TLS_DHE_RSA_WITH_AES_128_GCM_SHA256",
         "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "TLS_RSA_WITH_AES_128_GCM_SHA256",
     ]  # fmt: skip
     every = accepting()
     every.set_ciphers("ALL")
     here = set(names(every))
-    # some builds of OpenSSL have left out suites with DHE
+    # Some OpenSSL builds omit the DHE suites.
     chosen = [suite for suite in suites if openssl_suite(suite) in here]
     assert len(chosen) >= 7
     for suite in chosen:
         assert names(restricted(accepting(), PROTOCOLS, [suite])) == [openssl_suite(suite)]
 
 
-def test_a_choice_of_suites_is_kept_in_tls_1_3_too() -> None:
+def test_suite_restriction_applies_to_tls_1_3() -> None:
     old, new = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"
     every = ["TLS_AES_128_GCM_SHA256", new, "TLS_CHACHA20_POLY1305_SHA256"]
     assert restricted(accepting(), PROTOCOLS, [old, new]).maximum_version == ssl.TLSVersion.TLSv1_2

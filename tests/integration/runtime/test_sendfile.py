@@ -1,38 +1,22 @@
-"""Files sent over real connections: in order with what is written, to peers that are slow or gone, and files that are cut meanwhile."""
+"""``send_file`` over real connections: ordering with writes, slow or closed peers, and truncated files."""
 
 import asyncio
 import os
-import ssl
-from array import array
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-import trustme
-from tests.integration.runtime.test_network import Bench, Recorder
+from tests.integration.runtime.harness import CONTENT, SIZE, Harness, Recorder, contexts
 
 from quorate.common.disk import File
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.open_files import OpenFile
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
-SIZE = 24 << 20
-"""More than sockets take by themselves."""
-CONTENT = array("I", range(SIZE // 4)).tobytes()
 
-
-def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """For ports and for clients that trust them."""
-    authority = trustme.CA()
-    accepting, connecting = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
-    authority.issue_cert("127.0.0.1").configure_cert(accepting)
-    authority.configure_trust(connecting)
-    return accepting, connecting
-
-
-class Sender(Bench):
-    """Has sent something of everything when it is told to stop."""
+class Sender(Harness):
+    """A connected pair of handlers and a file to send."""
 
     def __init__(self, folder: Path, tls: bool) -> None:
         super().__init__()
@@ -51,7 +35,7 @@ class Sender(Bench):
     def close(self) -> None:
         self.client.connection.abort()
         self.until(lambda: self.server.reason and self.client.reason)
-        # nothing keeps the file open
+        # No descriptor of the file may remain open.
         self.disk.close()
         open_files = [os.readlink(entry) for entry in Path("/proc/self/fd").iterdir() if entry.is_symlink()]
         assert str(self.path) not in open_files
@@ -78,7 +62,7 @@ def sender(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.M
     sender.close()
 
 
-def test_in_order_with_what_is_written(sender: Sender) -> None:
+def test_send_file_is_ordered_with_writes(sender: Sender) -> None:
     connection = sender.server.connection
     connection.write(b"head")
     connection.send_file(sender.file, 0, SIZE)
@@ -106,7 +90,7 @@ def test_a_peer_that_reads_slowly(sender: Sender) -> None:
     sender.until(lambda: len(client.data) == SIZE + 1)
     sender.until(lambda: server.connection.queued() == 0)
     assert server.events == ["connected", "paused", "resumed"]
-    # and then as before
+    # Flow control for ordinary writes still works afterwards.
     client.connection.pause_reading()
     for start in (0, SIZE // 2):
         server.connection.write(CONTENT[start : start + SIZE // 2])
@@ -127,7 +111,7 @@ def test_a_peer_that_hangs_up(sender: Sender) -> None:
     assert sender.server.connection.queued() == 0
 
 
-def test_a_file_that_is_cut_meanwhile(sender: Sender, caplog: pytest.LogCaptureFixture) -> None:
+def test_file_truncated_during_send(sender: Sender, caplog: pytest.LogCaptureFixture) -> None:
     sender.client.connection.pause_reading()
     sender.server.connection.send_file(sender.file, 0, SIZE)
     os.truncate(sender.path, SIZE - 1)
@@ -138,21 +122,21 @@ def test_a_file_that_is_cut_meanwhile(sender: Sender, caplog: pytest.LogCaptureF
     assert CONTENT.startswith(sender.client.data)
 
 
-def test_event_loops_of_several_threads_decrypt_side_by_side() -> None:
-    """Each gets its own bytes, and none of the others'."""
+def test_event_loops_in_several_threads_decrypt_concurrently() -> None:
+    """Each thread receives only its own bytes."""
     accepting, connecting = contexts()
 
     def receive(letter: bytes) -> int:
-        bench, client, server = Bench(), Recorder(), Recorder()
-        bench.env = bench.real.secured(accepting, connecting)
-        bench.pair(client, server)
+        harness, client, server = Harness(), Recorder(), Recorder()
+        harness.env = harness.real.secured(accepting, connecting)
+        harness.pair(client, server)
         client.connection.write(letter * SIZE)
-        bench.until(lambda: len(server.data) == SIZE)
+        harness.until(lambda: len(server.data) == SIZE)
         client.connection.abort()
-        bench.until(lambda: server.reason and client.reason)
-        bench.real.close()
-        bench.loop.run_until_complete(asyncio.sleep(0))
-        bench.loop.close()
+        harness.until(lambda: server.reason and client.reason)
+        harness.real.close()
+        harness.loop.run_until_complete(asyncio.sleep(0))
+        harness.loop.close()
         return server.data.count(letter)
 
     with ThreadPoolExecutor() as threads:

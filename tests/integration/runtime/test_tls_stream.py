@@ -1,4 +1,4 @@
-"""Connections with TLS, against a client whose every byte the test sends by hand."""
+"""TLS connections, against a client whose bytes the test sends manually."""
 
 import contextlib
 import gc
@@ -11,15 +11,14 @@ from unittest.mock import Mock
 
 import pytest
 import trustme
-from tests.integration.runtime.test_network import Bench, Recorder, bench
-from tests.integration.runtime.test_sendfile import CONTENT, contexts
+from tests.integration.runtime.harness import CONTENT, Harness, Recorder, contexts, harness
 
 from quorate.common.environment import Connection
 from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
 from quorate.security.tls_settings import REQUIRED, PemFiles
 
-__all__ = ["bench"]
+__all__ = ["harness"]
 
 ACCEPTING, CONNECTING = contexts()
 
@@ -27,9 +26,9 @@ ACCEPTING, CONNECTING = contexts()
 class Caller:
     """A client of ``server``."""
 
-    def __init__(self, bench: Bench, server: Recorder, allow_plaintext: bool) -> None:
-        self.bench = bench
-        self.listener = bench.real.secured(ACCEPTING, None, allow_plaintext).listen("127.0.0.1", 0, lambda: server)
+    def __init__(self, harness: Harness, server: Recorder, allow_plaintext: bool) -> None:
+        self.harness = harness
+        self.listener = harness.real.secured(ACCEPTING, None, allow_plaintext).listen("127.0.0.1", 0, lambda: server)
         self.socket = socket.create_connection(self.listener.address)
         self.socket.setblocking(False)
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -43,10 +42,10 @@ class Caller:
             return not self.incoming.write(self.socket.recv(1 << 16))
         return False
 
-    def greet(self) -> None:
-        """The last message of the handshake is not sent yet."""
+    def handshake(self) -> None:
+        """Run the handshake, but do not send its last message yet."""
 
-        def greeted() -> bool:
+        def handshake_done() -> bool:
             self.send()
             self.ended()
             with contextlib.suppress(ssl.SSLWantReadError):
@@ -54,20 +53,20 @@ class Caller:
                 return True
             return False
 
-        self.bench.until(greeted)
+        self.harness.until(handshake_done)
 
 
 Call = Callable[..., Caller]
 
 
 @pytest.fixture
-def call(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
+def call(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
     monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
     with contextlib.ExitStack() as stack:
 
         def call(server: Recorder, allow_plaintext: bool = False) -> Caller:
-            caller = Caller(bench, server, allow_plaintext)
-            stack.callback(bench.until, lambda: server.reason or not server.events)
+            caller = Caller(harness, server, allow_plaintext)
+            stack.callback(harness.until, lambda: server.reason or not server.events)
             stack.callback(caller.listener.close)
             stack.enter_context(caller.socket)
             return caller
@@ -82,77 +81,77 @@ class Pausing(Recorder):
 
 
 @pytest.mark.parametrize("plain", [False, True])
-def test_the_first_bytes_wait_while_reading_is_paused(bench: Bench, call: Call, plain: bool) -> None:
+def test_the_first_bytes_wait_while_reading_is_paused(harness: Harness, call: Call, plain: bool) -> None:
     server = Pausing()
     caller = call(server, allow_plaintext=True)
     if not plain:
-        caller.greet()
+        caller.handshake()
     (caller.outgoing if plain else caller.tls).write(b"early")
     caller.send()
-    bench.until(lambda: server.events)
+    harness.until(lambda: server.events)
     assert server.events == ["connected"]
     server.connection.resume_reading()
-    bench.until(lambda: server.data == b"early")
+    harness.until(lambda: server.data == b"early")
 
 
-def test_a_record_in_two_parts_and_the_end_behind_it(bench: Bench, call: Call) -> None:
+def test_split_record_followed_by_close_notify(harness: Harness, call: Call) -> None:
     server = Recorder()
     caller = call(server)
-    caller.greet()
+    caller.handshake()
     caller.tls.write(b"one ")
     caller.tls.write(b"two")
     caller.socket.sendall(caller.outgoing.read(caller.outgoing.pending - 3))
-    bench.until(lambda: server.data == b"one ")
+    harness.until(lambda: server.data == b"one ")
     with pytest.raises(ssl.SSLWantReadError):
         caller.tls.unwrap()
     caller.send()
-    bench.until(lambda: server.reason and caller.ended())
+    harness.until(lambda: server.reason and caller.ended())
     assert (bytes(server.data), server.reason) == (b"one two", "closed by the peer")
     caller.tls.unwrap()  # raises without our close_notify
 
 
 class Stepping(Recorder):
-    """Pauses after each read, as a handler does whose requests wait for their turn."""
+    """Pauses reading after each read, like a handler whose requests are queued."""
 
     def received(self, data: bytes) -> None:
         super().received(data)
         self.connection.pause_reading()
 
 
-def test_the_end_waits_while_reading_is_paused(bench: Bench, call: Call) -> None:
+def test_close_is_deferred_while_reading_is_paused(harness: Harness, call: Call) -> None:
     server = Stepping()
     caller = call(server)
-    caller.greet()
+    caller.handshake()
     caller.tls.write(b"last requests")
     with pytest.raises(ssl.SSLWantReadError):
         caller.tls.unwrap()
     caller.send()
-    bench.until(lambda: server.data)
+    harness.until(lambda: server.data)
     server.connection.write(b"answers")
-    bench.until(lambda: caller.ended() or server.connection.queued() == 0)
+    harness.until(lambda: caller.ended() or server.connection.queued() == 0)
     assert server.events == ["connected", "received"]
     server.connection.resume_reading()
-    bench.until(lambda: server.reason and caller.ended())
+    harness.until(lambda: server.reason and caller.ended())
     assert (caller.tls.read(), server.reason) == (b"answers", "closed by the peer")
 
 
-def test_a_damaged_record_ends_the_connection_with_an_alert(bench: Bench, call: Call) -> None:
+def test_a_damaged_record_ends_the_connection_with_an_alert(harness: Harness, call: Call) -> None:
     server = Recorder()
     caller = call(server)
-    caller.greet()
+    caller.handshake()
     caller.tls.write(b"changed on its way")
     sent = bytearray(caller.outgoing.read())
     sent[-1] ^= 1
     caller.socket.sendall(sent)
-    bench.until(lambda: server.reason and caller.ended())
+    harness.until(lambda: server.reason and caller.ended())
     assert server.events == ["connected", "closed"]
     with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
         caller.tls.read()
 
 
 @pytest.mark.parametrize("reaction", ["none", "write", "close", "abort"])
-def test_good_records_before_a_damaged_one_are_delivered(bench: Bench, call: Call, reaction: str) -> None:
-    """All come in one read. Whatever the handler does then, both ends learn what was wrong."""
+def test_good_records_before_a_damaged_one_are_delivered(harness: Harness, call: Call, reaction: str) -> None:
+    """All records arrive in one read. Both ends learn of the error, whatever the handler does."""
 
     class Reacting(Recorder):
         def received(self, data: bytes) -> None:
@@ -164,50 +163,52 @@ def test_good_records_before_a_damaged_one_are_delivered(bench: Bench, call: Cal
 
     server = Reacting()
     caller = call(server)
-    caller.greet()
+    caller.handshake()
     for text in (b"one ", b"two", b"changed on its way"):
         caller.tls.write(text)
     sent = bytearray(caller.outgoing.read())
     sent[-1] ^= 1
     caller.socket.sendall(sent)
-    bench.until(lambda: server.reason and caller.ended())
+    harness.until(lambda: server.reason and caller.ended())
     assert server.data == b"one two"
     assert "bad record mac" in server.reason
     with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
         caller.tls.read()
 
 
-def test_plain_text_never_reaches_the_handler_of_a_secure_port(bench: Bench, call: Call) -> None:
+def test_plain_text_never_reaches_the_handler_of_a_secure_port(harness: Harness, call: Call) -> None:
     server = Recorder()
     caller = call(server)
     caller.socket.sendall(b"PING\r\n")
-    bench.until(caller.ended)
+    harness.until(caller.ended)
     assert server.events == []
 
 
-def test_a_silent_client_is_dropped(bench: Bench, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_client_is_dropped(harness: Harness, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 0.01)
-    bench.until(call(Recorder()).ended)
+    harness.until(call(Recorder()).ended)
 
 
-def test_a_peer_that_ignores_our_close_is_dropped(bench: Bench, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_that_ignores_close_notify_is_dropped(
+    harness: Harness, call: Call, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(stream, "SHUTDOWN_SECONDS", 0.01)
     server = Recorder()
     caller = call(server)
-    caller.greet()
+    caller.handshake()
     caller.send()
-    bench.until(lambda: server.events)
+    harness.until(lambda: server.events)
     server.connection.close()
-    bench.until(lambda: server.reason == "closed here")
+    harness.until(lambda: server.reason == "closed here")
 
 
 @pytest.mark.parametrize("stalls", [False, True])
-def test_a_slow_peer_has_time_after_our_close_while_it_reads(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, stalls: bool
+def test_shutdown_timeout_is_extended_while_peer_reads(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, stalls: bool
 ) -> None:
     client, server = Stepping(), Recorder()
-    bench.env = bench.real.secured(ACCEPTING, CONNECTING)
-    bench.pair(client, server)
+    harness.env = harness.real.secured(ACCEPTING, CONNECTING)
+    harness.pair(client, server)
     timers: list[Callable[[], None]] = []
 
     def call_later(seconds: float, callback: Callable[..., None], *arguments: int) -> Mock:
@@ -219,7 +220,7 @@ def test_a_slow_peer_has_time_after_our_close_while_it_reads(
             client.connection.resume_reading()
             return condition()
 
-        bench.until(step)
+        harness.until(step)
 
     monkeypatch.setattr(server.connection, "_loop", Mock(call_later=call_later))
     server.connection.write(CONTENT)
@@ -233,47 +234,47 @@ def test_a_slow_peer_has_time_after_our_close_while_it_reads(
     assert (client.data == CONTENT) is not stalls
 
 
-def test_all_that_is_written_before_a_close_arrives_and_no_cycle_stays(bench: Bench) -> None:
+def test_close_delivers_all_data_and_leaves_no_cycle(harness: Harness) -> None:
     text = bytes(range(251)) * 20_000
 
-    class Hasty(Pausing):
+    class WriteAndClose(Pausing):
         def connected(self, connection: Connection) -> None:
             super().connected(connection)
             connection.write(b"")
             connection.write(text)
             connection.close()
 
-    client, server = Hasty(), Recorder()
-    bench.env = bench.real.secured(ACCEPTING, CONNECTING)
-    bench.pair(client, server)
-    bench.until(lambda: client.reason and server.reason)
+    client, server = WriteAndClose(), Recorder()
+    harness.env = harness.real.secured(ACCEPTING, CONNECTING)
+    harness.pair(client, server)
+    harness.until(lambda: client.reason and server.reason)
     assert server.data == text
     assert (client.reason, server.reason) == ("closed here", "closed by the peer")
-    # a server collects old cycles practically never
+    # A server almost never collects old reference cycles.
     assert not any(getattr(held, "__self__", None) is server.connection for held in gc.get_referents(server.connection))
 
 
-def test_a_server_that_is_not_trusted_is_told_to_the_handler_once(bench: Bench) -> None:
+def test_untrusted_server_is_reported_once(harness: Harness) -> None:
     client, server = Recorder(), Recorder()
-    env = bench.real.secured(ACCEPTING, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    env = harness.real.secured(ACCEPTING, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     listener = env.listen("127.0.0.1", 0, lambda: server)
     env.connect(*listener.address, client, 60_000)
-    bench.until(lambda: client.reason)
+    harness.until(lambda: client.reason)
     listener.close()
     assert (client.events, server.events) == (["closed"], [])
     assert client.reason.startswith("the certificate is not accepted: ")
 
 
-def test_a_server_that_does_not_answer_the_handshake_is_given_up(bench: Bench) -> None:
+def test_handshake_timeout(harness: Harness) -> None:
     client = Recorder()
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        bench.real.secured(None, CONNECTING).connect("127.0.0.1", silent.getsockname()[1], client, 50)
-        bench.until(lambda: client.reason)
+        harness.real.secured(None, CONNECTING).connect("127.0.0.1", silent.getsockname()[1], client, 50)
+        harness.until(lambda: client.reason)
     assert (client.events, client.reason) == (["closed"], "no connection within 50 ms")
 
 
 def test_a_certificate_for_another_host_is_refused_in_one_line(
-    bench: Bench, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    harness: Harness, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority = trustme.CA()
     own, trusted = str(tmp_path / "own.pem"), str(tmp_path / "ca.pem")
@@ -281,11 +282,11 @@ def test_a_certificate_for_another_host_is_refused_in_one_line(
     authority.cert_pem.write_to_path(trusted)
     made = context.Tls(context.PemSource(PemFiles(own, own, trusted)))
     accepting = made.context(lambda: context.accepting(REQUIRED), frozenset({"member.example"}))
-    env = bench.real.secured(accepting, made.context(context.connecting))
+    env = harness.real.secured(accepting, made.context(context.connecting))
     client, server = Recorder(), Recorder()
     listener = env.listen("127.0.0.1", 0, lambda: server)
     env.connect(*listener.address, client, 60_000)
-    bench.until(lambda: client.reason)
+    harness.until(lambda: client.reason)
     listener.close()
     assert server.events == []
     assert "expected one of member.example" in caplog.text

@@ -1,4 +1,4 @@
-"""What is said of a process, against the system's own tools."""
+"""Process resource usage and host information, compared with the system's own values."""
 
 import os
 import resource
@@ -20,10 +20,10 @@ print((tuple(before), tuple(usage())))
 """
 
 
-def test_usage_is_plausible_and_follows_what_the_process_does() -> None:
-    """In a process of its own: in this one, threads of earlier tests open and close files."""
-    told = subprocess.run([sys.executable, "-c", GROWING], capture_output=True, text=True, check=True).stdout
-    before, after = [ProcessUsage(*fields) for fields in literal_eval(told)]
+def test_usage_tracks_files_and_memory() -> None:
+    """The test uses a subprocess, because threads of earlier tests open and close files in this one."""
+    output = subprocess.run([sys.executable, "-c", GROWING], capture_output=True, text=True, check=True).stdout
+    before, after = [ProcessUsage(*fields) for fields in literal_eval(output)]
     assert after.open_files == before.open_files + 5
     assert after.resident_bytes >= before.resident_bytes + (60 << 20)
     assert after.virtual_bytes > after.resident_bytes
@@ -33,7 +33,7 @@ def test_usage_is_plausible_and_follows_what_the_process_does() -> None:
     assert after.started == before.started
 
 
-def test_the_host_is_described_under_apaches_names() -> None:
+def test_host_environment_uses_zookeeper_names() -> None:
     names = dict(host_environment())
     assert next(iter(names)) == "host.name"
     assert names["os.name"] == os.uname().sysname

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 import uvloop
-from tests.integration.runtime.test_sendfile import contexts
+from tests.integration.runtime.harness import contexts
 from tests.integration.simulation.runner import run_until
 from tests.support.processes import free_ports
 from tests.unit.simulation.worlds import TwoMachines

@@ -1,18 +1,18 @@
-"""Many seeds over worker processes: what is counted and reported, whatever becomes of the workers."""
+"""Batches of seeds on worker processes: totals, failure reports and worker failures."""
 
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from tests.unit.simulation.lockservice import FORGETFUL, LOCATION, SIMULATION, LockService
+from tests.unit.simulation.lock_service import FORGETFUL, LOCATION, SIMULATION, LockService
 
 from quorate.errors import QuorateError, UsageError
 from quorate.simulation.engine.batch import Batch, RunSummary, Totals
 from quorate.simulation.engine.result import Result
 
 BUGGY = range(1, 61)
-"""Seeds of which some fail with a forgetful service, and some do not."""
+"""Seeds of which only some fail with the forgetful service."""
 
 
 def located(name: str) -> str:
@@ -22,7 +22,7 @@ def located(name: str) -> str:
 def run_here(
     seeds: range, service: LockService = SIMULATION, options: Mapping[str, object] | None = None
 ) -> list[Result]:
-    """In this process, for comparison."""
+    """Run the seeds in this process, for comparison."""
     return [service.run(seed, options) for seed in seeds]
 
 
@@ -60,41 +60,41 @@ def test_failures_are_reported_with_the_options_that_repeat_them() -> None:
     assert (again.failure, again.digest) == (one.failure, one.digest)
 
 
-def test_options_replace_what_seeds_draw() -> None:
+def test_options_override_random_values() -> None:
     _, totals = run_batch(
         Batch(LOCATION, range(1, 20), options={"clients": 1, "requests": 2, "enabled": [], "loss": 0.0})
     )
     assert (totals.seeds, totals.commits) == (19, 38)
 
 
-def test_it_stops_after_so_many_failures() -> None:
+def test_stop_after_limits_failures() -> None:
     summaries, totals = run_batch(Batch(located("FORGETFUL"), range(1, 100_000), workers=2, stop_after=3))
     assert len(summaries) >= 3
     assert totals.seeds < 99_999
 
 
-def test_the_time_budget_ends_it_and_what_was_begun_is_counted() -> None:
+def test_time_budget_stops_the_batch() -> None:
     _, totals = run_batch(Batch(LOCATION, range(1, 10**9), time_budget=1.0))
     assert 0 < totals.seeds < 10**9 - 1
     assert totals.failures == 0
 
 
-def test_an_exception_of_the_simulation_is_a_failure_of_that_seed_alone() -> None:
+def test_exception_fails_only_its_seed() -> None:
     summaries, totals = run_batch(Batch(located("EXPLODING"), range(1, 11), workers=2))
     assert [(summary.seed, summary.failure) for summary in summaries] == [(5, "")]
     assert summaries[0].text == "the simulator crashed: ZeroDivisionError: the simulator itself is wrong"
-    assert "lockservice.py" in summaries[0].crash
+    assert "lock_service.py" in summaries[0].crash
     assert (totals.seeds, totals.failures) == (10, 1)
 
 
-def test_another_worker_goes_on_where_one_died() -> None:
+def test_dead_worker_is_replaced() -> None:
     summaries, totals = run_batch(Batch(located("DYING"), range(1, 11)))
     assert [summary.seed for summary in summaries] == [5]
     assert summaries[0].text == "the simulator crashed: the worker exited with status 9 during this run"
     assert (totals.seeds, totals.failures) == (10, 1)
 
 
-def test_a_run_that_hangs_is_ended() -> None:
+def test_hanging_run_times_out() -> None:
     summaries, totals = run_batch(Batch(located("HANGING"), range(1, 11), timeout=1.0))
     assert [summary.seed for summary in summaries] == [5]
     assert summaries[0].text == "the simulator crashed: the run timed out after 1 s of real time"
@@ -108,7 +108,7 @@ def test_a_run_that_hangs_is_ended() -> None:
         ({"clients": 0}, "simulation option clients: at least one is needed"),
     ],
 )
-def test_what_the_simulation_refuses_is_the_callers_mistake(options: Mapping[str, object], message: str) -> None:
+def test_invalid_option_is_a_usage_error(options: Mapping[str, object], message: str) -> None:
     with pytest.raises(UsageError, match=message):
         run_batch(Batch(LOCATION, range(1, 11), workers=2, options=options))
 
@@ -118,7 +118,7 @@ def test_a_simulation_that_cannot_be_loaded_is_named() -> None:
         run_batch(Batch("quorate_nowhere:SIMULATION", range(1, 11)))
 
 
-def test_progress_hears_of_every_seed_in_the_end() -> None:
+def test_progress_reports_every_seed() -> None:
     seen: list[int] = []
     Batch(LOCATION, range(1, 11)).run(lambda summary: None, lambda totals: seen.append(totals.seeds))
     assert seen == sorted(seen)
@@ -126,20 +126,20 @@ def test_progress_hears_of_every_seed_in_the_end() -> None:
 
 
 def children() -> set[int]:
-    """Processes that are this one's."""
+    """Return the IDs of this process's children."""
     found: set[int] = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
                 fields = (entry / "stat").read_text().rpartition(")")[2].split()
             except OSError:
-                continue  # it has ended
+                continue  # The process has exited.
             if int(fields[1]) == os.getpid():
                 found.add(int(entry.name))
     return found
 
 
-def test_no_worker_outlives_a_batch_that_is_broken_off() -> None:
+def test_no_worker_outlives_an_interrupted_batch() -> None:
     def stop(totals: Totals) -> None:
         if totals.seeds:
             raise KeyboardInterrupt
@@ -150,7 +150,7 @@ def test_no_worker_outlives_a_batch_that_is_broken_off() -> None:
     assert children() == before
 
 
-def test_a_worker_ends_with_its_input_whatever_it_is_doing() -> None:
+def test_busy_worker_exits_when_its_input_closes() -> None:
     batch = Batch(located("HANGING"), range(1, 11))
     batch._start()
     [worker] = batch._workers

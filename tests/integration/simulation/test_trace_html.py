@@ -1,4 +1,4 @@
-"""A drawn run: one page that needs nothing else, whose layout agrees with the trace. The script runs in node and in Chromium."""
+"""The HTML trace is self-contained and its layout matches the events. Its script runs in Node.js and Chromium."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.simulation.lockservice import FORGETFUL
+from tests.unit.simulation.lock_service import FORGETFUL
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
@@ -25,7 +25,7 @@ needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not in
 
 
 class _Scripts(HTMLParser):
-    """The texts of the scripts, and every address that the page would load."""
+    """Collects the page's scripts and every URL that it would load."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -50,7 +50,7 @@ class _Scripts(HTMLParser):
 
 
 def parsed(text: str) -> tuple[dict[str, Any], str, _Scripts]:
-    """The data of a page, its program, and what else was found."""
+    """Return the page's data, its script and the parser."""
     scripts = _Scripts()
     scripts.feed(text)
     data, program = scripts.texts
@@ -73,7 +73,7 @@ def made(*events: Event, **options: object) -> Result:
 
 
 def in_node(folder: Path, program: str, data: dict[str, Any], expression: str) -> Any:
-    """What ``expression`` is, with the page's functions as ``page`` and its data as ``data``."""
+    """Evaluate ``expression`` with the page's functions as ``page`` and its data as ``data``."""
     assert NODE is not None
     (folder / "page.js").write_text(program, encoding="utf-8")
     (folder / "data.json").write_text(json.dumps(data), encoding="utf-8")
@@ -108,7 +108,7 @@ def test_the_page_needs_no_network() -> None:
     assert "document.write" not in program
 
 
-def test_no_text_of_a_run_ends_the_script_it_stands_in() -> None:
+def test_trace_text_cannot_escape_the_script_element() -> None:
     nasty = "</script><script>alert(1)</script><!-- &lt; \u2028 \ud800 \x00 TITLE DATA"
     result = made(Event(5, kinds.FAULT, "m1", "", nasty, 0))
     result.failure = nasty
@@ -120,7 +120,7 @@ def test_no_text_of_a_run_ends_the_script_it_stands_in() -> None:
     text.encode("utf-8")
 
 
-def test_a_schedule_becomes_events_of_the_whole_run() -> None:
+def test_schedule_becomes_global_events() -> None:
     assert fault_events({"schedule": [[7, "partition", [1], [2, 3], 14], [9, "wipe", 2]]}) == [
         Event(7, kinds.FAULT, "", "", "partition [1] [2, 3] 14", 0),
         Event(9, kinds.FAULT, "", "", "wipe 2", 0),
@@ -128,13 +128,13 @@ def test_a_schedule_becomes_events_of_the_whole_run() -> None:
     assert fault_events({"schedule": None}) == []
 
 
-def test_an_empty_run_can_be_drawn() -> None:
+def test_empty_run_is_rendered() -> None:
     data, _, _ = parsed(page(made()))
     assert data["events"] == []
 
 
 @needs_node
-def test_positions_keep_the_order_and_cut_quiet_stretches(tmp_path: Path) -> None:
+def test_positions_keep_order_and_compress_idle_time(tmp_path: Path) -> None:
     times = [0, 0, 1000, 1_000_000, 1_000_000, 60_000_000_000]
     data, program, _ = parsed(page(made(*[Event(time, kinds.ROLE, "m1", "", "LOOKING", 0) for time in times])))
     ys = in_node(tmp_path, program, data, "page.positions(events)")
@@ -184,7 +184,7 @@ def test_lanes_show_roles_pauses_and_the_time_that_a_member_is_down(tmp_path: Pa
 
 
 @needs_node
-def test_cuts_last_until_they_end_and_may_overlap(tmp_path: Path) -> None:
+def test_partitions_last_until_healed_and_may_overlap(tmp_path: Path) -> None:
     result = made(
         Event(1, kinds.FAULT, "m1", "m2", "cut for 5.0 ms", 0),
         Event(2, kinds.FAULT, "m2", "m1", "cut for 9.0 ms", 0),
@@ -223,7 +223,7 @@ def test_every_event_has_a_filter(tmp_path: Path) -> None:
 
 
 def dumped(folder: Path, text: str) -> str:
-    """The page's elements after its script has run."""
+    """Return the page's DOM after its script has run."""
     assert CHROMIUM is not None
     file = folder / "page.html"
     file.write_text(text, encoding="utf-8")
@@ -242,10 +242,10 @@ def dumped(folder: Path, text: str) -> str:
 
 
 @needs_chromium
-def test_a_browser_opens_it_at_the_failure(tmp_path: Path) -> None:
+def test_browser_scrolls_to_the_failure(tmp_path: Path) -> None:
     result = failing()
     text = page(result)
-    # where it was scrolled to is no element: the test asks for it
+    # The scroll position is not in the DOM, so a probe script records it.
     probe = (
         "<script>document.body.dataset.bottom = view.scrollTop + view.clientHeight - view.scrollHeight;</script></body>"
     )
@@ -262,7 +262,7 @@ def test_a_browser_opens_it_at_the_failure(tmp_path: Path) -> None:
 
 
 @needs_chromium
-def test_a_browser_takes_twenty_thousand_events(tmp_path: Path) -> None:
+def test_browser_renders_twenty_thousand_events(tmp_path: Path) -> None:
     events = [
         Event(
             number * 10_000,
@@ -278,7 +278,7 @@ def test_a_browser_takes_twenty_thousand_events(tmp_path: Path) -> None:
     assert "other messages</label>" in shown
 
 
-def test_a_trace_file_has_the_run_and_then_its_events() -> None:
+def test_trace_file_has_header_then_events() -> None:
     result = failing()
     assert result.trace is not None
     head, *events = [json.loads(line) for line in lines(result)]

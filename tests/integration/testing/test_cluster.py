@@ -1,4 +1,4 @@
-"""``quorate.testing``, ``quorate fault`` and the fixtures, as programs use them that are tested with them."""
+"""``quorate.testing``, ``quorate fault`` and the pytest fixtures, as an application's tests use them."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,7 @@ from quorate.testing import Cluster, ClusterError
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
-PATIENCE = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -46,14 +46,14 @@ def cluster(shared: Cluster) -> Cluster:
 @pytest.fixture
 def client(cluster: Cluster) -> Iterator[KazooClient]:
     client = KazooClient(cluster.zookeeper.hosts, timeout=20.0)
-    client.start(PATIENCE)
+    client.start(TIMEOUT_S)
     yield client
     client.stop()
     client.close()
 
 
 def written(client: KazooClient, path: str) -> None:
-    """Retried until a leader takes it."""
+    """Create ``path``, retrying until a leader accepts the write."""
     client.retry(client.ensure_path, path)
 
 
@@ -70,7 +70,7 @@ def test_a_killed_leader_stays_dead_until_it_is_started(cluster: Cluster, client
     assert leader in zookeeper.followers
 
 
-def test_a_leader_that_is_cut_off_leads_nobody(cluster: Cluster, client: KazooClient) -> None:
+def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
     zookeeper.cut(leader, clients=True)
@@ -79,18 +79,18 @@ def test_a_leader_that_is_cut_off_leads_nobody(cluster: Cluster, client: KazooCl
     zookeeper.heal()
     assert leader.role == "follower"
     alone = KazooClient(leader.address)
-    alone.start(PATIENCE)
+    alone.start(TIMEOUT_S)
     alone.sync("/")
     assert alone.exists("/elsewhere")
     alone.stop()
     alone.close()
 
 
-def test_a_delay_is_felt_until_it_is_healed(cluster: Cluster, client: KazooClient) -> None:
+def test_delay_applies_until_healed(cluster: Cluster, client: KazooClient) -> None:
     cluster.zookeeper.delay(200)
     began = time.monotonic()
     client.exists("/")
-    assert time.monotonic() - began >= 0.4, "there and back"
+    assert time.monotonic() - began >= 0.4, "the delay applies in both directions"
     cluster.zookeeper.heal()
     client.exists("/")
 
@@ -104,13 +104,13 @@ def test_members_are_numbered_from_1(cluster: Cluster) -> None:
             cluster.zookeeper[wrong]
 
 
-def test_a_paused_member_goes_on(cluster: Cluster) -> None:
+def test_paused_member_resumes(cluster: Cluster) -> None:
     member = cluster.zookeeper.followers[0]
     member.pause()
-    wait_until(lambda: member.role == "not answering", PATIENCE, "silence")
+    wait_until(lambda: member.role == "not answering", TIMEOUT_S, "the member stops responding")
     member.resume()
-    # if its leader has dropped it meanwhile, it joins again
-    wait_until(lambda: member.role == "follower", PATIENCE, "it follows")
+    # If the leader has dropped the member in the meantime, it rejoins.
+    wait_until(lambda: member.role == "follower", TIMEOUT_S, "the member follows")
 
 
 def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:
@@ -118,14 +118,14 @@ def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:
     client.add_listener(states.append)
     client.create("/mine", ephemeral=True)
     cluster.zookeeper.expire(client)
-    wait_until(lambda: KazooState.LOST in states, PATIENCE, "the end of the session")
-    wait_until(lambda: client.connected, PATIENCE, "another session")
+    wait_until(lambda: KazooState.LOST in states, TIMEOUT_S, "the end of the session")
+    wait_until(lambda: client.connected, TIMEOUT_S, "another session")
     assert client.exists("/mine") is None
     with pytest.raises(ClusterError, match="no session"):
         cluster.zookeeper.expire((0, b""))
 
 
-def test_time_passes_for_znodes_and_sessions(cluster: Cluster, client: KazooClient) -> None:
+def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
     client.ensure_path("/time")
@@ -143,13 +143,13 @@ def test_time_passes_for_znodes_and_sessions(cluster: Cluster, client: KazooClie
     zookeeper.advance(1801)
     client.sync("/")
     assert client.exists("/time/brief") is None
-    # sooner than by its timeout of 40 s
+    # The session must expire before its timeout of 40 s has passed in real time.
     wait_until(lambda: client.exists("/time/gone") is None, 30, "the end of a session without a client")
     assert client.exists("/time/mine"), "its client is connected"
-    assert zookeeper.leader == leader, "no member was taken to be silent"
+    assert zookeeper.leader == leader, "advancing time must not cause an election"
 
 
-def test_time_passes_for_leases_and_checks(cluster: Cluster) -> None:
+def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
     from quorate.kv.client.sync import Client as Store
     from quorate.registry.client.sync import Client as Services
 
@@ -162,11 +162,11 @@ def test_time_passes_for_leases_and_checks(cluster: Cluster) -> None:
         assert services.instances("web")
         cluster.kv.advance(601)
         assert [item.key for item in store.list()] == ["long"]
-        wait_until(lambda: not services.instances("web"), PATIENCE, "the end of its time to live")
+        wait_until(lambda: not services.instances("web"), TIMEOUT_S, "the end of its time to live")
         assert cluster.kv.leader == leader
 
 
-def test_time_passes_for_records(cluster: Cluster) -> None:
+def test_advance_applies_kafka_retention(cluster: Cluster) -> None:
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -174,14 +174,14 @@ def test_time_passes_for_records(cluster: Cluster) -> None:
     administrator = AdminClient({"bootstrap.servers": kafka.hosts, "log_level": 0})
     kept = NewTopic("kept", 1, 1, config={"retention.ms": "3600000"})
     for created in administrator.create_topics([kept]).values():
-        created.result(PATIENCE)
+        created.result(TIMEOUT_S)
     producer = Producer({"bootstrap.servers": kafka.hosts, "log_level": 0})
     producer.produce("kept", b"old")
-    assert producer.flush(PATIENCE) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     consumer = Consumer({"bootstrap.servers": kafka.hosts, "group.id": "time", "log_level": 0})
-    assert consumer.get_watermark_offsets(TopicPartition("kept", 0), PATIENCE) == (0, 1)
+    assert consumer.get_watermark_offsets(TopicPartition("kept", 0), TIMEOUT_S) == (0, 1)
     kafka.advance(3601)
-    assert consumer.get_watermark_offsets(TopicPartition("kept", 0), PATIENCE) == (1, 1)
+    assert consumer.get_watermark_offsets(TopicPartition("kept", 0), TIMEOUT_S) == (1, 1)
     consumer.close()
 
 
@@ -201,11 +201,11 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
         client.get_children("/some")
 
 
-def test_reset_tells_instances_from_the_members_of_the_registry() -> None:
+def test_reset_distinguishes_instances_from_registry_members() -> None:
     with (
         Cluster(registry=1) as cluster,
         httpx.Client(
-            base_url=f"http://{cluster.registry.consul}/v1/catalog", timeout=PATIENCE, trust_env=False
+            base_url=f"http://{cluster.registry.consul}/v1/catalog", timeout=TIMEOUT_S, trust_env=False
         ) as http,
     ):
         for service in ({"Service": "named", "ID": "consul"}, {"Service": "consul", "ID": "other"}):
@@ -215,25 +215,25 @@ def test_reset_tells_instances_from_the_members_of_the_registry() -> None:
         assert http.get("/node/host?consistent").json()["Services"] == {}
 
 
-def test_kafka_moves_to_another_leader(cluster: Cluster) -> None:
+def test_kafka_leader_failover(cluster: Cluster) -> None:
     from confluent_kafka import Producer
     from confluent_kafka.admin import AdminClient, NewTopic
 
     kafka = cluster.kafka
     administrator = AdminClient({"bootstrap.servers": kafka.hosts, "log_level": 0})
     for created in administrator.create_topics([NewTopic("orders", 1, 3)]).values():
-        created.result(PATIENCE)
+        created.result(TIMEOUT_S)
     leader = kafka.leader_of("orders")
     leader.kill()
     failures: list[object] = []
     producer = Producer({"bootstrap.servers": kafka.hosts, "enable.idempotence": True, "log_level": 0})
     producer.produce("orders", b"after", on_delivery=lambda error, _: failures.append(error))
-    producer.flush(PATIENCE)
+    producer.flush(TIMEOUT_S)
     assert failures == [None]
     assert kafka.leader_of("orders") != leader
     leader.start()
     kafka.reset()
-    assert "orders" not in administrator.list_topics(timeout=PATIENCE).topics
+    assert "orders" not in administrator.list_topics(timeout=TIMEOUT_S).topics
 
 
 def fault_at(cluster: Cluster, *words: str) -> str:
@@ -241,7 +241,7 @@ def fault_at(cluster: Cluster, *words: str) -> str:
         [sys.executable, "-m", "quorate", "fault", "--data-dir", cluster.data_dir, *words],
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -255,10 +255,10 @@ def test_reset_and_expire_from_the_command_line() -> None:
         port = cluster.zookeeper[1].ports["client"]
 
         def create(path: str) -> int:
-            with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=PATIENCE) as client:
+            with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=TIMEOUT_S) as client:
                 return client.call(Op.CREATE, create_body(path))[-1].err
 
-        with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=PATIENCE) as owner:
+        with RawClient("127.0.0.1", port, timeout_ms=40_000, timeout=TIMEOUT_S) as owner:
             assert owner.call(Op.CREATE, create_body("/mine", flags=EPHEMERAL))[-1].err == 0
             fault("expire", str(owner.handshake.session), owner.handshake.password.hex())
         assert create("/mine") == 0
@@ -275,12 +275,12 @@ def test_reset_and_expire_from_the_command_line() -> None:
 
 
 @pytest.mark.parametrize("words", [("one", "00" * 16), (hex(1 << 63), "00" * 16), ("1", "00")])
-def test_expire_refuses_what_is_no_session(words: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_expire_rejects_invalid_session(words: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["fault", "expire", *words]) == 2
     assert "invalid value" in capsys.readouterr().err
 
 
-def test_every_row_of_the_service_table_has_its_part() -> None:
+def test_every_service_has_a_testing_class() -> None:
     assert {part.name for part in SERVICE_TYPES.values()} == set(SERVICES)
     assert all(hasattr(Cluster, name) for name in SERVICE_TYPES)
 
@@ -296,7 +296,7 @@ def test_faults_from_the_command_line(cluster: Cluster) -> None:
         fault("pause", "zookeeper/9")
 
 
-def test_a_client_that_does_not_read_holds_up_nobody(cluster: Cluster) -> None:
+def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
     with socket.socket(socket.AF_UNIX) as silent:
         silent.connect(Path(cluster.data_dir, ".quorate.control").read_text())
         silent.setblocking(False)
@@ -310,12 +310,12 @@ def test_a_client_that_does_not_read_holds_up_nobody(cluster: Cluster) -> None:
 
 def test_the_first_example_of_the_docs() -> None:
     example = (ROOT / "docs/testing.md").read_text().partition("```python\n")[2].partition("```")[0]
-    done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=PATIENCE)
+    done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     assert done.stdout == "True\n"
 
 
-def test_time_that_cannot_pass() -> None:
+def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
     with Cluster(sentinel=1) as cluster:
         with pytest.raises(ClusterError, match="time cannot be moved for redis: the servers are external programs"):
             cluster.redis.advance(1)
@@ -332,8 +332,11 @@ def test_asyncio() -> None:
     assert asyncio.run(work()) == "kv/1"
 
 
-def test_it_ends_with_the_process_that_started_it(tmp_path: Path) -> None:
-    program = "from quorate.testing import Cluster; import sys, time\nwith Cluster(kv=1) as c: print(c.kv[1].pid, flush=True); time.sleep(600)"
+def test_cluster_exits_with_its_parent(tmp_path: Path) -> None:
+    program = (
+        "from quorate.testing import Cluster; import sys, time\nwith Cluster(kv=1) as c: print(c.kv[1].pid, "
+        "flush=True); time.sleep(600)"
+    )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         member = int(process.stdout.readline())
@@ -346,10 +349,10 @@ def test_it_ends_with_the_process_that_started_it(tmp_path: Path) -> None:
             return True
         return False
 
-    wait_until(ended, PATIENCE, "the member's end")
+    wait_until(ended, TIMEOUT_S, "the member's end")
 
 
-def test_what_cannot_be() -> None:
+def test_invalid_usage() -> None:
     with pytest.raises(UsageError, match="the cluster has no service"):
         Cluster()
     with pytest.raises(UsageError, match="members of a cluster are 1, 3 or 5, the same for each service"):
@@ -360,7 +363,7 @@ def test_what_cannot_be() -> None:
 
 def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_nodes = 3\n")
-    # the example for pytest, and a test that fails
+    # The documented pytest example, and a test that fails.
     example = (ROOT / "docs/testing.md").read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0]
     (tmp_path / "test_orders.py").write_text(example)
     (tmp_path / "test_it.py").write_text(
@@ -373,7 +376,7 @@ def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) ->
         [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", str(tmp_path)],
         capture_output=True,
         text=True,
-        timeout=2 * PATIENCE,
+        timeout=2 * TIMEOUT_S,
         cwd=tmp_path,
     )
     assert "1 failed, 1 passed" in done.stdout, done.stdout
@@ -399,6 +402,6 @@ def test_examples_in_other_languages(program: str, command: list[str]) -> None:
         env={**os.environ, "PATH": path},
         capture_output=True,
         text=True,
-        timeout=4 * PATIENCE,
+        timeout=4 * TIMEOUT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr

@@ -61,7 +61,7 @@ class Recorder:
             "quorate.kafka.config.definitions": {"check_topic": self._topic},
             "quorate.cli.main": {"_report": self._error},
         }
-        """By module and function: what is called, with the result and the arguments, after the function returns."""
+        """Hooks by module and function. Each is called with the result and the arguments after the function returns."""
         sys.meta_path.insert(0, self)
         sys.addaudithook(self._audit)
         self._coverage = coverage.Coverage(data_file=None, config_file=False, include=f"{PACKAGE}/*")
@@ -105,7 +105,7 @@ class Recorder:
     # ---- hooks
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        """As an import finder: installs the hooks of a module as soon as it is loaded."""
+        """Act as an import finder that installs the hooks of a module as soon as it is loaded."""
         spec = PathFinder.find_spec(name, path) if name in self._hooks else None
         if spec is not None:
             loader: Any = spec.loader

@@ -1,4 +1,6 @@
-"""Reports what real processes executed: ``python -m tests.support.measurement.report FOLDER...``, with the recorder's journals.
+"""Reports what real processes executed, from the recorder's journals.
+
+Usage: ``python -m tests.support.measurement.report FOLDER...``
 
 Exits with status 1 if a call that deletes, truncates or renames data never ran, or a documented option was never set.
 """
@@ -67,7 +69,7 @@ def line_report(measurement: Measurement) -> Iterator[str]:
 
 
 def gaps(measurement: Measurement) -> Iterator[tuple[str, int, list[str]]]:
-    """Yields (title, how many there are, those that no real process reached)."""
+    """Yield (title, total count, the items that no real process reached)."""
     calls = [(file, call) for file in sources() for call in deletions(PACKAGE / file)]
     missed = [
         f"{file}:{call.line}: {call.name}" for file, call in calls if (file, call.name) not in measurement.deletions

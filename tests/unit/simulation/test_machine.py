@@ -1,4 +1,4 @@
-"""Machines: clocks, timers, pauses, and deaths at any point."""
+"""Simulated machines: clocks, timers, pauses and crashes."""
 
 from random import Random
 
@@ -39,7 +39,7 @@ def test_timers_follow_the_machines_own_clock() -> None:
     assert len(fired) == 3
 
 
-def test_a_pause_holds_events_back_and_lets_them_in_at_once() -> None:
+def test_pause_defers_events_until_resume() -> None:
     world = TwoMachines()
     world.connected()
     world.two.pause(world.scheduler.now + SECOND)
@@ -51,7 +51,7 @@ def test_a_pause_holds_events_back_and_lets_them_in_at_once() -> None:
     assert world.server.data == b"xxx"
 
 
-def test_what_is_called_soon_comes_after_the_event_and_never_in_a_pause() -> None:
+def test_call_soon_runs_after_the_event_and_not_during_pause() -> None:
     world = TwoMachines()
     env = world.one.start(Random(1))
     order: list[str] = []
@@ -72,7 +72,7 @@ def test_what_is_called_soon_comes_after_the_event_and_never_in_a_pause() -> Non
     assert order[3:] == ["soon"]
 
 
-def test_a_process_dies_at_the_effect_it_was_to_have() -> None:
+def test_process_crashes_at_the_chosen_effect() -> None:
     world = TwoMachines()
     world.connected()
     world.one.effects_left = 1

@@ -1,4 +1,4 @@
-"""What TCP promises holds in the virtual network, and what it does not promise happens."""
+"""The virtual network provides TCP's guarantees, and exercises the behavior that TCP leaves open."""
 
 import pytest
 from tests.unit.simulation.worlds import PORT, TwoMachines
@@ -15,7 +15,7 @@ def blob(size: int) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_data_arrive_whole_in_order_and_in_pieces(seed: int) -> None:
+def test_fragmented_data_arrives_complete_and_in_order(seed: int) -> None:
     world = TwoMachines(seed, split=0.7, loss=0.2)
     world.connected()
     data = blob(5000)
@@ -26,14 +26,14 @@ def test_data_arrive_whole_in_order_and_in_pieces(seed: int) -> None:
     assert world.server.pieces > 100
 
 
-def test_nobody_listens() -> None:
+def test_connection_without_listener_is_refused() -> None:
     world = TwoMachines()
     world.connect()
     world.run()
     assert world.client.events == ["closed: connection refused"]
 
 
-def test_a_machine_without_power_does_not_answer() -> None:
+def test_connection_to_powered_off_machine_times_out() -> None:
     world = TwoMachines()
     world.two.powered = False
     world.connect(timeout_ms=2500)
@@ -43,14 +43,14 @@ def test_a_machine_without_power_does_not_answer() -> None:
     assert world.client.events == ["closed: no connection within 2500 ms"]
 
 
-def test_one_address_one_listener() -> None:
+def test_duplicate_listener_is_rejected() -> None:
     world = TwoMachines()
     env = world.listen()
     with pytest.raises(UsageError, match=f"10.0.0.2:{PORT}: address already in use"):
         env.listen("", PORT, lambda: world.server)
 
 
-def test_a_close_comes_behind_the_data() -> None:
+def test_close_arrives_after_data() -> None:
     world = TwoMachines()
     world.connected()
     connection = world.client.connection
@@ -65,7 +65,7 @@ def test_a_close_comes_behind_the_data() -> None:
     assert world.network.ends == []
 
 
-def test_a_reset_leaves_a_beginning_to_any_byte() -> None:
+def test_reset_delivers_an_arbitrary_prefix() -> None:
     lengths = set()
     for seed in range(40):
         world = TwoMachines(seed)
@@ -82,7 +82,7 @@ def test_a_reset_leaves_a_beginning_to_any_byte() -> None:
     assert any(length % 100 for length in lengths)
 
 
-def test_what_is_written_after_a_break_does_not_arrive_behind_the_hole() -> None:
+def test_write_after_reset_is_not_delivered() -> None:
     for seed in range(20):
         world = TwoMachines(seed)
         world.connected()
@@ -93,16 +93,16 @@ def test_what_is_written_after_a_break_does_not_arrive_behind_the_hole() -> None
         assert blob(100).startswith(world.server.data)
 
 
-def test_a_blocked_direction_holds_what_is_sent() -> None:
+def test_blocked_direction_buffers_data() -> None:
     world = TwoMachines()
     world.connected()
     world.network.block(world.one, world.two)
     world.write(b"first")
     world.run()
     assert world.server.data == b""
-    answer = world.server.connection
-    assert answer is not None
-    answer.write(b"the other way is open")
+    response = world.server.connection
+    assert response is not None
+    response.write(b"the other way is open")
     world.run()
     assert world.client.data == b"the other way is open"
     world.write(b" second")
@@ -112,7 +112,7 @@ def test_a_blocked_direction_holds_what_is_sent() -> None:
     assert world.server.data == b"first second third"
 
 
-def test_what_was_held_up_when_the_connection_broke_leaves_no_hole() -> None:
+def test_reset_drops_blocked_data() -> None:
     for seed in range(20):
         world = TwoMachines(seed)
         world.connected()
@@ -126,7 +126,7 @@ def test_what_was_held_up_when_the_connection_broke_leaves_no_hole() -> None:
         assert world.server.data == b""
 
 
-def test_blocks_add_up() -> None:
+def test_blocks_are_counted() -> None:
     world = TwoMachines()
     world.network.block(world.one, world.two)
     world.network.block(world.one, world.two)
@@ -136,7 +136,7 @@ def test_blocks_add_up() -> None:
     assert not world.network.is_blocked(world.one, world.two)
 
 
-def test_no_connection_through_a_partition_and_one_after_it() -> None:
+def test_connection_completes_after_partition_heals() -> None:
     world = TwoMachines()
     world.listen()
     world.network.block(world.two, world.one)
@@ -156,7 +156,7 @@ def test_a_killed_process_closes_its_connections() -> None:
     assert world.client.events == ["connected", "closed: closed by the peer"]
 
 
-def test_lost_power_is_noticed_only_when_the_machine_is_back() -> None:
+def test_power_loss_is_noticed_only_after_restart() -> None:
     world = TwoMachines()
     world.connected()
     world.two.end(powered=False)
@@ -170,7 +170,7 @@ def test_lost_power_is_noticed_only_when_the_machine_is_back() -> None:
     assert world.server.data == b""
 
 
-def test_a_writer_is_told_to_wait_for_a_reader_that_does_not_read() -> None:
+def test_paused_reader_causes_backpressure() -> None:
     world = TwoMachines()
     world.connected()
     reader = world.server.connection
@@ -190,7 +190,7 @@ def test_a_writer_is_told_to_wait_for_a_reader_that_does_not_read() -> None:
     assert len(world.server.data) == HIGH_WATER + KERNEL_BUFFER + 1
 
 
-def test_a_close_is_heard_by_a_reader_that_waited() -> None:
+def test_reader_sees_close_after_data() -> None:
     world = TwoMachines()
     world.connected()
     reader = world.server.connection
@@ -224,7 +224,7 @@ class Files:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_files_are_sent_in_order_with_what_is_written(seed: int) -> None:
+def test_send_file_is_ordered_with_writes(seed: int) -> None:
     files = Files(seed)
     files.connection.write(b"head")
     files.send(0, 5000)
@@ -241,7 +241,7 @@ def test_files_are_sent_in_order_with_what_is_written(seed: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["too short", "unreadable", "closed here", "closed there"])
-def test_a_file_that_is_not_sent_ends_the_connection(what: str) -> None:
+def test_failed_send_file_closes_the_connection(what: str) -> None:
     files = Files(1)
     files.send(0, 5000)
     files.connection.write(b"tail")
@@ -263,7 +263,7 @@ def test_a_file_that_is_not_sent_ends_the_connection(what: str) -> None:
     assert files.world.network.ends == []
 
 
-def test_a_slow_reader_of_a_file_is_waited_for() -> None:
+def test_send_file_respects_backpressure() -> None:
     files = Files(1)
     reader = files.world.server.connection
     assert reader is not None
@@ -278,7 +278,7 @@ def test_a_slow_reader_of_a_file_is_waited_for() -> None:
     assert files.world.client.events == ["connected", "paused", "resumed"]
 
 
-def test_time_between_the_ends_is_drawn_from_the_seed() -> None:
+def test_latency_is_determined_by_the_seed() -> None:
     def run(seed: int) -> tuple[int, list[tuple[int, str]]]:
         world = TwoMachines(seed, split=0.5)
         world.connected()

@@ -1,4 +1,4 @@
-"""Two virtual machines and what their connections were told, for tests of the simulation's parts."""
+"""Two virtual machines with recording connection handlers, for tests of the simulation engine."""
 
 from random import Random
 
@@ -12,7 +12,7 @@ PORT = 7000
 
 
 class Recorder:
-    """A handler that remembers."""
+    """A handler that records its events."""
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
@@ -41,7 +41,7 @@ class Recorder:
 
 
 class TwoMachines:
-    """Implements machine.Watcher: what processes fail with is kept."""
+    """Two machines on one network. As their watcher, it records crashes and exceptions."""
 
     def __init__(self, seed: int = 1, delay: int = MILLISECOND, split: float = 0.0, loss: float = 0.0) -> None:
         self.scheduler = Scheduler()
@@ -67,7 +67,7 @@ class TwoMachines:
         self.failures.append(error)
 
     def stepped(self, machine: Machine) -> None:
-        """Nothing is looked at."""
+        """Do nothing: there are no invariants to check."""
 
     def listen(self) -> SimulatedEnvironment:
         env = self.two.environment or self.two.start(Random(2))
@@ -80,7 +80,7 @@ class TwoMachines:
         return env
 
     def connected(self) -> None:
-        """Make one connection and wait until both ends know."""
+        """Open one connection and run until both ends are connected."""
         self.listen()
         self.connect()
         self.run()

@@ -1,4 +1,4 @@
-"""A checker that tries every order, over specifications of its own: slow, and too simple to share a mistake with the real one."""
+"""A brute-force checker with its own specifications. It is slow, but too simple to share a bug with the real one."""
 
 from collections.abc import Callable
 from itertools import combinations, permutations
@@ -7,7 +7,7 @@ from typing import Any
 from quorate.verification.history import NEVER, History, Operation
 
 Specification = Callable[[Any, Operation, bool], tuple[bool, Any]]
-"""Of a state and an operation, and whether its result is known: can it happen, and the state after it."""
+"""Maps (state, operation, whether the result is known) to (whether it is legal, the next state)."""
 
 
 def linearizable(history: History, specification: Specification, initial: Any) -> bool:
@@ -58,7 +58,7 @@ def register(state: Any, op: Operation, known: bool) -> tuple[bool, Any]:
 
 
 def versioned(state: Any, op: Operation, known: bool) -> tuple[bool, Any]:
-    """Versions are those of ``workload``: one more with each change of the key. The state is (value, version)."""
+    """The state is (value, version). As in ``workload``, each change increments the version by one."""
     value, version = state
     if op.name == "get":
         seen = None if value is None else {"value": value, "version": version}

@@ -1,4 +1,4 @@
-"""The EDN reader, by the examples of its specification and by what Clojure prints."""
+"""The EDN reader, tested with examples from the specification and with Clojure's output."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ def read(text: str) -> Any:
         ("; first\n1 ; last", 1), ("[1 #_2 3 #_ 4]", [1, 3]), ("[#_ #_ 1 2 3]", [3]), ("#_{:a 1} 5 #_6", 5),
     ],
 )  # fmt: skip
-def test_reads(text: str, value: Any) -> None:
+def test_valid_values(text: str, value: Any) -> None:
     found = read(text)
     assert found == value
     assert isinstance(found, bool) == isinstance(value, bool)
@@ -68,14 +68,14 @@ def test_keywords_are_names_and_strings_are_not() -> None:
         ("[#_ " * 100_000, 1, f"nest deeper than {MAX_DEPTH}"),
     ],
 )
-def test_says_where_and_what_was_expected(text: str, line: int, expected: str) -> None:
+def test_errors_name_line_and_cause(text: str, line: int, expected: str) -> None:
     with pytest.raises(UsageError) as raised:
         list(values(text, "it.edn"))
     assert str(raised.value).startswith(f"it.edn:{line}: ")
     assert expected in str(raised.value)
 
 
-def test_elements_of_one_vector_or_one_after_another_with_their_lines() -> None:
+def test_elements_of_vector_or_sequence_have_line_numbers() -> None:
     expected = [({"a": 1}, 2), ({"b": 2}, 3)]
     assert list(elements("[\n{:a 1}\n{:b 2}]\n", "it.edn")) == expected
     assert list(elements(";\n{:a 1}\n{:b 2}", "it.edn")) == expected

@@ -1,4 +1,4 @@
-"""The recorder, from one thread and from several."""
+"""The history recorder, with one thread and with several."""
 
 import threading
 import time
@@ -19,7 +19,7 @@ def ticking() -> History:
     return History(lambda: next(ticks))
 
 
-def test_an_operation_from_its_invocation_to_its_end() -> None:
+def test_operation_lifecycle() -> None:
     history = ticking()
     operation = history.invoke("a", "write", "x", 3)
     assert (operation.outcome, operation.ended, operation.finished) == ("unknown", NEVER, NEVER)
@@ -32,7 +32,7 @@ def test_an_operation_from_its_invocation_to_its_end() -> None:
         history.end(operation, "fail")
 
 
-def test_what_ended_how() -> None:
+def test_filter_by_outcome() -> None:
     history = ticking()
     operations = [history.invoke("a", name) for name in ("set", "set", "set", "get")]
     history.end(operations[0], "ok")
@@ -50,7 +50,7 @@ class TestCall:
             operation.result = 5
         assert (operation.outcome, operation.result, operation.finished) == ("ok", 5, 1)
 
-    def test_a_refusal_has_no_effect_and_goes_on_to_the_caller(self) -> None:
+    def test_definite_error_is_recorded_as_fail_and_reraised(self) -> None:
         history = ticking()
         with pytest.raises(NotLeader), history.call("a", "put", "x", 1, refused=(NotLeader,)) as operation:
             raise NotLeader("ask b")
@@ -85,7 +85,7 @@ class TestWaitOkAfter:
         waiting.join()
         assert seconds == [(late.ended - moment) / 1e9]
 
-    def test_an_operation_invoked_before_does_not_count_nor_one_that_failed(self) -> None:
+    def test_earlier_and_failed_operations_do_not_count(self) -> None:
         history = History()
         early = history.invoke("a", "set")
         moment = time.monotonic_ns()
@@ -115,7 +115,7 @@ def test_several_threads_record_into_one_history(tmp_path: Path) -> None:
     assert len(file.read_text().splitlines()) == 1601
 
 
-def test_what_json_cannot_hold_is_written_as_its_representation(tmp_path: Path) -> None:
+def test_non_json_values_are_written_as_repr(tmp_path: Path) -> None:
     history = ticking()
     history.invoke("a", "put", value={"x": b"\x00"})
     file = tmp_path / "history.jsonl"

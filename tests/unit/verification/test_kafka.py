@@ -15,7 +15,7 @@ P = "t-0"
 
 
 class Script:
-    """One partition; operations begin and end where a test says."""
+    """A scripted history of one partition."""
 
     def __init__(self) -> None:
         self.history = History(itertools.count().__next__, model="kafka")
@@ -36,7 +36,7 @@ class Script:
     def delete(self, offset: int) -> None:
         self.history.end(self.history.invoke("a", "delete", P, offset), "ok")
 
-    def wrong(self, idempotent: bool = True) -> list[str]:
+    def findings(self, idempotent: bool = True) -> list[str]:
         return check(self.history, idempotent=idempotent)
 
 
@@ -45,7 +45,7 @@ def script() -> Script:
     return Script()
 
 
-def test_a_log_that_everybody_reads_in_order(script: Script) -> None:
+def test_ordered_log_is_valid(script: Script) -> None:
     script.send("a", 0)
     script.send("b", 2)
     script.assign(0, "c")
@@ -54,7 +54,7 @@ def test_a_log_that_everybody_reads_in_order(script: Script) -> None:
     script.poll((2, "b"), process="d", end=True)
     script.assign(0, "d")
     script.poll((0, "a"), process="d")
-    assert script.wrong() == []
+    assert script.findings() == []
 
 
 def test_unknown_sends_may_appear_or_not(script: Script) -> None:
@@ -63,42 +63,42 @@ def test_unknown_sends_may_appear_or_not(script: Script) -> None:
     script.open("c")
     script.assign()
     script.poll((0, "b"), (1, "c"), end=True)
-    assert script.wrong() == []
+    assert script.findings() == []
 
 
-def test_lost_because_a_consumer_went_past_it(script: Script) -> None:
+def test_lost_write_skipped_by_consumer(script: Script) -> None:
     for number, message in enumerate("abc"):
         script.send(message, number)
     script.assign()
     script.poll((0, "a"))
     script.poll((2, "c"))
-    assert script.wrong() == [
+    assert script.findings() == [
         "lost write: 'b' was acknowledged to p at offset 1 of 't-0'; it was never read, although c went past it"
     ]
 
 
 @pytest.mark.parametrize("offset", [1, None])
-def test_lost_at_the_end(script: Script, offset: int | None) -> None:
+def test_lost_write_at_log_end(script: Script, offset: int | None) -> None:
     script.send("a", 0)
     script.send("b", offset)
     script.assign()
     script.poll((0, "a"))
-    assert script.wrong() == []
+    assert script.findings() == []
     script.poll(end=True)
     script.send("c", 2)
-    (found,) = script.wrong()
+    (found,) = script.findings()
     assert found.startswith("lost write: 'b' was acknowledged to p")
 
 
-def test_not_lost_is_what_lies_before_a_consumers_beginning(script: Script) -> None:
+def test_records_before_start_offset_are_not_lost(script: Script) -> None:
     script.send("a", 0)
     script.send("b", 1)
     script.assign(1)
     script.poll((1, "b"), end=True)
-    assert script.wrong() == []
+    assert script.findings() == []
 
 
-def test_not_lost_is_what_was_deleted(script: Script) -> None:
+def test_deleted_records_are_not_lost(script: Script) -> None:
     for number, message in enumerate("abc"):
         script.send(message, number)
     script.assign(0, "d")
@@ -106,15 +106,15 @@ def test_not_lost_is_what_was_deleted(script: Script) -> None:
     script.delete(2)
     script.assign()
     script.poll((2, "c"), end=True)
-    assert script.wrong() == []
+    assert script.findings() == []
 
 
 def test_duplicate(script: Script) -> None:
     script.send("a", 0)
     script.assign()
     script.poll((0, "a"), (1, "a"))
-    assert script.wrong() == ["duplicate: 'a' is in 't-0' at the offsets 0 and 1"]
-    assert script.wrong(idempotent=False) == []
+    assert script.findings() == ["duplicate: 'a' is in 't-0' at the offsets 0 and 1"]
+    assert script.findings(idempotent=False) == []
 
 
 def test_inconsistent_offsets(script: Script) -> None:
@@ -122,20 +122,20 @@ def test_inconsistent_offsets(script: Script) -> None:
     script.send("b", outcome="unknown")
     script.assign()
     script.poll((0, "b"))
-    assert script.wrong()[0] == "inconsistent offsets: offset 0 of 't-0' has 'b' for c, and 'a' for others"
+    assert script.findings()[0] == "inconsistent offsets: offset 0 of 't-0' has 'b' for c, and 'a' for others"
 
 
 def test_aborted_read(script: Script) -> None:
     script.send("a", outcome="fail")
     script.assign()
     script.poll((0, "a"))
-    assert script.wrong() == ["aborted read: c read 'a' in 't-0', whose send by p failed"]
+    assert script.findings() == ["aborted read: c read 'a' in 't-0', whose send by p failed"]
 
 
 def test_unwritten_read(script: Script) -> None:
     script.assign()
     script.poll((0, "a"))
-    assert script.wrong() == ["unwritten read: c read 'a' in 't-0', which was never sent"]
+    assert script.findings() == ["unwritten read: c read 'a' in 't-0', which was never sent"]
 
 
 def test_poll_skip(script: Script) -> None:
@@ -146,7 +146,7 @@ def test_poll_skip(script: Script) -> None:
     script.assign()
     script.poll((0, "a"))
     script.poll((3, "d"))
-    assert script.wrong() == ["poll skip: c skipped to offset 3 of 't-0' without 1 and 1 more, which others read"]
+    assert script.findings() == ["poll skip: c skipped to offset 3 of 't-0' without 1 and 1 more, which others read"]
 
 
 def test_non_monotonic_poll(script: Script) -> None:
@@ -154,35 +154,35 @@ def test_non_monotonic_poll(script: Script) -> None:
     script.assign()
     script.poll((0, "a"))
     script.poll((0, "a"))
-    assert script.wrong() == ["non-monotonic poll: c read 'a' at offset 0 of 't-0' after offset 0"]
+    assert script.findings() == ["non-monotonic poll: c read 'a' at offset 0 of 't-0' after offset 0"]
 
 
 def test_non_monotonic_send(script: Script) -> None:
     script.send("a", 5)
     script.send("b", 3, process="q")
-    assert script.wrong() == ["non-monotonic send: q was given offset 3 of 't-0' for 'b', after p was given 5"]
+    assert script.findings() == ["non-monotonic send: q was given offset 3 of 't-0' for 'b', after p was given 5"]
 
 
-def test_non_monotonic_sends_that_were_open_at_once(script: Script) -> None:
+def test_non_monotonic_concurrent_sends(script: Script) -> None:
     one, two, other = script.open("a"), script.open("b"), script.open("c", "q")
     script.history.end(two, "ok", 1)
     script.history.end(one, "ok", 2)
     script.history.end(other, "ok", 0)
-    assert script.wrong() == ["non-monotonic send: p was given offset 1 of 't-0' for 'b', after p was given 2"]
-    assert script.wrong(idempotent=False) == []
+    assert script.findings() == ["non-monotonic send: p was given offset 1 of 't-0' for 'b', after p was given 2"]
+    assert script.findings(idempotent=False) == []
 
 
 def test_many_findings_of_a_kind_are_counted(script: Script) -> None:
     script.assign()
     script.poll(*((number, number) for number in range(1234)))
-    wrong = script.wrong()
-    assert len(wrong) == 11
-    assert wrong[-1] == "unwritten read: 1,224 more"
+    findings = script.findings()
+    assert len(findings) == 11
+    assert findings[-1] == "unwritten read: 1,224 more"
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_real_logs_pass_and_holes_in_them_do_not(seed: int) -> None:
-    """Producers with several sends open at a time, consumers that begin anywhere."""
+def test_random_logs_pass_and_missing_records_are_found(seed: int) -> None:
+    """Producers have several sends in flight, and consumers start at random offsets."""
     stream, script = random.Random(seed), Script()
     log: list[tuple[int, int]] = []
     waiting: list[tuple[Operation, int]] = []
@@ -207,15 +207,15 @@ def test_real_logs_pass_and_holes_in_them_do_not(seed: int) -> None:
             positions[name] = min(len(log), begin + stream.randrange(20))
             script.poll(*log[begin : positions[name]], process=name)
     script.assign(0, "last")
-    assert script.wrong() == []
+    assert script.findings() == []
     done = {op.value for op in script.history.operations if op.name == "send" and op.outcome == "ok"}
     missing = next(number for _, number in log if number in done)
     script.poll(*(record for record in log if record[1] != missing), process="last", end=True)
-    (found,) = script.wrong()
+    (found,) = script.findings()
     assert found.startswith(("lost write", "poll skip"))
 
 
-def test_quorate_check_knows_it(script: Script, tmp_path: Path) -> None:
+def test_model_is_registered_for_quorate_check(script: Script, tmp_path: Path) -> None:
     script.send("a", 0)
     script.send("b", outcome="fail")
     script.assign()
@@ -244,10 +244,10 @@ def test_quorate_check_knows_it(script: Script, tmp_path: Path) -> None:
         ("assign", None, [P], None, "an assign of ['t-0'], expected {partition: offset}"),
     ],
 )
-def test_what_is_no_history_of_kafka(
+def test_malformed_history_is_rejected(
     script: Script, name: str, key: Any, value: Any, result: Any, message: str
 ) -> None:
     script.history.end(script.history.invoke("c", name, key, value), "ok", result)
     with pytest.raises(UsageError) as raised:
-        script.wrong()
+        script.findings()
     assert str(raised.value) == f"operation 0: {message}"

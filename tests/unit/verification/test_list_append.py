@@ -16,17 +16,17 @@ Step = tuple[str, str, Any]
 
 
 class Script:
-    """Transactions that begin and end where a test says."""
+    """A scripted history of transactions."""
 
     def __init__(self) -> None:
         self.history = History(itertools.count().__next__, model="list-append")
 
-    def did(self, *steps: Step, outcome: str = "ok") -> None:
-        """One that has begun after all before it ended."""
-        self.together([(steps, outcome)])
+    def serial(self, *steps: Step, outcome: str = "ok") -> None:
+        """Record a transaction that starts after all earlier ones have ended."""
+        self.concurrent([(steps, outcome)])
 
-    def together(self, transactions: Sequence[tuple[Sequence[Step], str]]) -> None:
-        """Some that were open at the same time."""
+    def concurrent(self, transactions: Sequence[tuple[Sequence[Step], str]]) -> None:
+        """Record concurrent transactions."""
         opened = [
             self.history.invoke(f"c{i}", "txn", None, [[f, k, None if f == "r" else v] for f, k, v in steps])
             for i, (steps, _) in enumerate(transactions)
@@ -41,155 +41,155 @@ class Script:
                 self.history.end(operation, "unknown")
 
     @property
-    def wrong(self) -> str:
+    def findings(self) -> str:
         return "\n".join(check(self.history))
 
 
-def test_what_was_done_one_after_another_is_serializable() -> None:
+def test_serial_history_is_serializable() -> None:
     script = Script()
-    script.did(("r", "x", None), ("append", "x", 1), ("r", "x", [1]))
-    script.did(("r", "x", [1]), ("append", "y", 2))
-    script.did(("append", "x", 3), ("append", "x", 4), ("r", "x", [1, 3, 4]))
-    script.did(("r", "x", [1, 3, 4]), ("r", "y", [2]))
-    assert script.wrong == ""
+    script.serial(("r", "x", None), ("append", "x", 1), ("r", "x", [1]))
+    script.serial(("r", "x", [1]), ("append", "y", 2))
+    script.serial(("append", "x", 3), ("append", "x", 4), ("r", "x", [1, 3, 4]))
+    script.serial(("r", "x", [1, 3, 4]), ("r", "y", [2]))
+    assert script.findings == ""
 
 
-def test_of_what_was_done_together_any_order_will_do() -> None:
+def test_concurrent_transactions_may_take_any_order() -> None:
     script = Script()
-    script.together([((("append", "x", 1),), "ok"), ((("r", "x", []),), "ok"), ((("r", "x", [1]),), "ok")])
-    script.together([((("append", "x", 2),), "unknown"), ((("append", "x", 3),), "unknown")])
-    script.did(("r", "x", [1, 3]))
-    assert script.wrong == ""
+    script.concurrent([((("append", "x", 1),), "ok"), ((("r", "x", []),), "ok"), ((("r", "x", [1]),), "ok")])
+    script.concurrent([((("append", "x", 2),), "unknown"), ((("append", "x", 3),), "unknown")])
+    script.serial(("r", "x", [1, 3]))
+    assert script.findings == ""
 
 
 def test_write_skew() -> None:
-    """Each read what the other was about to write: no order explains both (G2)."""
+    """Each transaction reads the key that the other then writes, so no serial order exists (G2)."""
     script = Script()
     one: Sequence[Step] = (("r", "x", []), ("append", "y", 1))
     other: Sequence[Step] = (("r", "y", []), ("append", "x", 2))
-    script.together([(one, "ok"), (other, "ok")])
-    script.did(("r", "x", [2]), ("r", "y", [1]))
-    assert "not serializable (G2)" in script.wrong
-    assert "transaction 0 (c0) read 'x' without 2, which transaction 1 (c1) appended [rw]" in script.wrong
+    script.concurrent([(one, "ok"), (other, "ok")])
+    script.serial(("r", "x", [2]), ("r", "y", [1]))
+    assert "not serializable (G2)" in script.findings
+    assert "transaction 0 (c0) read 'x' without 2, which transaction 1 (c1) appended [rw]" in script.findings
 
 
 def test_a_lost_update() -> None:
-    """Both read the list before either wrote it; one of the appends went over the other."""
+    """Both transactions read the list before either writes it, and one append overwrites the other."""
     script = Script()
     both: list[tuple[Sequence[Step], str]] = [
         ((("r", "x", []), ("append", "x", 1)), "ok"),
         ((("r", "x", []), ("append", "x", 2)), "ok"),
     ]
-    script.together(both)
-    script.did(("r", "x", [2]))
-    assert "not serializable" in script.wrong
+    script.concurrent(both)
+    script.serial(("r", "x", [2]))
+    assert "not serializable" in script.findings
 
 
-def test_a_read_in_the_middle() -> None:
+def test_read_skew() -> None:
     script = Script()
-    script.together([((("append", "x", 1), ("append", "y", 1)), "ok"), ((("r", "x", [1]), ("r", "y", [])), "ok")])
-    script.did(("r", "y", [1]))
-    assert "(G-single)" in script.wrong
+    script.concurrent([((("append", "x", 1), ("append", "y", 1)), "ok"), ((("r", "x", [1]), ("r", "y", [])), "ok")])
+    script.serial(("r", "y", [1]))
+    assert "(G-single)" in script.findings
 
 
-def test_what_wrote_each_other_s_reads() -> None:
+def test_circular_information_flow() -> None:
     script = Script()
     one = (("append", "x", 1), ("r", "y", [2]))
     other = (("append", "y", 2), ("r", "x", [1]))
-    script.together([(one, "ok"), (other, "ok")])
-    assert "(G1c)" in script.wrong
+    script.concurrent([(one, "ok"), (other, "ok")])
+    assert "(G1c)" in script.findings
 
 
-def test_lists_that_grew_in_different_orders() -> None:
+def test_write_cycle() -> None:
     script = Script()
-    script.together(
+    script.concurrent(
         [((("append", "x", 1), ("append", "y", 1)), "ok"), ((("append", "x", 2), ("append", "y", 2)), "ok")]
     )
-    script.did(("r", "x", [1, 2]), ("r", "y", [2, 1]))
-    assert "(G0)" in script.wrong
+    script.serial(("r", "x", [1, 2]), ("r", "y", [2, 1]))
+    assert "(G0)" in script.findings
 
 
-def test_a_stale_read_is_serializable_and_not_strictly() -> None:
+def test_stale_read_violates_strict_serializability() -> None:
     script = Script()
-    script.did(("append", "x", 1))
-    script.did(("r", "x", []))
-    script.did(("r", "x", [1]))
-    assert "not strictly serializable (G-single in real time)" in script.wrong
-    assert "transaction 0 (c0) ended before transaction 1 (c0) began" in script.wrong
+    script.serial(("append", "x", 1))
+    script.serial(("r", "x", []))
+    script.serial(("r", "x", [1]))
+    assert "not strictly serializable (G-single in real time)" in script.findings
+    assert "transaction 0 (c0) ended before transaction 1 (c0) began" in script.findings
 
 
-def test_an_acknowledged_append_that_nobody_finds() -> None:
+def test_lost_acknowledged_append() -> None:
     script = Script()
-    script.did(("append", "x", 1))
-    script.did(("r", "x", []))
-    assert "not strictly serializable" in script.wrong
+    script.serial(("append", "x", 1))
+    script.serial(("r", "x", []))
+    assert "not strictly serializable" in script.findings
 
 
-def test_what_failed_must_not_be_seen() -> None:
+def test_aborted_read() -> None:
     script = Script()
-    script.did(("append", "x", 1), outcome="fail")
-    script.did(("r", "x", [1]))
-    assert "aborted read (G1a): 1 was read from 'x'" in script.wrong
+    script.serial(("append", "x", 1), outcome="fail")
+    script.serial(("r", "x", [1]))
+    assert "aborted read (G1a): 1 was read from 'x'" in script.findings
 
 
-def test_what_may_have_failed_may_be_seen_but_as_a_whole() -> None:
+def test_indeterminate_transaction_must_be_atomic() -> None:
     script = Script()
-    script.did(("append", "x", 1), ("append", "y", 1), outcome="unknown")
-    script.did(("r", "x", [1]))
-    assert script.wrong == ""
-    script.did(("r", "y", []))
-    assert "not" in script.wrong
+    script.serial(("append", "x", 1), ("append", "y", 1), outcome="unknown")
+    script.serial(("r", "x", [1]))
+    assert script.findings == ""
+    script.serial(("r", "y", []))
+    assert "not" in script.findings
 
 
-def test_a_part_of_what_a_transaction_wrote() -> None:
+def test_intermediate_read() -> None:
     script = Script()
-    script.together([((("append", "x", 1), ("append", "x", 2)), "ok"), ((("r", "x", [1]),), "ok")])
-    script.did(("r", "x", [1, 2]))
-    assert "intermediate read (G1b)" in script.wrong
+    script.concurrent([((("append", "x", 1), ("append", "x", 2)), "ok"), ((("r", "x", [1]),), "ok")])
+    script.serial(("r", "x", [1, 2]))
+    assert "intermediate read (G1b)" in script.findings
 
 
-def test_an_element_twice() -> None:
+def test_duplicate_element() -> None:
     script = Script()
-    script.did(("append", "x", 1))
-    script.did(("r", "x", [1, 1]))
-    assert "1 was appended once to 'x' and occurs twice" in script.wrong
+    script.serial(("append", "x", 1))
+    script.serial(("r", "x", [1, 1]))
+    assert "1 was appended once to 'x' and occurs twice" in script.findings
 
 
-def test_an_element_of_nobody() -> None:
+def test_unwritten_element() -> None:
     script = Script()
-    script.did(("r", "x", [7]))
-    assert "no transaction appended it" in script.wrong
+    script.serial(("r", "x", [7]))
+    assert "no transaction appended it" in script.findings
 
 
-def test_reads_that_do_not_fit_together() -> None:
+def test_incompatible_order() -> None:
     script = Script()
-    script.together([((("append", "x", 1),), "ok"), ((("append", "x", 2),), "ok")])
-    script.did(("r", "x", [1, 2]))
-    script.did(("r", "x", [2]))
-    assert "incompatible order" in script.wrong
+    script.concurrent([((("append", "x", 1),), "ok"), ((("append", "x", 2),), "ok")])
+    script.serial(("r", "x", [1, 2]))
+    script.serial(("r", "x", [2]))
+    assert "incompatible order" in script.findings
 
 
-def test_its_own_appends_must_be_seen() -> None:
+def test_transaction_must_read_its_own_appends() -> None:
     script = Script()
-    script.did(("append", "x", 1), ("r", "x", []))
-    assert "internal: transaction 0 (c0) read [] of 'x', expected [1]" in script.wrong
+    script.serial(("append", "x", 1), ("r", "x", []))
+    assert "internal: transaction 0 (c0) read [] of 'x', expected [1]" in script.findings
 
 
-def test_an_append_that_was_read_before_it_was_made() -> None:
+def test_read_of_own_future_append() -> None:
     script = Script()
-    script.did(("r", "x", [1]), ("append", "x", 1))
-    assert "internal: transaction 0 (c0) read 1 of 'x' before it appended that" in script.wrong
+    script.serial(("r", "x", [1]), ("append", "x", 1))
+    assert "internal: transaction 0 (c0) read 1 of 'x' before it appended that" in script.findings
 
 
 @pytest.mark.parametrize("seen", [[2, 1], [2]])
-def test_appends_of_one_transaction_in_another_order_or_in_part(seen: list[int]) -> None:
+def test_reordered_or_partial_appends(seen: list[int]) -> None:
     script = Script()
-    script.did(("append", "x", 1), ("append", "x", 2))
-    script.did(("r", "x", seen))
-    assert f"2 is in {seen} of 'x' without 1, which transaction 0 (c0) appended before it" in script.wrong
+    script.serial(("append", "x", 1), ("append", "x", 2))
+    script.serial(("r", "x", seen))
+    assert f"2 is in {seen} of 'x' without 1, which transaction 0 (c0) appended before it" in script.findings
 
 
-def test_jepsen_s_histories_are_read() -> None:
+def test_jepsen_history() -> None:
     text = """
     {:type :invoke, :process 0, :f :txn, :value [[:append 5 1] [:r 6 nil]], :time 1, :index 0}
     {:type :ok, :process 0, :f :txn, :value [[:append 5 1] [:r 6 []]], :time 2, :index 1}
@@ -209,28 +209,30 @@ def test_jepsen_s_histories_are_read() -> None:
         ([["append", "x", 1], ["append", "x", 1]], "operation 0: 1 is appended to 'x' a second time"),
     ],
 )
-def test_what_is_no_such_history(value: object, message: str) -> None:
+def test_malformed_history_is_rejected(value: object, message: str) -> None:
     history = History(itertools.count().__next__)
     history.end(history.invoke("c", "txn", None, value), "ok", value)
     with pytest.raises(UsageError, match=re.escape(message)):
         check(history)
 
 
-def test_against_every_order() -> None:
-    """Small random histories: nothing wrong exactly if some order of the transactions explains all reads and keeps to real time."""
+def test_agrees_with_brute_force() -> None:
+    """A small random history passes if and only if a serial order explains all reads and respects real time."""
     stream = random.Random(7)
     outcomes = [0, 0]
     for _ in range(1500):
-        history = drawn(stream)
-        expected = explained(history)
+        history = random_history(stream)
+        expected = has_serial_order(history)
         outcomes[expected] += 1
         assert (check(history) == []) is expected, [repr(op) for op in history.operations]
     assert min(outcomes) > 200
 
 
-def drawn(stream: random.Random) -> History:
-    """Transactions that read a state from a little ago now and then, or their own next append, or whose appends change places; every append is seen by a last
-    read, so that all is known."""
+def random_history(stream: random.Random) -> History:
+    """Return a random history with occasional stale reads, reads of future appends and reordered appends.
+
+    A final read observes every append, so the version order is fully known.
+    """
     history = History(itertools.count().__next__)
     states: list[dict[str, list[int]]] = [{"x": [], "y": []}]
     element = 0
@@ -262,7 +264,7 @@ def drawn(stream: random.Random) -> History:
     return history
 
 
-def explained(history: History) -> bool:
+def has_serial_order(history: History) -> bool:
     operations = history.operations
     for order in itertools.permutations(range(len(operations))):
         ranked = [operations[i] for i in order]
@@ -285,7 +287,7 @@ def replays(operations: Sequence[Any]) -> bool:
 
 
 def test_ten_thousand_transactions_take_seconds() -> None:
-    """And none of the steps is quadratic in their number."""
+    """No step of the checker may be quadratic in the number of transactions."""
     history = History(itertools.count().__next__)
     lists: dict[str, list[int]] = {}
     stream = random.Random(1)

@@ -1,4 +1,4 @@
-"""What each model takes and refuses, operation by operation, and what it says of a refusal."""
+"""The operations that each model accepts and rejects, and its reasons for a rejection."""
 
 from itertools import count
 from typing import Any
@@ -16,10 +16,10 @@ from quorate.verification.history import Completion, History, Operation
 from quorate.verification.values import ANY
 
 Line = tuple[Any, ...]
-"""(process, name, value, result), and outcome where it is not ok. One after another in time."""
+"""(process, name, value, result), followed by the outcome unless it is ok. Lines run sequentially."""
 
 
-def judged(model: Model, *lines: Line, key: Any = "k") -> Verdict:
+def check_lines(model: Model, *lines: Line, key: Any = "k") -> Verdict:
     ticks = count()
     history = History(lambda: next(ticks))
     for process, name, value, result, *rest in lines:
@@ -46,9 +46,9 @@ def why(verdict: Verdict) -> str:
         ([("a", "write", {"x": [1]}, None), ("a", "read", None, {"x": [2]})], "it read {'x': [2]}, the register holds"),
         ([("a", "write", 1, None), ("b", "cas", [1, 2], None, "unknown"), ("a", "read", None, 2)], ""),
         ([("a", "write", 1, None), ("b", "cas", [5, 2], None, "unknown"), ("a", "read", None, 2)], "it read 2"),
-        # the write without reply is needed by the refused swap though nobody read its value
+        # The failed CAS needs the indeterminate write, although no client read its value.
         ([("a", "write", 1, None), ("b", "write", 9, None, "unknown"), ("a", "cas", [1, 2], False)], ""),
-        # and by a swap without reply whose value was read
+        # So does an indeterminate CAS whose value was read.
         (
             [("b", "write", 9, None, "unknown"), ("c", "cas", [9, 4], None, "unknown"), ("a", "read", None, 4)],
             "",
@@ -56,7 +56,7 @@ def why(verdict: Verdict) -> str:
     ],
 )
 def test_cas_register(lines: list[Line], reason: str) -> None:
-    verdict = judged(Register(cas=True), *lines)
+    verdict = check_lines(Register(cas=True), *lines)
     assert reason in why(verdict) if reason else verdict.outcome == "ok"
 
 
@@ -64,7 +64,7 @@ def test_a_plain_register_has_no_cas() -> None:
     with pytest.raises(
         UsageError, match="operation 0: the model register does not support the operation 'cas', only read, write"
     ):
-        judged(Register(), ("a", "cas", [1, 2], None))
+        check_lines(Register(), ("a", "cas", [1, 2], None))
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_a_plain_register_has_no_cas() -> None:
             [("a", "put", 1, None), ("a", "cas", {"version": None, "value": 2}, None)],
             "it found no key, the key is 1",
         ),
-        # a put without reply makes a version that nobody was told
+        # An indeterminate put creates a version that no client was given.
         (
             [
                 ("a", "put", 1, {"version": 4}),
@@ -122,7 +122,7 @@ def test_a_plain_register_has_no_cas() -> None:
             ],
             "it got 2 at version 4",
         ),
-        # versions start anew after a delete, with or without reply
+        # Versions restart after a delete, acknowledged or not.
         (
             [
                 ("a", "put", 1, {"version": 4}),
@@ -145,12 +145,12 @@ def test_a_plain_register_has_no_cas() -> None:
         ([("a", "put", "x", None), ("a", "append", "y", None), ("a", "get", None, "y")], "it got 'y', the key is 'xy'"),
         ([("b", "put", "x", None, "unknown"), ("a", "append", "y", None), ("a", "get", None, "xy")], ""),
         ([("b", "append", "x", None, "unknown"), ("a", "append", "y", None), ("a", "get", None, "yx")], ""),
-        # an unseen put is needed by what a delete found
+        # The result of the delete needs the unobserved put.
         ([("b", "put", 1, None, "unknown"), ("a", "delete", None, True)], ""),
     ],
 )
 def test_kv(lines: list[Line], reason: str) -> None:
-    verdict = judged(KeyValue(), *lines)
+    verdict = check_lines(KeyValue(), *lines)
     assert reason in why(verdict) if reason else verdict.outcome == "ok"
 
 
@@ -166,14 +166,14 @@ def test_kv(lines: list[Line], reason: str) -> None:
         ([("a", "put", 1, {"version": 9}), ("a", "get", None, 1)], "ok"),
     ],
 )
-def test_kv_that_began_with_anything(lines: list[Line], verdict: str) -> None:
-    assert judged(KeyValue(ANY), *lines).outcome == verdict
+def test_kv_with_unknown_initial_value(lines: list[Line], verdict: str) -> None:
+    assert check_lines(KeyValue(ANY), *lines).outcome == verdict
 
 
-def test_a_register_and_a_key_that_began_with_a_value() -> None:
-    assert judged(Register(initial=0), ("a", "read", None, 0)).outcome == "ok"
-    assert judged(KeyValue(0), ("a", "get", None, 0)).outcome == "ok"
-    assert judged(KeyValue(0), ("a", "get", None, None)).outcome == "violation"
+def test_register_and_kv_with_initial_value() -> None:
+    assert check_lines(Register(initial=0), ("a", "read", None, 0)).outcome == "ok"
+    assert check_lines(KeyValue(0), ("a", "get", None, 0)).outcome == "ok"
+    assert check_lines(KeyValue(0), ("a", "get", None, None)).outcome == "violation"
 
 
 WRITTEN = ("a", "txn", None, [["w", "x", 1], ["w", "y", 1]])
@@ -186,7 +186,7 @@ WRITTEN = ("a", "txn", None, [["w", "x", 1], ["w", "y", 1]])
         ([WRITTEN, ("b", "txn", None, [["r", "x", 1], ["r", "y", None]])], "it read nothing of 'y', which holds 1"),
         ([("b", "txn", None, [["r", "x", 5]])], "it read 5 of 'x', which holds nothing"),
         ([("b", "txn", None, [["w", "x", 2], ["r", "x", 1]])], "it read 1 of 'x', which holds 2"),
-        # what was written without reply is there as a whole
+        # An indeterminate transaction is atomic.
         (
             [
                 ("a", "txn", [["w", "x", 1], ["r", "z", None], ["w", "y", 1]], None, "unknown"),
@@ -205,25 +205,25 @@ WRITTEN = ("a", "txn", None, [["w", "x", 1], ["w", "y", 1]])
     ],
 )
 def test_registers(lines: list[Line], reason: str) -> None:
-    verdict = judged(Registers(), *lines, key=None)
+    verdict = check_lines(Registers(), *lines, key=None)
     assert reason in why(verdict) if reason else verdict.outcome == "ok"
 
 
-def test_registers_that_began_with_values() -> None:
+def test_registers_with_initial_values() -> None:
     read = ("a", "txn", None, [["r", "x", 5]])
-    assert judged(Registers({"x": 5}), read, key=None).outcome == "ok"
-    assert judged(Registers({"x": 6}), read, key=None).outcome == "violation"
+    assert check_lines(Registers({"x": 5}), read, key=None).outcome == "ok"
+    assert check_lines(Registers({"x": 6}), read, key=None).outcome == "violation"
 
 
 @pytest.mark.parametrize(
     ("model", "name", "shown"),
     [(KeyValue(3), "get", None), (Register(initial=3), "read", None), (Registers({"x": 3}), "txn", [["r", "x", None]])],
 )
-def test_a_null_that_was_read_shows_nothing_where_that_is_what_it_means(model: Model, name: str, shown: object) -> None:
+def test_null_unknown_ignores_null_reads(model: Model, name: str, shown: object) -> None:
     line = ("a", name, None, shown)
-    assert judged(model, line).outcome == "violation"
+    assert check_lines(model, line).outcome == "violation"
     model.null_unknown = True
-    assert judged(model, line).outcome == "ok"
+    assert check_lines(model, line).outcome == "ok"
 
 
 @pytest.mark.parametrize(
@@ -252,7 +252,7 @@ def test_a_null_that_was_read_shows_nothing_where_that_is_what_it_means(model: M
             ],
             "",
         ),
-        # twice the same value
+        # duplicate values
         (
             [
                 ("a", "enqueue", 1, None),
@@ -275,7 +275,7 @@ def test_a_null_that_was_read_shows_nothing_where_that_is_what_it_means(model: M
     ],
 )
 def test_queue(lines: list[Line], reason: str) -> None:
-    verdict = judged(Queue(), *lines)
+    verdict = check_lines(Queue(), *lines)
     assert reason in why(verdict) if reason else verdict.outcome == "ok"
 
 
@@ -298,14 +298,14 @@ def test_queue(lines: list[Line], reason: str) -> None:
         ([("a", "acquire", None, 1), ("a", "lost", None, None), ("b", "acquire", None, 2)], ""),
         ([("a", "acquire", None, 1), ("a", "expire", None, None, "unknown"), ("b", "acquire", None, 2)], ""),
         ([("a", "acquire", {"owner": "x"}, 1), ("b", "release", {"owner": "x"}, None)], ""),
-        # whoever was not told may hold it, and then never lets go
+        # A client whose acquire is indeterminate may hold the lock and never release it.
         ([("a", "acquire", None, None, "unknown"), ("b", "acquire", None, False)], ""),
         ([("a", "acquire", None, None, "unknown"), ("b", "acquire", None, None)], ""),
         ([("a", "acquire", None, None, "unknown"), ("a", "release", None, None)], ""),
     ],
 )
 def test_lock(lines: list[Line], reason: str) -> None:
-    verdict = judged(Lock(), *lines)
+    verdict = check_lines(Lock(), *lines)
     assert reason in why(verdict) if reason else verdict.outcome == "ok"
 
 
@@ -333,20 +333,20 @@ def test_lock(lines: list[Line], reason: str) -> None:
         (Znode(), ("a", "multi", {"ops": [["set", 3, {}]]}, None), "an op of multi is on 3, expected the path"),
     ],
 )
-def test_says_what_is_wrong_with_an_operation(model: Model, line: Line, message: str) -> None:
+def test_malformed_operation_is_rejected(model: Model, line: Line, message: str) -> None:
     with pytest.raises(UsageError, match=f"operation 0: {message}"):
-        judged(model, line)
+        check_lines(model, line)
 
 
-def test_a_key_value_operation_and_a_znodes_need_their_key() -> None:
+def test_kv_and_znode_operations_require_a_key() -> None:
     with pytest.raises(UsageError, match="get has no key"):
-        judged(KeyValue(), ("a", "get", None, 1), key=None)
+        check_lines(KeyValue(), ("a", "get", None, 1), key=None)
     with pytest.raises(UsageError, match="the key of set is nothing, expected the path of a node"):
-        judged(Znode(), ("a", "set", {"data": ""}, None), key=None)
+        check_lines(Znode(), ("a", "set", {"data": ""}, None), key=None)
 
 
 class Tree:
-    """Writes a history of ZooKeeper clients; each operation ends before the next begins unless ``open`` is used."""
+    """Builds a sequential history of ZooKeeper clients."""
 
     def __init__(self) -> None:
         ticks = count()
@@ -386,7 +386,7 @@ class TestZnode:
         tree.set("b", "3", 2)
         assert tree.outcome() == "violation"
 
-    def test_a_set_without_reply_may_explain_a_gap_in_the_versions(self) -> None:
+    def test_indeterminate_set_may_explain_version_gap(self) -> None:
         tree = Tree()
         tree.op("a", "create")
         tree.set("a", "1", None)
@@ -395,7 +395,7 @@ class TestZnode:
         tree.set("b", "3", 4)
         assert tree.outcome() == "violation"
 
-    def test_refusals_show_what_is_there(self) -> None:
+    def test_errors_reveal_node_state(self) -> None:
         for name, error, value, verdict in (
             ("create", -110, {"data": ""}, "ok"),
             ("delete", -101, {"version": -1}, "violation"),
@@ -411,7 +411,7 @@ class TestZnode:
             tree.refused("b", name, error, value)
             assert tree.outcome() == verdict, (name, error)
 
-    def test_what_was_deleted_can_be_created_anew(self) -> None:
+    def test_deleted_node_can_be_recreated(self) -> None:
         tree = Tree()
         tree.op("a", "create")
         tree.op("a", "delete", value={"version": 0})
@@ -421,7 +421,7 @@ class TestZnode:
         tree.op("c", "create")
         assert tree.outcome() == "violation"
 
-    def test_reads_count_only_where_asked_for(self) -> None:
+    def test_reads_are_checked_only_on_request(self) -> None:
         tree = Tree()
         tree.op("a", "create", value={"data": "0"})
         tree.set("a", "1", 1)
@@ -429,7 +429,7 @@ class TestZnode:
         assert tree.outcome() == "ok"
         assert tree.outcome(reads=True) == "violation"
 
-    def test_fresh_reads_are_explained(self) -> None:
+    def test_fresh_reads_are_linearizable(self) -> None:
         tree = Tree()
         tree.op("b", "exists", result={"zxid": 1, "stat": None})
         tree.op("a", "create", value={"data": "0"})
@@ -437,14 +437,14 @@ class TestZnode:
         tree.op("b", "get", result={"zxid": 1, "data": "0", "stat": {"version": 0}})
         assert tree.outcome(reads=True) == "ok"
 
-    def test_an_ephemeral_goes_when_its_session_expires_which_nobody_reports(self) -> None:
+    def test_ephemeral_may_vanish_by_unreported_expiry(self) -> None:
         for ephemeral, verdict in ((True, "ok"), (False, "violation")):
             tree = Tree()
             tree.op("a", "create", value={"data": "", "ephemeral": ephemeral})
             tree.op("b", "create", value={"data": "", "ephemeral": ephemeral})
             assert tree.outcome() == verdict
 
-    def test_an_ephemeral_of_a_session_that_was_closed_goes_then_and_not_before(self) -> None:
+    def test_ephemeral_of_closed_session_lasts_until_close(self) -> None:
         tree = Tree()
         tree.op("a", "create", value={"data": "", "ephemeral": True})
         tree.op("a", "close", None)
@@ -456,14 +456,14 @@ class TestZnode:
         tree.op("a", "close", None)
         assert tree.outcome() == "violation"
 
-    def test_a_session_that_was_closed_leaves_nothing_behind(self) -> None:
+    def test_close_deletes_ephemerals(self) -> None:
         tree = Tree()
         tree.op("a", "create", value={"data": "", "ephemeral": True})
         tree.op("a", "close", None)
         tree.set("b", "1", 1)
         assert tree.outcome() == "violation"
 
-    def test_a_multi_is_one_step(self) -> None:
+    def test_multi_is_atomic(self) -> None:
         ops = [["check", "/n", {"version": 0}], ["set", "/n", {"data": "1"}], ["delete", "/n", {"version": 1}]]
         tree = Tree()
         tree.op("a", "create")
@@ -473,7 +473,7 @@ class TestZnode:
         tree.op("a", "multi", None, {"ops": ops[1:2]}, {"zxid": 2, "results": [{"stat": {"version": 3}}]})
         assert tree.outcome() == "violation"
 
-    def test_a_multi_without_reply_may_have_taken_effect_on_each_of_its_nodes(self) -> None:
+    def test_indeterminate_multi_may_affect_each_node(self) -> None:
         tree = Tree()
         ops = [["create", "/n", {"data": ""}], ["create", "/m", {"data": ""}]]
         tree.op("a", "multi", None, {"ops": ops}, outcome="unknown")
@@ -481,7 +481,7 @@ class TestZnode:
         tree.op("b", "delete", "/m")
         assert tree.outcome() == "ok"
 
-    def test_a_sequential_node_is_the_one_it_was_created_as(self) -> None:
+    def test_sequential_node_has_its_returned_path(self) -> None:
         tree = Tree()
         value = {"data": "", "sequential": True}
         tree.op("a", "create", "/s-", value, {"zxid": 1, "path": "/s-0000000000"})
@@ -491,13 +491,13 @@ class TestZnode:
         tree.op("b", "delete", "/s-0000000002", {"version": 0})
         assert tree.outcome() == "violation"
 
-    def test_a_sequential_create_without_reply_may_have_made_what_was_deleted(self) -> None:
+    def test_indeterminate_sequential_create_may_explain_delete(self) -> None:
         tree = Tree()
         tree.op("a", "create", "/s-", {"data": "", "sequential": True}, outcome="unknown")
         tree.op("b", "delete", "/s-0000000002", {"version": 0})
         assert tree.outcome() == "ok"
 
-    def test_nodes_that_were_there_before_the_history_began(self) -> None:
+    def test_unknown_initial_state(self) -> None:
         tree = Tree()
         tree.set("a", "7", 7)
         tree.set("a", "8", 8)

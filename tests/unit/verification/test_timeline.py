@@ -1,4 +1,4 @@
-"""Counter-examples drawn: the text as a whole, and the page as one that stands alone."""
+"""Rendering of counterexamples as text and as a self-contained HTML page."""
 
 from html.parser import HTMLParser
 from itertools import count
@@ -50,12 +50,12 @@ def stale_read(value: object = 3) -> Failure:
     return failed(history, Register())
 
 
-def test_the_text() -> None:
+def test_text_report() -> None:
     assert text_report(stale_read()) == EXPECTED
 
 
 class Page(HTMLParser):
-    """What is loaded, which elements are left open, and the text."""
+    """Collects a page's external links, unclosed elements and text."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -82,26 +82,26 @@ class Page(HTMLParser):
         self.text += data
 
 
-def test_the_page_stands_alone_and_shows_every_operation() -> None:
+def test_page_is_self_contained_and_shows_every_operation() -> None:
     text = html_page(stale_read())
     page = Page(text)
     assert page.open == []
     assert page.links == []
     assert "url(" not in text
     assert "//" not in text
-    # a bar an operation: three writes and the read; the other is invoked after the failure
+    # One bar per operation: three writes and a read. The other read is invoked after the failure.
     assert page.tags.count("title") == 1 + 4
     assert "it read 1, the register holds 2" in page.text
     assert "No order of the operations on '<k>'" in page.text
 
 
-def test_nothing_of_a_history_becomes_markup() -> None:
+def test_history_values_are_escaped() -> None:
     text = html_page(stale_read("<script>alert(1)</script>"))
     assert Page(text).tags.count("script") == 1
     assert "&lt;script&gt;alert(1)" in text
 
 
-def test_a_long_history_is_drawn_around_its_failure() -> None:
+def test_long_history_is_cropped_around_the_failure() -> None:
     history = generate("register", 6, operations=4000, clients=10, keys=1, stale=1)
     failure = failed(history, Register())
     text = text_report(failure)
@@ -114,5 +114,5 @@ def test_a_long_history_is_drawn_around_its_failure() -> None:
     assert page.tags.count("title") <= 601
 
 
-def test_the_same_failure_is_drawn_the_same() -> None:
+def test_rendering_is_deterministic() -> None:
     assert html_page(stale_read()) == html_page(stale_read())

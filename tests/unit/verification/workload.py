@@ -1,22 +1,24 @@
-"""Histories of clients that run at the same time against a real sequential object, with delays drawn from a seed.
+"""Generates histories of concurrent clients against a sequential object, with seeded random delays.
 
-An operation takes effect at a moment between its invocation and its ending; of some the reply is lost, before or after they
-took effect. So the history is linearizable by construction, unless ``stale`` plants a bug: that many reads answer from the
-past.
+An operation takes effect between its invocation and its completion. Some responses are lost, before or after the
+effect. The history is therefore linearizable by construction, unless ``stale`` plants that many stale reads.
 """
 
 from heapq import heappop, heappush
 from random import Random
 from typing import Any
 
+from quorate.verification.checkers.fifo import Queue
+from quorate.verification.checkers.lock import Lock
+from quorate.verification.checkers.models import KeyValue, Model, Register
 from quorate.verification.history import History, Operation
 
 KINDS = ("register", "cas-register", "kv", "versioned kv", "queue", "lock")
 
-HOLD = 1000
-"""The longest of each of the delays, in nanoseconds."""
-STALE = 4 * HOLD
-"""How long before a stale read was invoked its value was replaced: what replaced it has ended by then."""
+MAX_DELAY = 1000
+"""The upper bound of each delay, in nanoseconds."""
+STALE = 4 * MAX_DELAY
+"""The minimum time between an overwrite and the invocation of a stale read. The overwrite has completed by then."""
 
 
 class Store:
@@ -30,16 +32,16 @@ class Store:
         self.holder: str | None = None
         self.tokens = 0
         self.past: list[tuple[Any, int]] = []
-        """Values that were, and when each was replaced."""
+        """Earlier values, each with the time at which it was replaced."""
 
-    def long_gone(self, before: int) -> Any:
-        """A value that another had replaced by then, None if there is none."""
+    def stale_value(self, before: int) -> Any:
+        """Return a value that was replaced before ``before``, or None."""
         return next((value for value, when in reversed(self.past) if when < before and value != self.value), None)
 
     def act(self, operation: Operation, stale: bool, now: int) -> tuple[bool, Any]:
         name, value = operation.name, operation.value
         if name in ("read", "get"):
-            seen, version = self.long_gone(operation.invoked - STALE) if stale else self.value, self.version
+            seen, version = self.stale_value(operation.invoked - STALE) if stale else self.value, self.version
             return True, {
                 "value": seen,
                 "version": version,
@@ -85,7 +87,10 @@ def generate(
     kind: str, seed: int, *, operations: int, clients: int, keys: int, values: int | None = None, lost: float = 0.0,
     stale: int = 0,
 ) -> History:  # fmt: skip
-    """``values`` bounds how many different ones are written (all differ if None). The ``stale`` bugs come past the middle."""
+    """Generate a history.
+
+    ``values`` limits the distinct values (None: all differ). Stale reads occur in the second half.
+    """
     chance = Random(seed)
     now = [0]
     history = History(lambda: now[0], model="kv" if kind == "versioned kv" else kind)
@@ -102,7 +107,7 @@ def generate(
         heappush(queue, (when, issued, what, client, data))
 
     for client in range(clients):
-        push(chance.randrange(HOLD), "invoke", client)
+        push(chance.randrange(MAX_DELAY), "invoke", client)
     while queue:
         now[0], _, what, client, data = heappop(queue)
         if what == "invoke":
@@ -112,12 +117,12 @@ def generate(
             name, value = _draw(kind, chance, written, values, stores[key].value)
             written += 1
             operation = history.invoke(names[client], name, f"k{key}", value)
-            push(now[0] + chance.randrange(1, HOLD), "act", client, (operation, stores[key]))
+            push(now[0] + chance.randrange(1, MAX_DELAY), "act", client, (operation, stores[key]))
         elif what == "act":
             operation, store = data
             fate = chance.random()
             if fate < lost / 2:
-                push(now[0] + HOLD, "lose", client, operation)
+                push(now[0] + MAX_DELAY, "lose", client, operation)
                 continue
             bug = (
                 stale > 0
@@ -128,13 +133,13 @@ def generate(
             stale -= bug
             done, result = store.act(operation, bug, now[0])
             if fate < lost:
-                push(now[0] + HOLD, "lose", client, operation)
+                push(now[0] + MAX_DELAY, "lose", client, operation)
             else:
-                push(now[0] + chance.randrange(1, HOLD), "end", client, (operation, done, result))
+                push(now[0] + chance.randrange(1, MAX_DELAY), "end", client, (operation, done, result))
         elif what == "end":
             operation, done, result = data
             history.end(operation, "ok" if done else "fail", result)
-            push(now[0] + chance.randrange(1, HOLD), "invoke", client)
+            push(now[0] + chance.randrange(1, MAX_DELAY), "invoke", client)
         else:
             history.end(data, "unknown")
             generation[client] += 1
@@ -164,7 +169,15 @@ def _draw(kind: str, chance: Random, written: int, values: int | None, held: Any
 
 def _would_show(operation: Operation, store: Store) -> bool:
     if operation.name in ("read", "get"):
-        return store.long_gone(operation.invoked - STALE) is not None
+        return store.stale_value(operation.invoked - STALE) is not None
     if operation.name == "dequeue":
         return len(store.items) > 8
     return operation.name == "acquire" and store.holder is not None
+
+
+def model_for(kind: str) -> Model:
+    if kind.endswith("kv"):
+        return KeyValue()
+    if kind.endswith("register"):
+        return Register(cas=kind.startswith("cas"))
+    return Queue() if kind == "queue" else Lock()

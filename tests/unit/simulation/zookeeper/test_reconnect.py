@@ -1,4 +1,4 @@
-"""A session that goes on over another connection while requests of the one before are still on their way."""
+"""A session that reconnects while requests from its previous connection are in flight."""
 
 import random
 from collections.abc import Callable
@@ -24,9 +24,10 @@ def step_until(world: World, condition: Callable[[], bool]) -> None:
     assert not world.failure, world.failure
 
 
-def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() -> None:
-    """kazoo numbers the requests of every connection from 1; a late transaction of the old connection has the number of a
-    request on the new one."""
+def test_reused_xid_does_not_receive_stale_response() -> None:
+    """kazoo restarts xids at 1 on each connection, so a late transaction of the old one can share a new request's
+    xid.
+    """
     world = quiet_world(1, voters=1, observers=0, disk_latency=20 * MILLISECOND, delay=MILLISECOND // 10)
     history = History(clock=lambda: world.scheduler.now)
     ended: list[Operation] = []
@@ -39,14 +40,14 @@ def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() ->
     )
     client.start()
     step_until(world, lambda: client.ready)
-    asked: list[Operation] = []
+    submitted: list[Operation] = []
 
     def create() -> None:
-        asked.append(client.submit("create", "/a", {"data": "first"}))
+        submitted.append(client.submit("create", "/a", {"data": "first"}))
 
     def get_and_set() -> None:
-        asked.append(client.submit("set", "/", {"data": "second", "version": -1}))
-        asked.append(client.submit("create", "/a", {"data": "third"}))
+        submitted.append(client.submit("set", "/", {"data": "second", "version": -1}))
+        submitted.append(client.submit("create", "/a", {"data": "third"}))
 
     client.run_in_process(create)
     member = world.member(1)
@@ -56,8 +57,8 @@ def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() ->
     step_until(world, lambda: not client.ready)
     step_until(world, lambda: client.ready)
     client.run_in_process(get_and_set)
-    step_until(world, lambda: len(asked) == 3 and client.session.outstanding == 0)
-    first, second, third = asked
+    step_until(world, lambda: len(submitted) == 3 and client.session.outstanding == 0)
+    first, second, third = submitted
     assert first.outcome == "unknown"
     assert second.outcome == "ok", second
     assert second.result["stat"]["dataLength"] == len("second")

@@ -1,4 +1,4 @@
-"""Histories from files: our own format there and back, Jepsen's EDN, and every way in which a file can be wrong."""
+"""Reading history files: Quorate's format, Jepsen's EDN, and malformed input."""
 
 import json
 from itertools import count
@@ -39,7 +39,7 @@ JEPSEN_INDEPENDENT = """\
 """
 
 
-def test_what_the_recorder_wrote_comes_back(tmp_path: Path) -> None:
+def test_round_trip(tmp_path: Path) -> None:
     history = generate("versioned kv", 4, operations=300, clients=5, keys=3, lost=0.1)
     history.invoke("late", "get", "k0")
     file = tmp_path / "history.jsonl"
@@ -50,7 +50,7 @@ def test_what_the_recorder_wrote_comes_back(tmp_path: Path) -> None:
     assert [(op.invoked, op.ended) for op in back.operations] == [(op.invoked, op.ended) for op in history.operations]
 
 
-def test_a_history_streamed_while_it_happened_is_the_one_written_at_the_end(tmp_path: Path) -> None:
+def test_streamed_history_equals_written_history(tmp_path: Path) -> None:
     ticks = count()
     file, streamed = tmp_path / "history.jsonl", tmp_path / "streamed.jsonl"
     with streamed.open("w") as stream:
@@ -64,7 +64,7 @@ def test_a_history_streamed_while_it_happened_is_the_one_written_at_the_end(tmp_
     assert streamed.read_text() == file.read_text()
 
 
-def test_a_json_array_of_the_same_events() -> None:
+def test_json_array_of_events() -> None:
     history = generate("register", 1, operations=20, clients=3, keys=1)
     events = []
     for number, op in enumerate(history.operations):
@@ -79,7 +79,7 @@ def test_a_json_array_of_the_same_events() -> None:
     ]
 
 
-def test_jepsens_register_one_map_a_line() -> None:
+def test_jepsen_register_history() -> None:
     history = parse_history(JEPSEN_REGISTER, "history.edn")
     assert [(op.process, op.name, op.value, op.outcome, op.result) for op in history.operations] == [
         ("0", "write", 3, "ok", 3),
@@ -109,7 +109,7 @@ def test_jepsens_independent_keys() -> None:
     assert [op.key for op in plain.operations] == [None] * 4
 
 
-def test_plain_swaps_are_no_independent_keys() -> None:
+def test_cas_pairs_are_not_independent_keys() -> None:
     text = "{:process 0 :type :invoke :f :cas :value [0 1]}\n{:process 0 :type :ok :f :cas :value [0 1]}\n"
     assert parse_history(text, "h.edn").operations[0].value == [0, 1]
     with pytest.raises(UsageError, match=r"h.edn:3: the value is 3, expected \[key value\]"):
@@ -122,7 +122,7 @@ def test_an_operation_without_an_end_is_open() -> None:
     assert (operation.process, operation.outcome, operation.finished) == ("1", "unknown", NEVER)
 
 
-def test_the_notation_is_found_out_where_the_suffix_does_not_tell(tmp_path: Path) -> None:
+def test_format_is_detected_without_suffix(tmp_path: Path) -> None:
     file = tmp_path / "history.txt"
     for text in (JEPSEN_REGISTER, JEPSEN_INDEPENDENT):
         file.write_text(text)
@@ -164,21 +164,21 @@ INVOKE = '{"type": "invoke", "process": "a", "name": "read"}\n'
         ('{"type": "invoke", "process": "a", "name": "read", "value": ' + "9" * 5000 + "}", "it:1", "not JSON"),
     ],
 )
-def test_says_where_and_what_was_expected(text: str, place: str, expected: str) -> None:
+def test_errors_name_location_and_cause(text: str, place: str, expected: str) -> None:
     with pytest.raises(UsageError) as raised:
         parse_history(text, "it")
     assert str(raised.value).startswith(f"{place}: ")
     assert expected in str(raised.value)
 
 
-def test_bytes_that_are_no_text(tmp_path: Path) -> None:
+def test_invalid_utf8_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     file.write_bytes(b'{"type": "\xff"}')
     with pytest.raises(UsageError, match="offset 10: not UTF-8 text"):
         read_history(file)
 
 
-def test_a_value_that_nests_too_deep_is_refused_by_the_model() -> None:
+def test_deeply_nested_value_is_rejected() -> None:
     text = '{"type": "invoke", "process": "a", "name": "write", "value": ' + "[" * 200 + "]" * 200 + "}"
     with pytest.raises(UsageError, match="it:1: a value nests deeper"):
         check(parse_history(text, "it"), Register())

@@ -1,4 +1,4 @@
-"""What is no text becomes U+FFFD, as Go's decoder has it."""
+"""Invalid Unicode in JSON becomes U+FFFD, as in Go's decoder."""
 
 import pytest
 
@@ -15,13 +15,13 @@ from quorate.net.http.json_body import loads
         ('"é"'.encode(), "é"),
     ],
 )
-def test_every_text_can_be_written(body: bytes, expected: object) -> None:
+def test_decoded_strings_are_valid_unicode(body: bytes, expected: object) -> None:
     found = loads(body)
     assert found == expected
     str(found).encode()
 
 
-def test_what_is_no_json_is_refused() -> None:
+def test_invalid_json_is_rejected() -> None:
     for body in (b"", b"{", b"\xff"):
         with pytest.raises(ValueError, match="Expecting"):
             loads(body)

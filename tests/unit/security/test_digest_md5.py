@@ -1,4 +1,4 @@
-"""Logins by DIGEST-MD5: the example of RFC 2831 (section 4), and our two sides with one another."""
+"""DIGEST-MD5: the example of RFC 2831 (section 4), and Quorate's client against its server."""
 
 from random import Random
 
@@ -16,30 +16,30 @@ LAST = b"rspauth=ea40f60335c427b5527b84dbabcdfffd"
 
 
 def acceptor(**users: str) -> DigestServer:
-    """That of the example."""
+    """Return a server in the state of the RFC example, after its challenge."""
     found = DigestServer(IMAP, users, Random(1))
     found._nonce = "OA6MG9tEQGm2hh"
     found.evaluate(b"")
     return found
 
 
-def test_the_server_of_the_example() -> None:
+def test_server_matches_rfc_example() -> None:
     server = acceptor(chris="secret")
     assert server.evaluate(RESPONSE) == LAST
     assert server.user == "chris"
 
 
-def test_the_client_of_the_example() -> None:
+def test_client_matches_rfc_example() -> None:
     client = DigestClient(IMAP, "chris", "secret", Random(1))
     client._cnonce = "OA6MHXh6VqTrRk"
-    said = client.evaluate(CHALLENGE)
-    assert sorted(said.split(b",")) == sorted(RESPONSE.split(b","))
+    output = client.evaluate(CHALLENGE)
+    assert sorted(output.split(b",")) == sorted(RESPONSE.split(b","))
     assert not client.done
     assert client.evaluate(LAST) == b""
     assert client.done
 
 
-def test_a_server_that_does_not_know_the_password_is_no_server() -> None:
+def test_client_rejects_wrong_rspauth() -> None:
     client = DigestClient(IMAP, "chris", "secret", Random(1))
     client.evaluate(CHALLENGE)
     with pytest.raises(PermissionError, match="the server does not know the user's password"):
@@ -49,7 +49,7 @@ def test_a_server_that_does_not_know_the_password_is_no_server() -> None:
 @pytest.mark.parametrize(
     ("user", "password"), [("bob", ""), ('a "b" \\ c,d=e', 'x"\\,='), ("Zoë", "ÿ"), ("中文", "密码"), ("Zoë", "密码")]
 )
-def test_any_name_and_password(user: str, password: str) -> None:
+def test_special_characters_in_credentials(user: str, password: str) -> None:
     random = Random(1)
     server, client = DigestServer(IMAP, {user: password}, random), DigestClient(IMAP, user, password, random)
     assert client.evaluate(server.evaluate(client.evaluate(server.evaluate(b"")))) == b""
@@ -78,7 +78,7 @@ def test_any_name_and_password(user: str, password: str) -> None:
         (RESPONSE + b" " * 4000, "token of 4206 bytes, expected at most 4096"),
     ],
 )
-def test_what_is_refused(token: bytes, why: str) -> None:
+def test_invalid_response_is_rejected(token: bytes, why: str) -> None:
     server = acceptor(chris="secret")
     with pytest.raises(PermissionError) as caught:
         server.evaluate(token)
@@ -89,7 +89,7 @@ def test_what_is_refused(token: bytes, why: str) -> None:
 
 
 @pytest.mark.timeout(20)
-def test_a_token_takes_no_longer_than_its_length() -> None:
+def test_parsing_takes_linear_time() -> None:
     for token in (
         b'a="' + b"\\" * 4000,
         b"a" * 4096,
@@ -101,6 +101,6 @@ def test_a_token_takes_no_longer_than_its_length() -> None:
             acceptor().evaluate(token)
 
 
-def test_each_login_has_a_nonce_of_its_own() -> None:
+def test_nonces_are_unique() -> None:
     random = Random(1)
     assert len({DigestServer(IMAP, {}, random).evaluate(b"") for _ in range(100)}) == 100

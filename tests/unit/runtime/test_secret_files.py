@@ -1,4 +1,4 @@
-"""Key files, and files with passwords in them, that others than their owner may read."""
+"""Permissions and contents of key files and of files that contain passwords."""
 
 import errno
 import os
@@ -10,7 +10,7 @@ from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import KeyFile, describe_access_error, make_key, read_keys, serve_privately
 
 
-def test_a_new_key_is_one_and_only_its_owner_may_read_it(tmp_path: Path) -> None:
+def test_new_key_is_valid_and_owner_only(tmp_path: Path) -> None:
     path = tmp_path / "cluster.key"
     make_key(str(path))
     assert path.stat().st_mode & 0o777 == 0o600
@@ -29,7 +29,7 @@ def test_a_new_key_is_one_and_only_its_owner_may_read_it(tmp_path: Path) -> None
         ("# none yet\n", 0o600, "expected a key, found none"),
     ],
 )
-def test_what_is_no_key_is_refused_without_showing_it(text: str, mode: int, why: str, tmp_path: Path) -> None:
+def test_invalid_key_is_rejected_without_leaking_it(text: str, mode: int, why: str, tmp_path: Path) -> None:
     path = tmp_path / "cluster.key"
     path.write_text(text)
     path.chmod(mode)
@@ -38,7 +38,7 @@ def test_what_is_no_key_is_refused_without_showing_it(text: str, mode: int, why:
     assert "kkk" not in str(refused.value)
 
 
-def test_new_keys_are_taken_up_and_mistakes_are_not(tmp_path: Path) -> None:
+def test_valid_keys_are_reloaded_and_invalid_ones_ignored(tmp_path: Path) -> None:
     path = tmp_path / "cluster.key"
     path.touch(0o600)
     path.write_text("a" * 32)
@@ -69,7 +69,7 @@ def test_new_keys_are_taken_up_and_mistakes_are_not(tmp_path: Path) -> None:
         ('[acl.tokens.web]\nrules = "x"\n', 0o644, False),
     ],
 )
-def test_a_file_with_passwords_is_warned_of(
+def test_readable_file_with_passwords_causes_warning(
     text: str, mode: int, warned: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "server.conf"
@@ -84,11 +84,11 @@ def test_a_file_with_passwords_is_warned_of(
     assert ("contains passwords" in caplog.text) == warned
 
 
-def test_a_folder_of_somebody_else_is_named_with_its_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_access_error_names_the_directory_owner(monkeypatch: pytest.MonkeyPatch) -> None:
     denied = OSError(errno.EACCES, "Permission denied")
     monkeypatch.setattr(os, "geteuid", lambda: 4_000_000_000)
-    said = "permission denied: / belongs to root, and this process runs as user 4000000000"
-    assert describe_access_error("/is not there/at all", denied) == said
+    output = "permission denied: / belongs to root, and this process runs as user 4000000000"
+    assert describe_access_error("/is not there/at all", denied) == output
     assert describe_access_error("/", OSError(errno.ENOSPC, "No space left on device")) == "no space left on device"
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert describe_access_error("/", denied) == "permission denied"

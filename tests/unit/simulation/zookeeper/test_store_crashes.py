@@ -1,8 +1,8 @@
-"""The production store over virtual disks: crashes at any operation, torn anywhere, with and without power.
+"""ZooKeeper's production store on virtual disks, with crashes at any step, torn writes and power loss.
 
-The store promises that a crash leaves what a beginning of the calls left, with everything in it that was reported. So a run
-lists the states that the calls lead through, and after every crash recovery must find one of them, at or after the last one
-that was reported. The durable view must be such a state at any moment.
+After a crash, the store must hold the result of a prefix of the calls that includes every completed call. A run
+therefore lists the state after each call. Recovery must find one of these states, no earlier than the last completed
+one. The durable view must be such a state at all times.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,7 +25,7 @@ from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR
 from quorate.zookeeper.tree.data_tree import DataTree
 
 History = tuple[tuple[int, bytes], ...]
-"""(zxid, data) of every node there is; the one with zxid n is /n<zxid>."""
+"""(zxid, data) of every znode. The znode with zxid n is /n<zxid>."""
 State = tuple[History, int, int]
 """History, accepted epoch, current epoch."""
 
@@ -41,7 +41,9 @@ def entries_of(history: History) -> list[ZabEntry]:
 
 
 class StoreRun:
-    """One member's store over many lives. ``folders``: 2 for a log and data folder each, 1 for both in one."""
+    """One member's store across restarts. ``folders`` is 2 for separate log and data folders, and 1 for a shared
+    one.
+    """
 
     def __init__(self, seed: int, folders: int) -> None:
         self.stream = RandomStream(seed, "run")
@@ -59,16 +61,16 @@ class StoreRun:
             preallocate=self.stream.choice((0, 4096, 64 << 10)), log_size=self.stream.choice((0, 6000))
         )
         self.states: list[State] = [((), 0, 0)]
-        """What the calls so far lead through, of which recovery may find any from ``reported`` on."""
+        """The state after each call so far. Recovery may find any from index ``reported`` on."""
         self.reported = 0
         self.steps_left = -1
         self.crashes = 0
         self.lost = 0
-        """States that a crash took back, none of them reported."""
+        """The number of unacknowledged states that crashes rolled back."""
         self.checked_views = 0
         self.written = 0
 
-    # ---- lives
+    # ---- process lifetimes
 
     def stepped(self, what: str) -> None:
         self.steps_left -= 1
@@ -76,7 +78,7 @@ class StoreRun:
             self.crash()
 
     def crash(self, power_lost: bool | None = None) -> None:
-        """The machine's, or only its process's."""
+        """Crash the process, with or without power loss."""
         if power_lost is None:
             power_lost = self.stream.chance(0.6)
         self.steps_left = -1
@@ -88,8 +90,8 @@ class StoreRun:
             for files in self.files:
                 files.lose_power()
 
-    def live(self) -> None:
-        """From recovery to a crash."""
+    def run_process(self) -> None:
+        """Run one process from recovery to its crash."""
         env = self.machine.start(Random(self.stream.between(0, 1 << 30)))
         self.steps_left = self.stream.log_uniform(1, 120)
         for disk in self.disks:
@@ -112,7 +114,7 @@ class StoreRun:
         while env.alive and self.scheduler.now < until:
             self.scheduler.step()
 
-    # ---- what is called, and the states it leads through
+    # ---- store calls and the resulting states
 
     def recover(self) -> None:
         found = self.store.recover()
@@ -125,7 +127,7 @@ class StoreRun:
         self.store.settle(self.reports(index))
 
     def find(self, state: State) -> int:
-        """The last place where the calls led through ``state``, none before the last one that was reported."""
+        """Return the last index of ``state``, which must not precede the last acknowledged state."""
         for index in range(len(self.states) - 1, self.reported - 1, -1):
             if self.states[index] == state:
                 return index
@@ -134,7 +136,7 @@ class StoreRun:
         raise AssertionError(f"found {[f'{zxid:x}' for zxid in zxids]} {state[1:]}, expected one of {wanted}")
 
     def reports(self, index: int) -> Done:
-        """A completion that says that the state of this index is durable."""
+        """Return a completion callback that marks the state at ``index`` as durable."""
 
         def done(error: StorageError | None) -> None:
             assert error is None, error
@@ -176,7 +178,7 @@ class StoreRun:
         history, accepted, current = self.states[-1]
         last = history[-1][0] if history else 0
         if current == 0 or current < last >> 32:
-            # a synchronisation that a crash ended: another must come before anything is logged
+            # A crash interrupted synchronization. Another must complete before anything is logged.
             self.new_epoch()
             return
         zxid = last + 1 if last >> 32 == current else (current << 32) + 1
@@ -187,7 +189,7 @@ class StoreRun:
         apply(self.tree, entries)
 
     def new_epoch(self) -> None:
-        """As in Zab: promise the epoch, take over the leader's history, begin the epoch."""
+        """As in Zab: accept the epoch, adopt the leader's history, and make the epoch current."""
         history, accepted, current = self.states[-1]
         epoch = accepted + self.stream.between(1, 2)
         self.store.store_accepted_epoch(epoch, self.led_to((history, epoch, current)))
@@ -209,7 +211,9 @@ class StoreRun:
         self.tree = apply(DataTree(), entries_of(history[:keep]))
 
     def install(self, epoch: int) -> None:
-        """Another history, as a snapshot and maybe a log after it: some of ours, then some of an epoch that may be new to us."""
+        """Install another history as a snapshot and an optional log: a local prefix, then entries of a possibly new
+        epoch.
+        """
         history, _, current = self.states[-1]
         keep = self.stream.between(0, len(history))
         base = history[keep - 1][0] if keep else 0
@@ -223,26 +227,26 @@ class StoreRun:
         self.floor = new[split - 1][0]
 
 
-def lives(seed: int, folders: int, count: int = 8) -> StoreRun:
+def run_with_crashes(seed: int, folders: int, count: int = 8) -> StoreRun:
     run = StoreRun(seed, folders)
     for _ in range(count):
-        run.live()
+        run.run_process()
     return run
 
 
 @pytest.mark.parametrize("folders", [1, 2])
-def test_recovery_finds_a_beginning_with_all_that_was_reported(folders: int) -> None:
+def test_recovery_finds_a_prefix_with_all_acknowledged_calls(folders: int) -> None:
     crashes = lost = views = reported = 0
     for seed in range(60):
         try:
-            run = lives(seed, folders)
+            run = run_with_crashes(seed, folders)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
         crashes += run.crashes
         lost += run.lost
         views += run.checked_views
         reported += run.reported
-    # it has been tried: things were lost that nobody had been told of, and more were kept
+    # The runs covered both cases: unacknowledged states were lost, and more states were kept.
     assert crashes == 60 * 8
     assert lost > 100
     assert views > 50
@@ -254,11 +258,11 @@ def test_the_same_seed_gives_the_same_run() -> None:
         return (run.scheduler.now, run.scheduler.events, run.states, run.reported, run.lost)
 
     for seed in range(5):
-        assert digest(lives(seed, 1)) == digest(lives(seed, 1))
+        assert digest(run_with_crashes(seed, 1)) == digest(run_with_crashes(seed, 1))
 
 
 class Replacement:
-    """A history is replaced: a process is killed during that, and the machine loses power under the one that goes on."""
+    """A history replacement during which the process is killed. The next process then loses power."""
 
     old: History = tuple(((1 << 32) + index, b"old") for index in range(1, 6))
 
@@ -269,15 +273,18 @@ class Replacement:
             disk.on_step = self.stepped
         self.base = self.old[:2]
         self.rest = tuple(((1 << 32) + index, b"new") for index in range(3, 5)) if logged else ()
-        self.live(0, False, self.first_history)
+        self.run_process(0, False, self.first_history)
 
     def stepped(self, what: str) -> None:
         self.run.steps_left -= 1
         if self.run.steps_left == 0:
             self.run.crash(self.power_lost)
 
-    def live(self, steps: int, power_lost: bool, calls: Callable[[Store, Done], None]) -> tuple[History, bool]:
-        """What a process finds, which crashes at the disk's step ``steps`` if it comes that far, and whether it ended well."""
+    def run_process(self, steps: int, power_lost: bool, calls: Callable[[Store, Done], None]) -> tuple[History, bool]:
+        """Run a process that crashes at disk step ``steps``, if reached.
+
+        Return the recovered history and whether it finished.
+        """
         run = self.run
         env = run.machine.start(Random(1))
         run.steps_left = steps
@@ -314,18 +321,18 @@ def ignored(error: StorageError | None) -> None:
 
 @pytest.mark.parametrize("folders", [1, 2])
 @pytest.mark.parametrize("logged", [False, True])
-def test_a_history_is_replaced_in_one_step_by_processes_that_crash(folders: int, logged: bool) -> None:
-    """Seeds 303, 975 and 1117 of the runs above: what a process did that was killed was taken to be on disk by the next one."""
+def test_history_replacement_is_atomic_across_crashes(folders: int, logged: bool) -> None:
+    """Regression for seeds 303, 975 and 1117: the next process assumed that a killed process's writes were durable."""
     kills = losses = 0
     found: set[History] = set()
     for seed in range(400):
         history = Replacement(seed, folders, logged)
         new = history.base + history.rest
-        _, replaced = history.live(history.run.stream.between(1, 70), False, history.replace)
+        _, replaced = history.run_process(history.run.stream.between(1, 70), False, history.replace)
         kills += not replaced
-        read, settled = history.live(history.run.stream.between(0, 25), True, history.settle)
+        read, settled = history.run_process(history.run.stream.between(0, 25), True, history.settle)
         losses += not settled
-        last, _ = history.live(0, False, history.settle)
+        last, _ = history.run_process(0, False, history.settle)
         assert read == new if replaced else read in (history.old, new), f"seed {seed}"
         assert last in ((read,) if settled or replaced else (read, history.old)), f"seed {seed}"
         found.add(last)
@@ -334,11 +341,11 @@ def test_a_history_is_replaced_in_one_step_by_processes_that_crash(folders: int,
     assert found == {history.old, new}
 
 
-class TestFound:
-    """What the runs above have found, each made by hand."""
+class TestRegressions:
+    """Hand-written regression tests for bugs that the random runs found."""
 
     def start(self, run: StoreRun) -> tuple[int, int]:
-        """A process recovers and settles; the epochs that it found."""
+        """Recover and settle in a new process. Return the recovered epochs."""
         env = run.machine.start(Random(1))
         for disk in run.disks:
             disk.open(lambda call: run.machine.enter(env, call))
@@ -355,17 +362,17 @@ class TestFound:
             assert run.scheduler.step()
         assert ends == [None]
 
-    def test_an_epoch_that_was_given_up_is_not_taken_up_with_a_later_history(self) -> None:
-        """Run 94: the file of an epoch, never renamed, stayed; a history that another leader sent made it current."""
+    def test_abandoned_epoch_is_not_adopted_with_later_history(self) -> None:
+        """Run 94: an epoch's temporary file remained, and a history from another leader made that epoch current."""
         run = StoreRun(1, 1)
         self.start(run)
         disk = run.disks[1]
-        # promised epoch 5; a crash kept the file of the current epoch from being renamed
+        # Epoch 5 was accepted, and a crash prevented the rename of the current epoch's file.
         operations = [Write("version-2/acceptedEpoch", 0, [b"5"]), Write("version-2/currentEpoch.tmp", 0, [b"5"])]
         disk.open(lambda call: call())
         self.wait(run, lambda done: disk.submit(operations, done))
         assert self.start(run) == (5, 0)
-        # epoch 6's leader sends a snapshot that ends in epoch 3, and a crash comes before the rest
+        # The leader of epoch 6 sends a snapshot that ends in epoch 3, and the process crashes before the rest.
         env = run.machine.start(Random(1))
         for each in run.disks:
             each.open(lambda call: run.machine.enter(env, call))
@@ -379,8 +386,8 @@ class TestFound:
         assert self.start(run) == (6, 0), "epoch 5 was never begun with this history"
 
     @pytest.mark.parametrize("kept", range(1, 16))
-    def test_a_log_whose_header_was_torn_has_nothing_in_it(self, kept: int) -> None:
-        """Run 37: with zeros behind it, as in a file that was extended, it was taken for a file of another format."""
+    def test_log_with_torn_header_is_empty(self, kept: int) -> None:
+        """Run 37: a torn header followed by zeros, as in a preallocated file, was mistaken for another format."""
         run = StoreRun(1, 1)
         self.start(run)
         disk = run.disks[0]
@@ -391,8 +398,10 @@ class TestFound:
         assert self.start(run) == (0, 0)
         assert not disk.exists("version-2/log.100000001")
 
-    def test_the_first_append_after_an_installation_is_torn(self) -> None:
-        """Runs 2633 and 3206: the log ended before the snapshot, so the torn file after it was taken to lie before it."""
+    def test_torn_first_append_after_snapshot_install(self) -> None:
+        """Runs 2633 and 3206: the log ended before the snapshot, so a later torn file was assumed to precede the
+        snapshot.
+        """
         history = Replacement(1, 2, False)
         zxid = (3 << 32) + 4
         installed = apply(DataTree(), [create(zxid)])
@@ -403,11 +412,11 @@ class TestFound:
             store.store_current_epoch(4, ignored)
             store.append([create((4 << 32) + index, bytes(600)) for index in range(1, 4)], done)
 
-        assert history.live(0, False, replace) == (history.old, True)
-        # as if the power had been lost before the sync, and of the first sector only the header was there
+        assert history.run_process(0, False, replace) == (history.old, True)
+        # Simulate power loss before the sync, with only the header of the first sector persisted.
         disk = history.run.disks[0]
         lost = Write("version-2/log.400000001", HEADER.size, [bytes(SECTOR - HEADER.size)])
         disk.open(lambda call: call())
         self.wait(history.run, lambda done: disk.submit([lost], done))
-        assert history.live(0, False, history.settle) == (((zxid, b"data"),), True)
+        assert history.run_process(0, False, history.settle) == (((zxid, b"data"),), True)
         assert not disk.exists("version-2/log.400000001")

@@ -1,7 +1,7 @@
-"""A small simulated protocol for the tests of what runs, shrinks and draws simulations: clients take turns at a server's lock.
+"""A small simulated lock service for testing the batch runner, the shrinker and the trace renderer.
 
-The server remembers whom it granted the lock on its disk, and messages that get lost are sent again, so that no two clients
-ever hold the lock at once. A service that is ``forgetful`` breaks that: it keeps the holder in memory only, and a crash loses it.
+The server persists the lock holder and clients retry lost messages, so two clients never hold the lock at once. The
+``forgetful`` variant violates this: it keeps the holder only in memory and loses it in a crash.
 """
 
 import os
@@ -30,7 +30,7 @@ class _Run:
         self.clients = [f"c{number}" for number in range(1, options["clients"] + 1)]
         self.holding: list[str] = []
         self.disk = ""
-        """The holder as the server's disk has it; "" if the lock is free."""
+        """The persisted holder, or "" if the lock is free."""
         self.memory = ""
         self.up = True
         self.cut: dict[str, int] = {}
@@ -51,24 +51,24 @@ class _Run:
         self.note(kinds.START, "server")
         self.note(kinds.ROLE, "server", text="LEADING epoch 1 leader 1, serving")
         for number, name in enumerate(self.clients):
-            self.scheduler.after(number * MILLISECOND, self.ask, name)
+            self.scheduler.after(number * MILLISECOND, self.acquire, name)
         given = self.options["schedule"]
         if given is None:
             for _ in range(self.options["faults"] if self.options["enabled"] else 0):
                 when = self.nemesis.between(0, self.options["duration"])
                 kind = self.nemesis.choice(self.options["enabled"])
                 draw = [self.nemesis.choice(self.clients)] if kind != "crash" else []
-                self.scheduler.at(when, self.strike, kind, *draw, self.nemesis.between(1, 40) * MILLISECOND)
+                self.scheduler.at(when, self.inject, kind, *draw, self.nemesis.between(1, 40) * MILLISECOND)
         else:
             for when, kind, *draw in given:
-                self.scheduler.at(when, self.strike, kind, *draw)
+                self.scheduler.at(when, self.inject, kind, *draw)
         while self.scheduler.now < self.options["duration"] and not self.failure and self.scheduler.step():
             pass
         self.note(kinds.PHASE, "", text="the time is up")
 
     # ---- faults
 
-    def strike(self, kind: str, *draw: Any) -> None:
+    def inject(self, kind: str, *draw: Any) -> None:
         self.schedule.append([self.scheduler.now, kind, *draw])
         duration = draw[-1]
         if kind == "crash":
@@ -80,7 +80,7 @@ class _Run:
             client = draw[0]
             self.cut[client] = self.cut.get(client, 0) + 1
             self.note(kinds.FAULT, client, "server", f"cut for {duration / MILLISECOND:.1f} ms")
-            self.scheduler.after(duration, self.mend, client)
+            self.scheduler.after(duration, self.heal, client)
         else:
             client = draw[0]
             self.paused[client] = max(self.paused.get(client, 0), self.scheduler.now + duration)
@@ -93,7 +93,7 @@ class _Run:
         self.note(kinds.START, "server")
         self.note(kinds.ROLE, "server", text="LEADING epoch 2 leader 1, serving")
 
-    def mend(self, client: str) -> None:
+    def heal(self, client: str) -> None:
         self.cut[client] -= 1
         self.note(kinds.FAULT, client, "server", "cut ends")
 
@@ -129,14 +129,14 @@ class _Run:
 
     # ---- clients
 
-    def ask(self, name: str) -> None:
+    def acquire(self, name: str) -> None:
         if name not in self.holding and self.wanted[name]:
             self.send(name, "server", f"ACQUIRE {self.wanted[name]}")
-            self.scheduler.after(RETRY + self.network.around(RETRY), self.ask, name)
+            self.scheduler.after(RETRY + self.network.around(RETRY), self.acquire, name)
 
     def granted(self, name: str, number: int) -> None:
         if name in self.holding or number != self.wanted[name]:
-            return  # an answer to a request that is over
+            return  # a response to a completed request
         self.holding.append(name)
         self.grants += 1
         self.note(kinds.COMMIT, name, text=f"{self.grants:#x} holds the lock")
@@ -151,11 +151,11 @@ class _Run:
             self.holding.remove(name)
             self.send(name, "server", f"RELEASE {self.wanted[name]}")
             self.wanted[name] -= 1
-            self.scheduler.after(RETRY, self.ask, name)
+            self.scheduler.after(RETRY, self.acquire, name)
 
 
 class LockService:
-    """quorate.simulation.engine.result.Simulation, with a bug or without."""
+    """Implements ``quorate.simulation.engine.result.Simulation``, optionally with a bug."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug
@@ -206,7 +206,7 @@ class LockService:
         result.commits = result.operations = run.grants
         result.recovery = HOLD
         result.digest = run.trace.digest
-        result.probes = {"grant": run.grants, "crash": sum(strike[1] == "crash" for strike in run.schedule)}
+        result.probes = {"grant": run.grants, "crash": sum(fault[1] == "crash" for fault in run.schedule)}
         result.trace = run.trace.events
         result.lanes = ["server", *run.clients]
         return result
@@ -217,7 +217,7 @@ FORGETFUL = LockService("forgetful")
 EXPLODING = LockService("exploding")
 """Seed 5 raises an exception."""
 DYING = LockService("dying")
-"""Seed 5 ends its process."""
+"""Seed 5 exits the process."""
 HANGING = LockService("hanging")
-"""Seed 5 does not end."""
+"""Seed 5 hangs."""
 LOCATION = f"{__name__}:SIMULATION"

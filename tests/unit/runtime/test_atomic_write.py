@@ -1,4 +1,4 @@
-"""A file that is replaced as a whole."""
+"""Atomic replacement of a file."""
 
 import os
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from quorate.runtime.disk.atomic_write import replace
 
 
-def test_a_file_keeps_its_permissions_and_a_link_its_place(tmp_path: Path) -> None:
+def test_replace_preserves_mode_and_symlink(tmp_path: Path) -> None:
     real = tmp_path / "real"
     real.write_text("old")
     real.chmod(0o640)
@@ -20,7 +20,7 @@ def test_a_file_keeps_its_permissions_and_a_link_its_place(tmp_path: Path) -> No
     assert sorted(os.listdir(tmp_path)) == ["link", "real"]
 
 
-def test_a_new_file_heeds_the_umask(tmp_path: Path) -> None:
+def test_new_file_respects_umask(tmp_path: Path) -> None:
     before = os.umask(0o027)
     try:
         replace(str(tmp_path / "new"), b"x")
@@ -29,7 +29,7 @@ def test_a_new_file_heeds_the_umask(tmp_path: Path) -> None:
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o640
 
 
-def test_a_failure_leaves_the_old_one(tmp_path: Path) -> None:
+def test_failure_keeps_the_old_file(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder" / "file").touch()
     with pytest.raises(OSError, match="directory"):

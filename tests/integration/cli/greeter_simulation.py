@@ -1,4 +1,4 @@
-"""The greeter under ``quorate simulate``. It brings its members, a client and a judge; the kit has the machines, the network and the faults."""
+"""The greeter's simulation. It supplies members, a client and a checker; the engine supplies the rest."""
 
 from collections.abc import Mapping
 from random import Random
@@ -18,7 +18,7 @@ PORT = 70
 BEAT = 100 * MILLISECOND
 
 
-class Life:
+class Incarnation:
     def __init__(self, sid: int, env: SimulatedEnvironment) -> None:
         self.sid, self.env = sid, env
 
@@ -26,7 +26,7 @@ class Life:
         self.env.listen(f"10.0.0.{self.sid}", PORT, Greeting)
 
 
-class World(Cluster[Life, Volumes]):
+class World(Cluster[Incarnation, Volumes]):
     member_ids = (1, 2, 3)
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
@@ -39,8 +39,8 @@ class World(Cluster[Life, Volumes]):
         self.client = self.client_machine(1).start(Random(seed))
         self.client.call_at(self.client.now() + BEAT, self.visit)
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
-        return Life(sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Incarnation:
+        return Incarnation(sid, env)
 
     def leader(self) -> int:
         return 0
@@ -54,19 +54,19 @@ class World(Cluster[Life, Volumes]):
 
 class Visit(Greeting):
     def __init__(self, world: World, sid: int) -> None:
-        self.world, self.sid, self.heard = world, sid, b""
+        self.world, self.sid, self.response = world, sid, b""
 
     def connected(self, connection: Connection) -> None:
         connection.write(b"?")
 
     def received(self, data: bytes) -> None:
-        self.heard += data
+        self.response += data
 
     def closed(self, reason: str) -> None:
-        if self.heard == b"hello":
+        if self.response == b"hello":
             self.world.greeted.add(self.sid)
-        elif self.world.options["always"] or not b"hello".startswith(self.heard):
-            self.world.report_violation(f"a greeting is missing: member {self.sid} says {self.heard!r}")
+        elif self.world.options["always"] or not b"hello".startswith(self.response):
+            self.world.report_violation(f"a greeting is missing: member {self.sid} says {self.response!r}")
 
 
 class Run(run.Run[World]):
@@ -81,7 +81,7 @@ class Run(run.Run[World]):
 
 
 class Options:
-    """``always``: the judge expects a greeting even during faults, which no greeter can promise."""
+    """With ``always``, the checker expects a greeting even during faults, which the greeter cannot guarantee."""
 
     FAULTS = ("crash", "power", "reset", "pause", "loss")
 

@@ -1,4 +1,7 @@
-"""A commit that is acknowledged at the decision leaves the rest for later, but no more than so much: then whoever commits waits, and connections do not pile up."""
+"""Acknowledging at the decision defers a bounded number of commits.
+
+Beyond the bound the caller waits, so that connections do not accumulate.
+"""
 
 import asyncio
 import threading
@@ -37,17 +40,17 @@ class Base(Participant):
 
 
 class Slow(Base):
-    """Commits when it is let."""
+    """A participant whose commits block until ``release`` is set."""
 
     blocks = True
 
     def __init__(self) -> None:
         super().__init__()
-        self.let = threading.Event()
+        self.release = threading.Event()
         self.lock = threading.Lock()
 
     def commit(self, branch: Branch) -> None:
-        self.let.wait()
+        self.release.wait()
         with self.lock:
             self.committed += 1
 
@@ -55,14 +58,14 @@ class Slow(Base):
 class SlowAsync(Base):
     def __init__(self) -> None:
         super().__init__()
-        self.let = asyncio.Event()
+        self.release = asyncio.Event()
 
     async def commit(self, branch: Branch) -> None:
-        await self.let.wait()
+        await self.release.wait()
         self.committed += 1
 
 
-def test_threads(tmp_path: Path) -> None:
+def test_deferred_commits_are_bounded(tmp_path: Path) -> None:
     slow = Slow()
     with Coordinator(tmp_path / "log", [slow], acknowledge="decided", sweep_every=None) as coordinator:
 
@@ -75,16 +78,16 @@ def test_threads(tmp_path: Path) -> None:
         assert slow.committed == 0
         one_more = threading.Thread(target=transact)
         one_more.start()
-        # it is decided, and waits with the others
+        # The transaction is decided and waits behind the others.
         one_more.join(0.3)
         assert one_more.is_alive()
-        slow.let.set()
+        slow.release.set()
         one_more.join()
         transact()
     assert slow.committed == APPLYING_MAX + 2
 
 
-def test_event_loop(tmp_path: Path) -> None:
+def test_deferred_commits_are_bounded_with_asyncio(tmp_path: Path) -> None:
     async def main() -> None:
         slow = SlowAsync()
         async with AsyncCoordinator(tmp_path / "log", [slow], acknowledge="decided", sweep_every=None) as coordinator:
@@ -99,7 +102,7 @@ def test_event_loop(tmp_path: Path) -> None:
             one_more = asyncio.create_task(transact())
             await asyncio.wait([one_more], timeout=0.3)
             assert not one_more.done()
-            slow.let.set()
+            slow.release.set()
             await one_more
             await transact()
         assert slow.committed == APPLYING_MAX + 2

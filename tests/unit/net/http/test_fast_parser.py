@@ -1,4 +1,4 @@
-"""What is read without a parser is what h11 reads, or is left to it."""
+"""The fast parser either agrees with h11 or leaves the request to it."""
 
 import h11
 from hypothesis import example, given
@@ -7,9 +7,12 @@ from hypothesis import strategies as st
 from quorate.net.http.fast_parser import HeadCache, target
 
 PARTS = [
-    b"GET ", b"PUT ", b"get ", b"OPTIONS ", b"/", b"/a%20b?x=1&y", b"?", b"*", b"http://h/", b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", b"Host: h\r\n", b"host:h\r\n",
-    b"Connection: keep-alive\r\n", b"Connection: close\r\n", b"Transfer-Encoding: chunked\r\n", b"Transfer-Encoding: keep-alive\r\n", b"Expect: 100-continue\r\n",
-    b"Content-Length: 2\r\n", b"Content-Length: 02\r\n", b"Content-Length: +2\r\n", b"Content-Length: 1, 1\r\n", b"X: a b \r\n", b"X : a\r\n", b" folded\r\n", b"X:\r\n",
+    b"GET ", b"PUT ", b"get ", b"OPTIONS ", b"/", b"/a%20b?x=1&y", b"?", b"*", b"http://h/", b" HTTP/1.1\r\n",
+    b" HTTP/1.0\r\n", b"Host: h\r\n", b"host:h\r\n",
+    b"Connection: keep-alive\r\n", b"Connection: close\r\n", b"Transfer-Encoding: chunked\r\n",
+    b"Transfer-Encoding: keep-alive\r\n", b"Expect: 100-continue\r\n",
+    b"Content-Length: 2\r\n", b"Content-Length: 02\r\n", b"Content-Length: +2\r\n", b"Content-Length: 1, 1\r\n",
+    b"X: a b \r\n", b"X : a\r\n", b" folded\r\n", b"X:\r\n",
     b"X: \xe9\r\n", b"X: \x00\r\n", b"X: \t\r\n", b"\r\n", b"\n", b"\r", b"ab", b"0\r\n\r\n",
 ]  # fmt: skip
 
@@ -18,7 +21,7 @@ PARTS = [
 @example(b"PUT /a%20b?x=1&y HTTP/1.1\r\nhost:h\r\nX: a b \r\nContent-Length: 2\r\n\r\nabGET ")
 @example(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: keep-alive\r\n\r\n")
 @example(b"GET / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: keep-alive\r\n\r\n")
-def test_a_head_is_read_as_h11_reads_it(data: bytes) -> None:
+def test_fast_parser_agrees_with_h11(data: bytes) -> None:
     head = HeadCache().read(data)
     if head is None:
         return
@@ -38,7 +41,7 @@ def test_a_head_is_read_as_h11_reads_it(data: bytes) -> None:
     assert parser.our_state is h11.SEND_RESPONSE
 
 
-def test_common_heads_are_read() -> None:
+def test_common_requests_take_the_fast_path() -> None:
     heads = HeadCache()
     for body in (b"", b"abc"):
         length = b"Content-Length: %d\r\n" % len(body) if body else b""

@@ -1,6 +1,5 @@
-"""The HTTP server against a real HTTP client core (h11's), over a fake link with a clock that the test turns."""
+"""The HTTP server against h11's client, over a fake connection with a manual clock."""
 
-import asyncio
 from collections.abc import Callable
 from random import Random
 
@@ -16,14 +15,13 @@ from quorate.net.http.message import Pending, Request, Response, Router, error_r
 from quorate.net.http.parser import MAX_HEADER_BYTES
 from quorate.net.http.server import HttpServer
 from quorate.net.http.server_state import IDLE_MS, MAX_BODY_BYTES
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 SECOND = 1_000_000_000
 WALL = 1795430524000
 
 
 class Call:
-    """A scheduled call of the world (``environment.Timer``)."""
+    """A scheduled callback (``environment.Timer``)."""
 
     def __init__(self, when: int, callback: Callable[[], None]) -> None:
         self.when = when
@@ -35,7 +33,7 @@ class Call:
 
 
 class World:
-    """An environment whose time passes only when the test says so; it has no network of its own."""
+    """An environment with a manual clock and no network."""
 
     def __init__(self) -> None:
         self.random = Random(1)
@@ -84,7 +82,7 @@ class World:
 
 
 class Link:
-    """The server's end of a connection; what it writes piles up in ``sent``."""
+    """The server's end of a connection. Written bytes accumulate in ``sent``."""
 
     def __init__(self, handler: HttpConnection) -> None:
         self.handler = handler
@@ -136,7 +134,7 @@ class Link:
 
 
 class Client:
-    """A client on a link of its own."""
+    """A client with its own connection."""
 
     def __init__(self, server: HttpServer) -> None:
         self.link = Link(server.accept())
@@ -160,7 +158,7 @@ class Client:
         return b"".join(part for part in parts if part)
 
     def receive(self) -> tuple[int, dict[str, str], bytes]:
-        """The next whole response."""
+        """Return the next complete response."""
         self.parser.receive_data(self.link.sent[self.read :])
         self.read = len(self.link.sent)
         head: h11.Response | None = None
@@ -197,7 +195,7 @@ def start(
     return world, server, Client(server)
 
 
-def test_an_answer_is_complete_and_the_connection_stays() -> None:
+def test_response_is_complete_and_connection_is_kept_alive() -> None:
     _, _, client = start(lambda request: Response(200, b"hello", headers=(("X-One", "1"),)))
     for _ in range(3):
         status, headers, body = client.get("/")
@@ -229,7 +227,7 @@ def test_the_request_is_decoded() -> None:
     assert (request.headers["x-token"], request.headers["accept"]) == ("t", "a, b")
 
 
-def test_head_is_answered_like_get_without_the_body() -> None:
+def test_head_response_has_no_body() -> None:
     _, _, client = start()
     client.send("HEAD", "/x")
     status, headers, body = client.receive()
@@ -237,7 +235,7 @@ def test_head_is_answered_like_get_without_the_body() -> None:
     assert int(headers["content-length"]) == len(client.get("/x")[2]) > 0
 
 
-def test_requests_may_come_byte_by_byte_or_many_at_once() -> None:
+def test_fragmented_and_pipelined_requests() -> None:
     _, _, client = start()
     one = b"POST /1 HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc"
     for byte in one:
@@ -264,7 +262,7 @@ def test_connection_close_and_http_1_0_end_the_connection() -> None:
     assert client.link.state == "closed"
 
 
-def test_a_client_that_asks_whether_to_go_on_is_told() -> None:
+def test_expect_100_continue() -> None:
     _, _, client = start(max_body=10)
     client.raw(b"POST / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n")
     assert client.link.sent == b"HTTP/1.1 100 \r\n\r\n"
@@ -292,7 +290,7 @@ def test_a_client_that_asks_whether_to_go_on_is_told() -> None:
         (b"G" * (MAX_HEADER_BYTES + 1), 431),
     ],
 )
-def test_what_cannot_be_served_is_refused_and_the_connection_closed(data: bytes, status: int) -> None:
+def test_malformed_request_is_rejected_and_connection_closed(data: bytes, status: int) -> None:
     _, _, client = start(max_body=10)
     client.raw(data)
     assert client.link.sent.startswith(b"HTTP/1.1 %d " % status)
@@ -300,7 +298,7 @@ def test_what_cannot_be_served_is_refused_and_the_connection_closed(data: bytes,
     assert client.link.state == "closed"
     sent = client.link.sent
     client.raw(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-    assert client.link.sent == sent, "nothing is served after a refusal"
+    assert client.link.sent == sent, "nothing is served after an error"
 
 
 @pytest.mark.parametrize(
@@ -311,8 +309,8 @@ def test_what_cannot_be_served_is_refused_and_the_connection_closed(data: bytes,
         b"Transfer-Encoding: chunked\r\n\r\nb\r\n01234567890\r\n",
     ],
 )
-def test_a_client_that_sends_too_much_can_read_why(head: bytes) -> None:
-    """Closed at once, the connection would be reset under what the client still sends, and the answer lost with it."""
+def test_oversized_body_is_drained_after_413(head: bytes) -> None:
+    """Closing at once would reset the connection while the client is still sending, and lose the response."""
     world, _, client = start(max_body=10)
     client.raw(b"POST / HTTP/1.1\r\nHost: h\r\n" + head)
     sent = client.link.sent
@@ -324,7 +322,7 @@ def test_a_client_that_sends_too_much_can_read_why(head: bytes) -> None:
     assert client.link.state == "aborted", "a client that never hangs up is dropped"
 
 
-def test_a_router_may_take_larger_bodies_or_refuse_them_in_its_own_words() -> None:
+def test_on_oversize_can_accept_or_reject_large_bodies() -> None:
     def on_oversize(request: Request, size: int) -> Response | None:
         return None if request.path == "/large" and size <= 20 else Response(413, b"too large: %d" % size)
 
@@ -340,7 +338,7 @@ def test_a_router_may_take_larger_bodies_or_refuse_them_in_its_own_words() -> No
 
 
 @given(st.lists(st.binary(max_size=60), max_size=6))
-def test_any_bytes_leave_the_handler_whole(pieces: list[bytes]) -> None:
+def test_arbitrary_bytes_do_not_crash_the_handler(pieces: list[bytes]) -> None:
     _, server, client = start()
     for piece in pieces:
         client.raw(piece)
@@ -349,7 +347,7 @@ def test_any_bytes_leave_the_handler_whole(pieces: list[bytes]) -> None:
     assert server.environment.now() == 5 * SECOND
 
 
-def test_a_router_that_fails_gives_500_and_the_error_is_not_swallowed() -> None:
+def test_router_exception_returns_500_and_is_reraised() -> None:
     def router(request: Request) -> Response:
         raise LookupError("a bug")
 
@@ -361,12 +359,12 @@ def test_a_router_that_fails_gives_500_and_the_error_is_not_swallowed() -> None:
         world.pass_time(0)
 
 
-def test_a_request_that_fails_does_not_fail_the_code_that_answered_the_one_before() -> None:
+def test_pipelined_failure_does_not_raise_in_previous_responder() -> None:
     first = Pending()
     _, _, client = start(lambda request: {"/first": first}[request.path])
     client.link.handler.received(b"GET /first HTTP/1.1\r\nHost: a\r\n\r\nGET /bug HTTP/1.1\r\nHost: a\r\n\r\n")
     first.respond(Response(200))
-    assert [answer[:3] for answer in client.link.sent.split(b"HTTP/1.1 ")[1:]] == [b"200", b"500"]
+    assert [response[:3] for response in client.link.sent.split(b"HTTP/1.1 ")[1:]] == [b"200", b"500"]
 
 
 def test_an_idle_connection_is_dropped() -> None:
@@ -374,14 +372,14 @@ def test_an_idle_connection_is_dropped() -> None:
     world.pass_time(0.9)
     client.get("/")
     world.pass_time(0.9)
-    assert client.link.state == "open", "an answer starts the time anew"
+    assert client.link.state == "open", "a response restarts the idle timeout"
     world.pass_time(0.2)
     assert client.link.state == "aborted"
     client.link.hang_up()
     assert (server.connections, world.waiting()) == (0, 0)
 
 
-def test_a_request_that_trickles_in_is_dropped() -> None:
+def test_slow_request_is_dropped() -> None:
     world, _, client = start(idle_ms=1000)
     for byte in b"GET / HTTP/1.1\r":
         client.raw(bytes([byte]))
@@ -389,7 +387,7 @@ def test_a_request_that_trickles_in_is_dropped() -> None:
     assert client.link.state == "aborted"
 
 
-def test_a_client_that_does_not_take_the_last_answer_is_dropped() -> None:
+def test_client_that_does_not_read_last_response_is_dropped() -> None:
     world, _, client = start(idle_ms=1000)
     client.get("/", ("Connection", "close"))
     assert client.link.state == "closed"
@@ -397,7 +395,7 @@ def test_a_client_that_does_not_take_the_last_answer_is_dropped() -> None:
     assert client.link.state == "aborted"
 
 
-def test_a_pending_answer_comes_later_and_in_order() -> None:
+def test_pending_response_keeps_pipeline_order() -> None:
     waiting: list[Pending] = []
 
     def router(request: Request) -> Response | Pending:
@@ -409,9 +407,9 @@ def test_a_pending_answer_comes_later_and_in_order() -> None:
     world, _, client = start(router, idle_ms=1000)
     client.raw(b"GET /wait HTTP/1.1\r\nHost: h\r\n\r\nGET /after HTTP/1.1\r\nHost: h\r\n\r\n")
     assert client.link.sent == b""
-    assert not client.link.is_reading(), "what is sent ahead stays in the network"
+    assert not client.link.is_reading(), "pipelined requests are not read yet"
     world.pass_time(100)
-    assert client.link.state == "open", "the client is not to blame for our time"
+    assert client.link.state == "open", "server time does not count as idle time"
     waiting[0].respond(Response(200, b"waited"))
     assert client.link.sent.index(b"waited") < client.link.sent.index(b"/after")
     assert client.link.is_reading()
@@ -421,7 +419,7 @@ def test_a_pending_answer_comes_later_and_in_order() -> None:
     assert client.link.state == "aborted"
 
 
-def test_a_pending_answer_may_be_there_already() -> None:
+def test_pending_response_may_complete_immediately() -> None:
     def router(request: Request) -> Pending:
         pending = Pending()
         pending.respond(Response(200, request.path.encode()))
@@ -433,7 +431,7 @@ def test_a_pending_answer_may_be_there_already() -> None:
     assert client.link.is_reading()
 
 
-def test_whoever_answers_later_is_told_that_the_client_is_gone() -> None:
+def test_disconnect_cancels_pending_response() -> None:
     gone: list[str] = []
     pending = Pending(cancelled=lambda: gone.append("gone"))
     _, _, client = start(lambda request: pending)
@@ -444,7 +442,7 @@ def test_whoever_answers_later_is_told_that_the_client_is_gone() -> None:
     assert client.link.sent == b""
 
 
-def test_a_slow_reader_is_served_no_further_and_then_dropped() -> None:
+def test_slow_reader_is_paused_and_then_dropped() -> None:
     world, _, client = start(idle_ms=1000)
     client.link.slow = True
     request = b"GET /%d HTTP/1.1\r\nHost: h\r\n\r\n"
@@ -461,7 +459,7 @@ def test_a_slow_reader_is_served_no_further_and_then_dropped() -> None:
     assert client.link.state == "aborted"
 
 
-def test_connections_beyond_the_limit_are_turned_away() -> None:
+def test_connections_over_the_limit_get_503() -> None:
     _, server, first = start(max_connections=1)
     second = Client(server)
     assert second.link.sent.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
@@ -477,34 +475,14 @@ def test_dates() -> None:
     assert http_date(951827696789) == "Tue, 29 Feb 2000 12:34:56 GMT"
 
 
-def test_errors_have_a_text() -> None:
+def test_error_response_bodies() -> None:
     assert error_response(404).body == b"Not Found\n"
     assert error_response(400, "no such thing").body == b"no such thing\n"
     assert error_response(599).body == b"599\n"
 
 
-def test_a_client_that_hangs_up_while_it_waits_is_noticed_at_once() -> None:
-    async def main() -> None:
-        env = AsyncioEnvironment(asyncio.get_running_loop())
-        asked, gone = asyncio.Event(), asyncio.Event()
-
-        def router(request: Request) -> Pending:
-            asked.set()
-            return Pending(cancelled=gone.set)
-
-        listener = env.listen("127.0.0.1", 0, HttpServer(env, router).accept)
-        _, writer = await asyncio.open_connection(*listener.address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-        await asked.wait()
-        writer.close()
-        await gone.wait()
-        listener.close()
-
-    asyncio.run(asyncio.wait_for(main(), 30))
-
-
-def test_thousands_of_requests_at_once_leave_time_for_others() -> None:
-    """Each takes a millisecond, as on a busy machine. A heartbeat is due meanwhile."""
+def test_burst_from_many_clients_does_not_delay_timers() -> None:
+    """Each request takes a millisecond, as on a busy machine. A heartbeat becomes due during the burst."""
     world = World()
     handled: list[str] = []
 
@@ -519,7 +497,7 @@ def test_thousands_of_requests_at_once_leave_time_for_others() -> None:
     world.call_at(world.now() + SECOND // 10, lambda: before.append(len(handled)))
     for number, client in enumerate(clients):
         client.send("GET", f"/{number}")
-    # what comes while the first one waits
+    # This request arrives while the client's first one is still queued.
     clients[-1].raw(b"GET /again HTTP/1.1\r\nHost: here\r\n\r\n")
     world.pass_time(10)
     assert 0 < before[0] < 200
@@ -532,8 +510,10 @@ CHUNKED = "GET /{} HTTP/1.1\r\nHost: here\r\nTransfer-Encoding: chunked\r\n\r\n0
 
 
 @pytest.mark.parametrize("request_", ["GET /{} HTTP/1.1\r\nHost: here\r\n\r\n", CHUNKED], ids=["plain", "parsed"])
-def test_thousands_of_one_client_do_so_too(request_: str) -> None:
-    """It sends them in one piece, and more behind them. A member that answered all at once would lose the lead."""
+def test_pipelined_burst_does_not_delay_timers(request_: str) -> None:
+    """The requests arrive in one read, followed by more. A leader that served them all at once would lose
+    leadership.
+    """
     world = World()
     handled: list[str] = []
 
@@ -548,15 +528,15 @@ def test_thousands_of_one_client_do_so_too(request_: str) -> None:
     client.raw("".join(map(request_.format, range(1000))).encode())
     client.raw(request_.format("again").encode())
     client.raw(request_.format("last").encode())
-    assert not client.link.is_reading(), "what else it sends stays in the network"
+    assert not client.link.is_reading(), "further requests are not read yet"
     world.pass_time(10)
     assert 0 < before[0] < 200
     assert handled == [*[f"/{number}" for number in range(1000)], "/again", "/last"]
     assert client.link.is_reading()
 
 
-def test_nothing_is_read_between_the_answers_to_what_was_sent_ahead() -> None:
-    """Else each answer would let in a piece of the stream, and each piece has thousands of requests."""
+def test_reading_is_paused_while_pipelined_requests_remain() -> None:
+    """Otherwise each response would admit another read, which may hold thousands of requests."""
     pending: list[Pending] = []
 
     def route(request: Request) -> Pending:
@@ -567,7 +547,7 @@ def test_nothing_is_read_between_the_answers_to_what_was_sent_ahead() -> None:
     client.raw(b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" * 3)
     for number in range(3):
         assert len(pending) == number + 1
-        # with the last one it has to be seen when the client hangs up
+        # During the last request the server must read, to notice a disconnect.
         assert client.link.is_reading() == (number == 2)
         pending[number].respond(Response(200))
     assert client.link.is_reading()
@@ -575,10 +555,10 @@ def test_nothing_is_read_between_the_answers_to_what_was_sent_ahead() -> None:
 
 UNFINISHED = b"PUT / HTTP/1.1\r\nHost: here\r\nContent-Length: 1000001\r\n\r\n" + bytes(1_000_000)
 FITTING = 67
-"""So many of them are within a server's budget."""
+"""The number of such requests that fit in the server's memory budget."""
 
 
-def crowd(server: HttpServer, count: int, data: bytes = UNFINISHED) -> list[Client]:
+def open_clients(server: HttpServer, count: int, data: bytes = UNFINISHED) -> list[Client]:
     clients = [Client(server) for _ in range(count)]
     for client in clients:
         client.raw(data)
@@ -586,12 +566,12 @@ def crowd(server: HttpServer, count: int, data: bytes = UNFINISHED) -> list[Clie
 
 
 @pytest.mark.parametrize("busy", [False, True])
-def test_the_oldest_unfinished_bodies_make_room_for_new_ones(busy: bool) -> None:
+def test_oldest_incomplete_bodies_are_evicted(busy: bool) -> None:
     world, server, small = start(lambda request: Response(200))
     small.raw(b"PUT / HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\na")
     if busy:
         world.time += SECOND
-    clients = crowd(server, FITTING + 3)
+    clients = open_clients(server, FITTING + 3)
     assert [client.link.sent[9:12] for client in clients] == [b"503"] * 3 + [b""] * FITTING
     for client in (small, *clients):
         client.raw(b"a")
@@ -601,7 +581,7 @@ def test_the_oldest_unfinished_bodies_make_room_for_new_ones(busy: bool) -> None
 
 
 @pytest.mark.parametrize("waits", ["for its end", "for its turn", "for the client to read"])
-def test_a_refusal_after_head_has_its_body(waits: str) -> None:
+def test_error_after_head_request_has_a_body(waits: str) -> None:
     _, server, client = start()
     client.link.slow = waits == "for the client to read"
     client.send("HEAD", "/")
@@ -609,26 +589,26 @@ def test_a_refusal_after_head_has_its_body(waits: str) -> None:
     if waits == "for its turn":
         server.slicer.wait(lambda: None)
     client.raw(client.encode("PUT", "/", bytes(1_000_001))[:-1])
-    crowd(server, FITTING)
+    open_clients(server, FITTING)
     status, _, body = client.receive()
     assert status == 503
     assert body.startswith(b"too many unfinished requests")
 
 
-def test_a_refusal_of_head_has_no_body() -> None:
+def test_error_for_head_request_has_no_body() -> None:
     _, server, client = start()
     client.raw(UNFINISHED.replace(b"PUT", b"HEAD"))
-    crowd(server, FITTING)
+    open_clients(server, FITTING)
     assert client.link.sent.startswith(b"HTTP/1.1 503")
     assert client.link.sent.endswith(b"\r\n\r\n")
 
 
 @pytest.mark.parametrize("finished", [False, True])
-def test_a_request_that_ends_gives_its_room_back(finished: bool) -> None:
+def test_ended_request_releases_its_budget(finished: bool) -> None:
     _, server, slow = start(lambda request: Response(200))
     slow.raw(UNFINISHED)
     for _ in range(FITTING + 3):
-        (client,) = crowd(server, 1)
+        (client,) = open_clients(server, 1)
         if finished:
             client.raw(b"a")
         else:
@@ -636,15 +616,15 @@ def test_a_request_that_ends_gives_its_room_back(finished: bool) -> None:
     assert not slow.link.sent
 
 
-def test_a_body_behind_a_pending_answer_counts_too() -> None:
+def test_body_behind_pending_response_counts_toward_budget() -> None:
     _, server, _ = start(lambda request: Pending())
-    clients = crowd(server, FITTING + 1, b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" + UNFINISHED)
+    clients = open_clients(server, FITTING + 1, b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" + UNFINISHED)
     assert [client.link.state for client in clients] == ["aborted"] + ["open"] * FITTING
     assert not clients[0].link.sent
 
 
 class SlowWorld(World):
-    """A millisecond passes between two looks at the clock."""
+    """An environment whose clock advances by a millisecond on every read."""
 
     def now(self) -> int:
         self.time += SECOND // 1000

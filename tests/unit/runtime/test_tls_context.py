@@ -1,4 +1,4 @@
-"""The hosts that a caller's certificate must name, and certificates that change. The handshakes happen in memory."""
+"""Host verification of client certificates, and certificate reload. The handshakes run in memory."""
 
 import contextlib
 import os
@@ -52,20 +52,22 @@ def admits(port: ssl.SSLContext, certificate: trustme.LeafCert) -> bool:
         ("10.0.0.1", ["10.0.0.1"], None, True),
         ("::1", ["::1"], None, True),
         ("10.0.0.1", ["*.0.0.1"], None, False),
-        ("zk1.example", [], "zk1.example", True),  # as Apache's guide makes them
+        ("zk1.example", [], "zk1.example", True),  # as in Apache ZooKeeper's guide
         ("zk1.example", [], "zk2.example", False),
         ("zk1.example", ["zk2.example"], "zk1.example", False),
         ("zk1.example", ["10.0.0.2"], "zk1.example", False),
         ("zk1", [], "*.", False),
     ],
 )
-def test_names_of_callers(tls: Tls, host: str, names: list[str], common_name: str | None, admitted: bool) -> None:
+def test_client_hostname_verification(
+    tls: Tls, host: str, names: list[str], common_name: str | None, admitted: bool
+) -> None:
     port = tls.context(partial(accepting, REQUIRED), frozenset([host]))
     assert admits(port, AUTHORITY.issue_cert("operator@example.org", *names, common_name=common_name)) == admitted
 
 
-def test_a_file_is_taken_up_though_it_keeps_its_time_of_modification(tls: Tls, tmp_path: Path) -> None:
-    """As after ``cp -p`` of files with fixed times, or after ``chmod`` of a new file that was unreadable."""
+def test_file_is_reloaded_when_mtime_is_unchanged(tls: Tls, tmp_path: Path) -> None:
+    """This happens after ``cp -p`` of files with fixed times, or after ``chmod`` of a new, unreadable file."""
     port, certificate = tls.context(partial(accepting, REQUIRED)), AUTHORITY.issue_cert("caller.example")
     assert admits(port, certificate)
     trusted = tmp_path / "trusted.pem"

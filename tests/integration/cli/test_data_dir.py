@@ -1,4 +1,4 @@
-"""The data folder of `quorate up`: whose it is, its lock, its ports, its files."""
+"""The data folder of ``quorate up``: ownership, lock, ports and configuration files."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from quorate.sentinel.config import file as sentinel_conf
 from quorate.zookeeper.config import parser
 
 OFFSETS = (0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 100, 110)
-"""Of each port of a first member behind --port-base."""
+"""The offsets of the first members' ports from --port-base."""
 
 
 def opened(path: Path) -> DataFolder:
@@ -41,13 +41,13 @@ def all_of(ports: Ports) -> list[int]:
     return [port for members in ports.values() for member in members for port in member.values()]
 
 
-def refusal(path: Path) -> str:
+def open_error(path: Path) -> str:
     with pytest.raises(UsageError) as caught:
         opened(path)
     return str(caught.value)
 
 
-def test_members_files_are_what_apache_expects(tmp_path: Path) -> None:
+def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
     path = tmp_path / "new" / "dätä 1"
     ports = written(path, 5)
     assert len(set(all_of(ports))) == 60
@@ -86,7 +86,7 @@ def test_ports_and_size_are_kept(tmp_path: Path) -> None:
     closed(folder)
 
 
-def test_a_port_base_wins_over_recorded_ports(tmp_path: Path) -> None:
+def test_port_base_overrides_recorded_ports(tmp_path: Path) -> None:
     written(tmp_path, 3)
     base = free_row(PORTS_SPANNED)
     found = written(tmp_path, None, base)
@@ -94,7 +94,7 @@ def test_a_port_base_wins_over_recorded_ports(tmp_path: Path) -> None:
     assert [member["client"] for member in found["zookeeper"]] == [base, base + 1, base + 2]
 
 
-def test_the_usual_ports_are_used_if_they_are_free(tmp_path: Path) -> None:
+def test_default_ports_are_used_if_free(tmp_path: Path) -> None:
     base = free_row(PORTS_SPANNED)
     found = []
     for name in ("one", "two"):
@@ -102,12 +102,12 @@ def test_the_usual_ports_are_used_if_they_are_free(tmp_path: Path) -> None:
         folder.choose_ports(1, None, base)
         found.append(folder.ports["zookeeper"][0]["client"])
         closed(folder)
-    # the first one keeps them for its members, which do not listen yet
+    # The first folder reserves the ports, although its members do not listen yet.
     assert found[0] == base
     assert found[1] != base
 
 
-def test_a_taken_port_of_a_base_is_refused(tmp_path: Path) -> None:
+def test_busy_port_of_port_base_is_rejected(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     base = free_row(PORTS_SPANNED)
     with socket.create_server(("127.0.0.1", base + 21)):
@@ -118,7 +118,7 @@ def test_a_taken_port_of_a_base_is_refused(tmp_path: Path) -> None:
     assert not (tmp_path / MARKER).exists()
 
 
-def test_a_recorded_port_that_is_taken_is_replaced_alone(tmp_path: Path) -> None:
+def test_only_the_busy_recorded_port_is_replaced(tmp_path: Path) -> None:
     before = written(tmp_path, 3)
     taken = before["zookeeper"][1]["client"]
     with socket.create_server(("127.0.0.1", taken)):
@@ -136,11 +136,11 @@ def test_a_recorded_port_that_is_taken_is_replaced_alone(tmp_path: Path) -> None
 
 def test_a_foreign_folder_is_never_touched(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("mine")
-    assert "is not empty and was not made by quorate; name another with --data-dir" in refusal(tmp_path)
+    assert "is not empty and was not made by quorate; name another with --data-dir" in open_error(tmp_path)
     assert [entry.name for entry in tmp_path.iterdir()] == ["thesis.txt"]
 
 
-def test_an_empty_folder_with_left_over_lock_is_taken(tmp_path: Path) -> None:
+def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
     (tmp_path / LOCK).write_text("")
     (tmp_path / "lost+found").mkdir()
     assert len(written(tmp_path)["kv"]) == 3
@@ -153,10 +153,10 @@ def test_an_empty_folder_with_left_over_lock_is_taken(tmp_path: Path) -> None:
 )  # fmt: skip
 def test_a_damaged_marker_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / MARKER).write_text(text)
-    assert "is damaged" in refusal(tmp_path)
+    assert "is damaged" in open_error(tmp_path)
 
 
-def test_earlier_layouts_are_taken_over(tmp_path: Path) -> None:
+def test_earlier_layouts_are_migrated(tmp_path: Path) -> None:
     base = free_row(7)
     first = {"client": base, "quorum": base + 1, "election": base + 2, "admin": base + 3}
     second = {**first, "kv": base + 4, "peer": base + 5, "registry": base + 6}
@@ -172,7 +172,7 @@ def test_earlier_layouts_are_taken_over(tmp_path: Path) -> None:
     assert ports["kv"] == [{"client": base + 4, "peer": base + 5, "http": base + 6}]
 
 
-def test_services_that_were_not_started_have_no_members_to_ask(tmp_path: Path) -> None:
+def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     folder.choose_ports(1, None)
     folder.write(["zookeeper", "redis"])
@@ -180,7 +180,7 @@ def test_services_that_were_not_started_have_no_members_to_ask(tmp_path: Path) -
     folder.mark(["zookeeper"])  # no Redis server was found
     closed(folder)
     assert [name for name, members in recorded_ports(str(tmp_path)).items() if members] == ["zookeeper"]
-    assert written(tmp_path) == folder.ports, "their ports are kept"
+    assert written(tmp_path) == folder.ports, "torphan ports are kept"
 
 
 def test_the_page_lists_only_services_that_were_started(tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ def test_the_page_lists_only_services_that_were_started(tmp_path: Path) -> None:
     assert list(tomllib.loads((tmp_path / "kv/1/node.toml").read_text())["page"]) == ["zookeeper", "kv"]
 
 
-def test_the_configuration_of_the_store_is_one(tmp_path: Path) -> None:
+def test_kv_configuration_is_valid(tmp_path: Path) -> None:
     ports = written(tmp_path, 3)
     for number in (1, 2, 3):
         config = node_config.load(str(tmp_path / "kv" / str(number) / "node.toml")).kv
@@ -208,8 +208,8 @@ def test_the_configuration_of_the_store_is_one(tmp_path: Path) -> None:
         ]
 
 
-def test_the_sentinels_decide_who_is_master_after_a_restart_on_other_ports(tmp_path: Path) -> None:
-    """All that `up` has of a failover is what the sentinels wrote: here the second of them knows a newer one than the first."""
+def test_sentinel_state_selects_master_after_port_change(tmp_path: Path) -> None:
+    """``up`` learns of failovers only from the sentinels' state files. Here the second sentinel knows the newer one."""
     before = written(tmp_path, 3)
     servers = [ports["server"] for ports in before["redis"]]
     for number, (epoch, port) in enumerate([(1, servers[1]), (2, servers[2])], 1):
@@ -232,36 +232,36 @@ def test_the_sentinels_decide_who_is_master_after_a_restart_on_other_ports(tmp_p
 
 def test_a_later_layout_is_refused(tmp_path: Path) -> None:
     (tmp_path / MARKER).write_text(json.dumps({"layout": 4, "zookeeper": "other"}))
-    assert refusal(tmp_path) == f"{tmp_path / MARKER} has layout 4, but this quorate knows 3 only"
+    assert open_error(tmp_path) == f"{tmp_path / MARKER} has layout 4, but this quorate knows 3 only"
 
 
-def test_two_at_once_are_refused(tmp_path: Path) -> None:
+def test_concurrent_use_is_rejected(tmp_path: Path) -> None:
     folder = opened(tmp_path)
-    assert refusal(tmp_path) == f"the data folder {tmp_path} is already in use by process {os.getpid()}"
+    assert open_error(tmp_path) == f"the data folder {tmp_path} is already in use by process {os.getpid()}"
     closed(folder)
     closed(opened(tmp_path))
 
 
-def test_members_left_behind_are_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The `up` that locked the folder is gone, but a process that inherited the lock is still ending."""
+def test_waits_for_orphans_that_hold_the_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The ``up`` that locked the folder has exited, but a process that inherited the lock is still running."""
     gone = subprocess.Popen([sys.executable, "-c", ""])
     gone.wait()
     lock = opened(tmp_path).lock
     os.ftruncate(lock, 0)
     os.pwrite(lock, f"{gone.pid}\n".encode(), 0)
-    heir = subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[lock])
+    orphan = subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[lock])
     os.close(lock)
-    assert heir.stdin is not None
+    assert orphan.stdin is not None
     waits = []
 
     def wait(seconds: float) -> None:
         waits.append(seconds)
-        heir.communicate()
+        orphan.communicate()
 
     monkeypatch.setattr("quorate.cluster.data_dir.time.sleep", wait)
     try:
         closed(opened(tmp_path))
         assert len(waits) == 1
     finally:
-        heir.kill()
-        heir.communicate()
+        orphan.kill()
+        orphan.communicate()

@@ -1,4 +1,4 @@
-"""`quorate check`: exit statuses and what is said."""
+"""``quorate check``: exit statuses and output."""
 
 import json
 from itertools import count
@@ -25,7 +25,7 @@ def written(tmp_path: Path, history: History) -> str:
     return str(file)
 
 
-def test_one_line_if_all_is_well(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_valid_history_prints_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = written(tmp_path, generate("kv", 1, operations=1000, clients=5, keys=4))
     page = tmp_path / "out.html"
     assert main(["check", file, "--model", "kv", "--html", str(page)]) == 0
@@ -41,7 +41,7 @@ def test_the_model_may_come_from_the_file(tmp_path: Path, capsys: pytest.Capture
     assert "linearizable: 100 operations on 1 key," in capsys.readouterr().out
 
 
-def test_a_violation_is_shown_and_drawn(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_is_printed_and_rendered(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.edn"
     file.write_text(EDN)
     page = tmp_path / "out.html"
@@ -53,14 +53,14 @@ def test_a_violation_is_shown_and_drawn(tmp_path: Path, capsys: pytest.CaptureFi
     assert page.read_text().startswith("<!DOCTYPE html>")
 
 
-def test_independent_keys_may_be_said(tmp_path: Path) -> None:
+def test_no_independent_option(tmp_path: Path) -> None:
     file = tmp_path / "history.edn"
     file.write_text("{:process 0 :type :invoke :f :write :value [1 2]}\n{:process 0 :type :ok :f :write :value [1 2]}")
     assert main(["check", str(file), "--model", "kv"]) == 0
     assert main(["check", str(file), "--model", "kv", "--no-independent"]) == 2
 
 
-def test_undecided_is_no_success(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_undecided_result_is_a_failure(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     history = History(lambda: 0, model="register")
     running = [history.invoke(f"w{number}", "write", "x", number) for number in range(16)]
     history.end(history.invoke("r", "read", "x"), "ok", -1)
@@ -69,12 +69,12 @@ def test_undecided_is_no_success(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert main(["check", written(tmp_path, history), "--time-limit", "0.000001"]) == 1
     out = capsys.readouterr().out
     assert "undecided: the time is up, with 1 of 1 key ('x') still open" in out
-    looks = count()
-    report = check_history(history, options=Options(time_limit=0.5, clock=lambda: float(next(looks))))
+    ticks = count()
+    report = check_history(history, options=Options(time_limit=0.5, clock=lambda: float(next(ticks))))
     assert report.outcome == "unknown"
 
 
-def test_the_initial_state(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_initial_option(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     history = History(lambda: 0)
     history.end(history.invoke("a", "read"), "ok", 4)
     file = written(tmp_path, history)
@@ -85,7 +85,7 @@ def test_the_initial_state(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert main(["check", file, "--model", "queue", "--initial", "4"]) == 2
 
 
-def test_reads_of_znodes_are_judged_if_asked_for(tmp_path: Path) -> None:
+def test_znode_reads_are_checked_on_request(tmp_path: Path) -> None:
     history = History(lambda: 0, model="znode")
     history.end(history.invoke("a", "get", "/n", {}), "ok", {"zxid": 1, "data": "x", "stat": {"version": 0}})
     file = written(tmp_path, history)
@@ -106,7 +106,7 @@ def test_reads_of_znodes_are_judged_if_asked_for(tmp_path: Path) -> None:
         (["FOLDER", "--model", "register"], ": Is a directory"),
     ],
 )
-def test_a_mistake_gets_one_sentence(
+def test_usage_error_is_one_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str], message: str
 ) -> None:
     line = json.dumps({"type": "invoke", "process": "a", "name": "read"})
@@ -120,13 +120,13 @@ def test_a_mistake_gets_one_sentence(
     assert err.count("\n") == 1
 
 
-def test_a_checker_of_another_kind() -> None:
+def test_findings_adapter() -> None:
     history = History(lambda: 0)
-    checker = findings(lambda judged: [f"{len(judged.operations)} operations", "and more"])
+    checker = findings(lambda checked: [f"{len(checked.operations)} operations", "and more"])
     report = checker(history, Options())
     assert (report.outcome, report.summary, report.details) == ("violation", "2 findings", "0 operations\nand more\n")
     assert findings(lambda _: [])(history, Options()).outcome == "ok"
 
 
-def test_every_model_says_what_it_is() -> None:
+def test_every_model_has_a_description() -> None:
     assert all(purpose for purpose, _ in CHECKERS.values())

@@ -1,4 +1,4 @@
-"""Bytes of connections in words: what production encoders make is named, cut anywhere, and garbage never raises."""
+"""The ZooKeeper trace formatter describes encoded messages, accepts any chunking, and never raises on garbage."""
 
 from struct import Struct
 
@@ -90,30 +90,30 @@ QUORUM: list[tuple[Message, str]] = [
 
 
 @pytest.mark.parametrize(("message", "words"), QUORUM)
-def test_every_packet_of_the_quorum_port_is_named(message: Message, words: str) -> None:
+def test_quorum_packets(message: Message, words: str) -> None:
     assert ZooKeeperFormatter("quorum", toward_server=True).feed(encode(message)) == words
 
 
-def test_frames_of_one_chunk_are_joined_and_a_part_of_one_is_said_to_be_one() -> None:
-    describer = ZooKeeperFormatter("quorum", toward_server=False)
+def test_frames_are_joined_and_partial_frames_reported() -> None:
+    formatter = ZooKeeperFormatter("quorum", toward_server=False)
     data = encode(Diff(E1)) + encode(NewLeader(2 * E1))
-    assert describer.feed(data[:30]) == "DIFF 0x100000000"
-    assert describer.feed(data[30:32]) == "partial frame, 12 bytes so far"
-    assert describer.feed(data[32:] + encode(UpToDate())) == "NEWLEADER 0x200000000; UPTODATE"
+    assert formatter.feed(data[:30]) == "DIFF 0x100000000"
+    assert formatter.feed(data[30:32]) == "partial frame, 12 bytes so far"
+    assert formatter.feed(data[32:] + encode(UpToDate())) == "NEWLEADER 0x200000000; UPTODATE"
 
 
-def test_a_snapshot_is_followed_through_its_stream() -> None:
+def test_snapshot_stream_progress() -> None:
     tree = DataTree()
     data = encode(Snap(E1)) + b"".join(snapshot_stream(tree)) + SNAPSHOT_SIGNATURE
-    describer = ZooKeeperFormatter("quorum", toward_server=False)
-    assert describer.feed(data[:40]) == "SNAP stream begins"
-    assert describer.feed(data[40:60]) == "SNAP stream, 60 bytes so far"
-    assert describer.feed(data[60:] + encode(UpToDate())) == "SNAP 0x100000000 complete; UPTODATE"
-    # a learner sends none
+    formatter = ZooKeeperFormatter("quorum", toward_server=False)
+    assert formatter.feed(data[:40]) == "SNAP stream begins"
+    assert formatter.feed(data[40:60]) == "SNAP stream, 60 bytes so far"
+    assert formatter.feed(data[60:] + encode(UpToDate())) == "SNAP 0x100000000 complete; UPTODATE"
+    # A learner never sends a snapshot.
     assert ZooKeeperFormatter("quorum", toward_server=True).feed(data).startswith("garbage")
 
 
-def test_the_election_port() -> None:
+def test_election_messages() -> None:
     vote = Notification(State.LOOKING, Vote(3, E1 + 4, 1), 2)
     caller, called = (
         ZooKeeperFormatter("election", toward_server=True),
@@ -126,27 +126,27 @@ def test_the_election_port() -> None:
     assert called.feed(encode_notification(vote) * 2) == f"{words}; {words}"
 
 
-def test_what_clients_send() -> None:
-    describer = ZooKeeperFormatter("client", toward_server=True)
+def test_client_requests() -> None:
+    formatter = ZooKeeperFormatter("client", toward_server=True)
     hello = Struct(">iqiq").pack(0, E1 + 2, 4000, 0) + pack_buffer(bytes(16)) + b"\0"
-    assert describer.feed(frame(hello)) == "connect new session timeout 4000 ms, seen 0x100000002"
+    assert formatter.feed(frame(hello)) == "connect new session timeout 4000 ms, seen 0x100000002"
     set_a = Struct(">ii").pack(5, Op.SET_DATA) + pack_string("/a") + pack_buffer(b"x") + INT.pack(-1)
-    assert describer.feed(frame(set_a)) == "setData /a xid 5"
+    assert formatter.feed(frame(set_a)) == "setData /a xid 5"
     part = Struct(">i?i").pack(Op.CREATE, False, -1) + pack_string("/m") + pack_buffer(None)
     part += pack_acl(OPEN_ACL) + INT.pack(0)
     multi = Struct(">ii").pack(6, Op.MULTI) + part + Struct(">i?i").pack(-1, True, -1)
     ping = Struct(">ii").pack(-2, Op.PING)
     close = Struct(">ii").pack(7, Op.CLOSE_SESSION)
     assert (
-        describer.feed(frame(multi) + frame(ping) + frame(close)) == "multi [create /m] xid 6; ping; closeSession xid 7"
+        formatter.feed(frame(multi) + frame(ping) + frame(close)) == "multi [create /m] xid 6; ping; closeSession xid 7"
     )
-    assert describer.feed(frame(Struct(">ii").pack(8, Op.EXISTS) + b"\xff")) == "exists malformed xid 8"
-    assert describer.feed(frame(Struct(">ii").pack(9, 777) + pack_string("/a"))) == "type 777 /a xid 9"
+    assert formatter.feed(frame(Struct(">ii").pack(8, Op.EXISTS) + b"\xff")) == "exists malformed xid 8"
+    assert formatter.feed(frame(Struct(">ii").pack(9, 777) + pack_string("/a"))) == "type 777 /a xid 9"
 
 
-def test_what_servers_answer() -> None:
-    describer = ZooKeeperFormatter("client", toward_server=False)
-    assert describer.feed(encode_connect_response(4000, SESSION, bytes(16), False)) == (
+def test_server_responses() -> None:
+    formatter = ZooKeeperFormatter("client", toward_server=False)
+    assert formatter.feed(encode_connect_response(4000, SESSION, bytes(16), False)) == (
         "connected session 0x1000000000a0001 timeout 4000 ms"
     )
     header = Struct(">iqi")
@@ -154,25 +154,25 @@ def test_what_servers_answer() -> None:
         frame(header.pack(5, E1 + 1, 0)) + frame(header.pack(6, E1 + 1, Code.NO_NODE)) + frame(header.pack(-2, E1, 0))
     )
     assert (
-        describer.feed(data)
+        formatter.feed(data)
         == "reply xid 5 zxid 0x100000001 OK; reply xid 6 zxid 0x100000001 NO_NODE; pong zxid 0x100000000"
     )
-    assert describer.feed(event_frame("/a", Event.DELETED, -1)) == "event DELETED /a zxid -1"
+    assert formatter.feed(event_frame("/a", Event.DELETED, -1)) == "event DELETED /a zxid -1"
     assert ZooKeeperFormatter("client", toward_server=False).feed(encode_expired_response(False)) == "expired session"
 
 
-def test_a_four_letter_word_and_its_answer() -> None:
-    describer = ZooKeeperFormatter("client", toward_server=True)
-    assert describer.feed(b"ruok") == "command ruok"
-    assert describer.feed(b"\n") == "text 1 bytes"
+def test_four_letter_word() -> None:
+    formatter = ZooKeeperFormatter("client", toward_server=True)
+    assert formatter.feed(b"ruok") == "command ruok"
+    assert formatter.feed(b"\n") == "text 1 bytes"
 
 
-def test_control_characters_and_long_paths_stay_on_one_short_line() -> None:
-    describer = ZooKeeperFormatter("client", toward_server=True)
-    describer.feed(frame(Struct(">iqiq").pack(0, 0, 1, 0) + pack_buffer(bytes(16))))
-    said = describer.feed(frame(Struct(">ii").pack(1, Op.SYNC) + pack_string("/a\n\u2028" + "x" * 500)))
-    assert said.startswith("sync /a\\n\\u2028xxx")
-    assert len(said) < 120
+def test_control_characters_are_escaped_and_long_paths_truncated() -> None:
+    formatter = ZooKeeperFormatter("client", toward_server=True)
+    formatter.feed(frame(Struct(">iqiq").pack(0, 0, 1, 0) + pack_buffer(bytes(16))))
+    output = formatter.feed(frame(Struct(">ii").pack(1, Op.SYNC) + pack_string("/a\n\u2028" + "x" * 500)))
+    assert output.startswith("sync /a\\n\\u2028xxx")
+    assert len(output) < 120
 
 
 KINDS: list[PortKind] = ["quorum", "election", "client"]
@@ -180,37 +180,37 @@ KINDS: list[PortKind] = ["quorum", "election", "client"]
 
 @given(st.sampled_from(KINDS), st.booleans(), st.lists(st.binary(max_size=80), max_size=6))
 def test_garbage_never_raises(kind: PortKind, toward_server: bool, chunks: list[bytes]) -> None:
-    describer = ZooKeeperFormatter(kind, toward_server)
+    formatter = ZooKeeperFormatter(kind, toward_server)
     for chunk in chunks:
-        assert describer.feed(chunk)
+        assert formatter.feed(chunk)
 
 
 @given(st.integers(0, 400), st.integers(0, 255), st.integers(1, 60))
 def test_one_wrong_byte_never_raises(at: int, value: int, cut: int) -> None:
     data = bytearray(b"".join(encode(message) for message, _ in QUORUM))
     data[at % len(data)] = value
-    describer = ZooKeeperFormatter("quorum", toward_server=False)
-    assert all(describer.feed(bytes(data[n : n + cut])) for n in range(0, len(data), cut))
+    formatter = ZooKeeperFormatter("quorum", toward_server=False)
+    assert all(formatter.feed(bytes(data[n : n + cut])) for n in range(0, len(data), cut))
 
 
 @given(st.data())
-def test_where_the_chunks_are_cut_does_not_matter(data: st.DataObject) -> None:
+def test_output_is_independent_of_chunk_boundaries(data: st.DataObject) -> None:
     messages = [message for message, _ in QUORUM]
     stream = b"".join(encode(message) for message in messages)
     expected = [ZooKeeperFormatter("quorum", toward_server=True).feed(encode(message)) for message in messages]
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
-    describer = ZooKeeperFormatter("quorum", toward_server=True)
+    formatter = ZooKeeperFormatter("quorum", toward_server=True)
     pieces = [stream[a:b] for a, b in zip([0, *cuts], [*cuts, len(stream)], strict=True)]
-    said = [text for piece in pieces if not (text := describer.feed(piece)).startswith("partial")]
-    # runs of like packets may be cut apart, everything else is said once and in order
-    assert _single("; ".join(said)) == _single("; ".join(expected))
+    output = [text for piece in pieces if not (text := formatter.feed(piece)).startswith("partial")]
+    # Runs of similar packets may be split. Everything else appears once and in order.
+    assert _single("; ".join(output)) == _single("; ".join(expected))
 
 
-def _single(said: str) -> list[str]:
-    return [text for text in said.split("; ") if not text.startswith(("ACK ", "PROPOSAL", "COMMIT"))]
+def _single(output: str) -> list[str]:
+    return [text for text in output.split("; ") if not text.startswith(("ACK ", "PROPOSAL", "COMMIT"))]
 
 
-def test_after_garbage_nothing_more_is_read() -> None:
-    describer = ZooKeeperFormatter("client", toward_server=False)
-    assert describer.feed(LONG.pack(-5)) == "garbage 8 bytes: frame of -1 bytes"
-    assert describer.feed(b"abc") == "garbage 3 bytes"
+def test_parsing_stops_after_garbage() -> None:
+    formatter = ZooKeeperFormatter("client", toward_server=False)
+    assert formatter.feed(LONG.pack(-5)) == "garbage 8 bytes: frame of -1 bytes"
+    assert formatter.feed(b"abc") == "garbage 3 bytes"

@@ -1,4 +1,4 @@
-"""Transactions as they are shown: the tables to the letter, and the JSON by its keys."""
+"""Formatting of transactions: the exact tables, and the keys of the JSON output."""
 
 import pytest
 
@@ -22,12 +22,14 @@ def gtid() -> Gtid:
 
 def record(decision: Decision, **more: object) -> DecisionRecord:
     branches = [Branch(gtid(), "orders", "741"), Branch(gtid(), "stock")]
-    return DecisionRecord(gtid(), decision, branches, gtid().began + 1, "web1:17:ab", **more)  # type: ignore[arg-type]  # what each test gives
+    # each test passes its own fields
+    return DecisionRecord(gtid(), decision, branches, gtid().began + 1, "web1:17:ab", **more)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
     ("seconds", "shown"),
-    [(-1, "0s"), (0.9, "0s"), (59.9, "59s"), (60, "1m00s"), (3599, "59m59s"), (7860, "2h11m"), (86400, "1d00h"), (400000, "4d15h")],
+    [(-1, "0s"), (0.9, "0s"), (59.9, "59s"), (60, "1m00s"), (3599, "59m59s"),
+     (7860, "2h11m"), (86400, "1d00h"), (400000, "4d15h")],
 )  # fmt: skip
 def test_ages(seconds: float, shown: str) -> None:
     assert txn_format.age(seconds) == shown
@@ -44,12 +46,13 @@ def some_transactions() -> Survey:
     return survey
 
 
-def test_the_list() -> None:
+def test_survey_output() -> None:
     survey = some_transactions()
     survey.foreign = [ForeignBranch("orders", Prepared("theirs", None, 61.0, "bob"), "not ours")]
     survey.unreachable = {"gone": "connection refused"}
     assert txn_format.survey_text(survey, False) == (
-        "transaction                            age    decision   decided    by          prepared at                state\n"
+        "transaction                            age    decision   decided    by          prepared at                "
+        "state\n"
         f"{TEXT}  2m05s  undecided  -          -           orders, stock (connected)  undecided, its time is up\n"
         f"{TEXT}  2m05s  commit     2m04s ago  web1:17:ab  -                          heuristic: orders rolled back\n"
         "\n"
@@ -72,7 +75,7 @@ def test_the_list() -> None:
     ]
 
 
-def test_without_the_log_no_decision_is_known() -> None:
+def test_unreadable_log_shows_unknown_decisions() -> None:
     survey = some_transactions()
     survey.log_error = "the store does not answer"
     text = txn_format.survey_text(survey, False)
@@ -102,7 +105,7 @@ def test_states() -> None:
     assert (status.state(deadline), status.unfinished) == ("acknowledged", False)
 
 
-def test_one_in_full() -> None:
+def test_transaction_details() -> None:
     examined = TransactionReport(
         gtid(), record(Decision.COMMIT, heuristic={"stock": "rolled back"}), gtid().began + 125
     )
@@ -135,7 +138,7 @@ def test_one_in_full() -> None:
     assert [one["outcome"] for one in found["branches"]] == ["prepared", "rolled back", None]
 
 
-def test_what_was_carried_out() -> None:
+def test_completion_report() -> None:
     carried = CompletionReport(record(Decision.COMMIT))
     assert txn_format.carried_text(carried).endswith("nothing is prepared anywhere\n")
     carried.ended = {"orders": Outcome.COMMITTED, "stock": Outcome.ABORTED}
@@ -150,7 +153,7 @@ def test_what_was_carried_out() -> None:
     )
 
 
-def test_a_report() -> None:
+def test_sweep_report() -> None:
     report = SweepReport()
     assert txn_format.report_text(report) == "nothing to do\n"
     report.committed = [("g", "orders")]
@@ -170,7 +173,7 @@ def test_a_report() -> None:
     assert len(txn_format.report_json(report)["heuristic"]) == 2
 
 
-def test_whose_a_branch_is() -> None:
+def test_foreign_branch_reasons() -> None:
     participants = {"orders": None, "stock": None}
     assert why_foreign_name("theirs", participants, "shop") == "not ours"
     assert why_foreign_name(f"{TEXT}/orders", participants, "shop") is None

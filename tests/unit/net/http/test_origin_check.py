@@ -1,4 +1,4 @@
-"""Requests that a browser sends for a page of somebody else."""
+"""Protection against cross-site requests and DNS rebinding."""
 
 import pytest
 
@@ -6,31 +6,34 @@ from quorate.net.http.message import Request, Response
 from quorate.net.http.origin_check import HOSTS, OriginCheck
 
 NETWORK = "10.0.0.1"
-SHIELD = OriginCheck(["Registry.example", "lb"])
+ORIGIN_CHECK = OriginCheck(["Registry.example", "lb"])
 
 
-def asked(method: str, headers: dict[str, str], on: str = "127.0.0.1", origin_check: OriginCheck = SHIELD) -> int:
-    answer = origin_check.protect_monitoring(on, lambda request: Response(200))(
+def status_of(
+    method: str, headers: dict[str, str], on: str = "127.0.0.1", origin_check: OriginCheck = ORIGIN_CHECK
+) -> int:
+    response = origin_check.protect_monitoring(on, lambda request: Response(200))(
         Request(method, "/", [], headers, b"", ("192.0.2.7", 4711))
     )
-    assert isinstance(answer, Response)
-    return answer.status
+    assert isinstance(response, Response)
+    return response.status
 
 
 @pytest.mark.parametrize(
     "host",
-    ["127.0.0.1:8500", "10.0.0.1", "[::1]:8500", "[fe80::1%eth0]:80", "localhost:8500", "quorate.localhost", "LB:1", "registry.example.:80", ""],
+    ["127.0.0.1:8500", "10.0.0.1", "[::1]:8500", "[fe80::1%eth0]:80", "localhost:8500", "quorate.localhost",
+     "LB:1", "registry.example.:80", ""],
 )  # fmt: skip
 def test_addresses_and_known_names_are_served(host: str) -> None:
-    assert asked("PUT", {"host": host}) == 200
+    assert status_of("PUT", {"host": host}) == 200
 
 
 @pytest.mark.parametrize(
     "host", ["evil.example", "127.0.0.1.evil.example:8500", "localhost.evil.example", "lb.evil.example", "evil:lb"]
 )
-def test_a_name_that_was_bound_to_our_address_is_refused(host: str) -> None:
-    assert asked("GET", {"host": host}) == 403
-    assert asked("PUT", {"host": host}, NETWORK) == 403
+def test_dns_rebinding_is_rejected(host: str) -> None:
+    assert status_of("GET", {"host": host}) == 403
+    assert status_of("PUT", {"host": host}, NETWORK) == 403
 
 
 @pytest.mark.parametrize(
@@ -47,9 +50,9 @@ def test_a_name_that_was_bound_to_our_address_is_refused(host: str) -> None:
         ({"sec-fetch-site": "none"}, 200),
     ],
 )
-def test_a_page_of_another_site_changes_nothing(headers: dict[str, str], status: int) -> None:
-    assert asked("POST", {"host": "lb:8500", **headers}) == status
-    assert asked("GET", {"host": "lb:8500", **headers}) == 200
+def test_cross_site_write_is_rejected(headers: dict[str, str], status: int) -> None:
+    assert status_of("POST", {"host": "lb:8500", **headers}) == status
+    assert status_of("GET", {"host": "lb:8500", **headers}) == 200
 
 
 @pytest.mark.parametrize(
@@ -63,20 +66,20 @@ def test_a_page_of_another_site_changes_nothing(headers: dict[str, str], status:
         ({"range": "bytes=0-"}, 403),
     ],
 )
-def test_monitoring_reads_under_any_name_and_a_browser_does_not(headers: dict[str, str], status: int) -> None:
-    assert asked("GET", {"host": "zk-0.zk.svc:7000", **headers}, NETWORK) == status
-    assert asked("GET", {"host": "lb:7000", **headers}, NETWORK) == 200
+def test_unknown_host_is_allowed_for_monitoring_but_not_browsers(headers: dict[str, str], status: int) -> None:
+    assert status_of("GET", {"host": "zk-0.zk.svc:7000", **headers}, NETWORK) == status
+    assert status_of("GET", {"host": "lb:7000", **headers}, NETWORK) == 200
 
 
-def test_names_in_the_environment_hold_for_every_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_adds_allowed_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(HOSTS, "Metrics.example:7000, *.zk.svc")
     wanted = {"metrics.example": 200, "zk-0.zk.svc:7000": 200, "lb": 200, "otherzk.svc": 403, "a.zk.svc.example": 403}
-    assert {host: asked("GET", {"host": host}, NETWORK, OriginCheck(["lb"])) for host in wanted} == wanted
+    assert {host: status_of("GET", {"host": host}, NETWORK, OriginCheck(["lb"])) for host in wanted} == wanted
 
 
-def test_a_refusal_names_the_setting(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejection_names_the_setting(caplog: pytest.LogCaptureFixture) -> None:
     route = OriginCheck(setting="node.hosts").protect(lambda request: Response(200))
-    answer = route(Request("GET", "/", [], {"host": "a.example"}, b"", ("192.0.2.7", 4711)))
-    assert isinstance(answer, Response)
-    assert b"node.hosts" in answer.body
+    response = route(Request("GET", "/", [], {"host": "a.example"}, b"", ("192.0.2.7", 4711)))
+    assert isinstance(response, Response)
+    assert b"node.hosts" in response.body
     assert "node.hosts" in caplog.text

@@ -1,4 +1,4 @@
-"""Requests in slices of time: what happens between them, and in which order they come."""
+"""Time slicing: requests keep their order, and other callbacks run between slices."""
 
 from tests.support.clock import Clock
 
@@ -10,13 +10,13 @@ class Server:
 
     def __init__(self, cost: int) -> None:
         self.clock = Clock()
-        self.arrivals = TimeSlicer(self.clock)
+        self.slicer = TimeSlicer(self.clock)
         self.handled: list[int] = []
         self._cost = cost
 
     def arrive(self, number: int) -> None:
-        if self.arrivals.full():
-            self.arrivals.wait(lambda: self._handle(number))
+        if self.slicer.full():
+            self.slicer.wait(lambda: self._handle(number))
         else:
             self._handle(number)
 
@@ -25,7 +25,7 @@ class Server:
         self.handled.append(number)
 
 
-def test_many_requests_at_once_are_handled_in_order_with_others_between() -> None:
+def test_burst_is_handled_in_order_and_yields_to_other_callbacks() -> None:
     server = Server(4)
     heartbeats: list[int] = []
 
@@ -42,16 +42,16 @@ def test_many_requests_at_once_are_handled_in_order_with_others_between() -> Non
     assert max(after - before for before, after in zip([0, *heartbeats], heartbeats, strict=False)) <= 5
 
 
-def test_what_waits_for_another_reason_gets_its_turn() -> None:
+def test_deferred_request_runs_without_load() -> None:
     server = Server(0)
-    server.arrivals.wait(lambda: server.arrive(1))
-    assert server.arrivals.full()
+    server.slicer.wait(lambda: server.arrive(1))
+    assert server.slicer.full()
     server.clock.go()
     assert server.handled == [1]
-    assert not server.arrivals.full()
+    assert not server.slicer.full()
 
 
-def test_requests_one_at_a_time_never_wait() -> None:
+def test_sequential_requests_are_never_deferred() -> None:
     server = Server(50)
     for number in range(10):
         server.arrive(number)

@@ -1,4 +1,4 @@
-"""What others keep up to date: read at first, anew, and kept when it cannot be read."""
+"""The URL cache: initial load, refresh, and stale data after a failed refresh."""
 
 import asyncio
 import logging
@@ -25,11 +25,11 @@ def env() -> Iterator[AsyncioEnvironment]:
 def until(env: AsyncioEnvironment, condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + 60
     while not condition():
-        assert time.monotonic() < deadline, "it did not happen"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         env.loop.run_until_complete(asyncio.sleep(0.001))
 
 
-def test_it_is_read_again(
+def test_refresh_is_rate_limited_and_keeps_data_on_failure(
     env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     file = tmp_path / "keys"
@@ -49,7 +49,7 @@ def test_it_is_read_again(
     assert fetched.data == b"two"
 
 
-def test_it_is_read_after_a_while(env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_periodic_refresh(env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(url_cache, "_PAUSE", 0)
     file = tmp_path / "keys"
     file.write_text("one")
@@ -59,12 +59,12 @@ def test_it_is_read_after_a_while(env: AsyncioEnvironment, tmp_path: Path, monke
 
 
 @pytest.mark.parametrize("url", ["file:///nowhere", "http://127.0.0.1:1/keys", "nonsense"])
-def test_what_cannot_be_read(env: AsyncioEnvironment, url: str) -> None:
+def test_unreadable_url_is_an_error(env: AsyncioEnvironment, url: str) -> None:
     with pytest.raises(UsageError, match="cannot be read"):
         UrlCache(env, url, 1000)
 
 
-def test_too_much(env: AsyncioEnvironment, tmp_path: Path) -> None:
+def test_oversized_content_is_an_error(env: AsyncioEnvironment, tmp_path: Path) -> None:
     (tmp_path / "keys").write_bytes(bytes((1 << 20) + 1))
     with pytest.raises(UsageError, match="more than 1048576 bytes"):
         UrlCache(env, (tmp_path / "keys").as_uri(), 1000)
