@@ -393,9 +393,7 @@ def test_strangers_are_told_and_left_alone(desk: Desk) -> None:
         assert "theirs" in out
         status, report = desk.json("sweep")
         assert (status, len(report["foreign"])) == (0, 2)
-        assert "foreign branches must be ended by the system that prepared them" in desk.refused(
-            "resolve", "theirs", "--abort", "--reason", "x"
-        )
+        assert "foreign branches must be ended by the system that prepared them" in desk.refused("resolve", "theirs", "--abort", "--reason", "x")
         assert "belongs to the space 'elsewhere'" in desk.refused("resolve", other, "--abort", "--reason", "x")
         assert "belongs to the space 'elsewhere'" in desk.refused("show", other)
         assert len(desk.bank.prepared()) >= 2

@@ -68,8 +68,9 @@ class TestOperations:
         order: list[int] = []
         for number in range(5):
             harness.disk.submit(
-                [write("d/f", b"%d" % number, number)], lambda error, number=number: order.append(number)
-            )  # type: ignore[misc]  # lambda default
+                [write("d/f", b"%d" % number, number)],
+                lambda error, number=number: order.append(number),  # type: ignore[misc]
+            )
         assert order == []
         assert not harness.disk.exists("d/f")
         harness.run()
