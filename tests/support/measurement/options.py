@@ -21,7 +21,8 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
-    zookeeper = (DOCS / "zookeeper.md").read_text().partition("### Supported settings")[2].partition("### Ignored settings")[0]
+    zookeeper = (DOCS / "zookeeper.md").read_text().partition("### Supported settings")[2]
+    zookeeper = zookeeper.partition("### Ignored settings")[0]
     sentinel = (DOCS / "sentinel.md").read_text().partition("## Settings")[2].partition("### Quorate-specific")[0]
     by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
     return {
