@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.faults.chaos.sentinel_cases import Writer
+from tests.faults.chaos.sentinel.scenarios import Writer
 from tests.support.processes import wait_until
 from tests.support.redis import TIMEOUT_S, Address, DataServer, Events, Fleet
 

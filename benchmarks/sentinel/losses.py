@@ -8,7 +8,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.faults.chaos.sentinel_cases import CASES, SENTINELS, SERVERS, STRICT, Result, run
+from tests.faults.chaos.sentinel.scenarios import CASES, SENTINELS, SERVERS, STRICT, Result, run
 from tests.support.namespaces import Network
 from tests.support.redis import OURS, REDIS
 

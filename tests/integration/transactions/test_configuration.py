@@ -284,7 +284,9 @@ def test_clocks_that_differ_too_much(bank: Bank, decisions: Path) -> None:
             cursor.execute("set timestamp = unix_timestamp() + 90")
         with Coordinator(decisions, [stock(bank.mariadb)], sweep_every=None) as coordinator:
             tx = coordinator.transaction()
-            with pytest.raises(transactions.ParticipantError, match="the clocks of server and coordinator differ by more than a minute"):
+            with pytest.raises(
+                transactions.ParticipantError, match="the clocks of server and coordinator differ by more than a minute"
+            ):
                 tx.enlist(connection, resource="stock")
             tx.rollback()
         with connection.cursor() as cursor:

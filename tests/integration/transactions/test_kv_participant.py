@@ -493,11 +493,17 @@ def test_outcomes_are_kept_as_long_as_they_are_asked_for(kv: Client, cluster: Kv
 def test_it_is_said_what_is_wrong(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="'nowhere' is not a valid member address"):
         Coordinator(tmp_path / "log", [Kv("inventory", "nowhere")])
-    with pytest.raises(UsageError, match="inventory: its client and the coordinator must both be asyncio or both be blocking"):
+    with pytest.raises(
+        UsageError, match="inventory: its client and the coordinator must both be asyncio or both be blocking"
+    ):
         AsyncCoordinator(tmp_path / "log", [Kv("inventory", kv)])
     with pytest.raises(UsageError, match="was not given to a coordinator yet"):
         assert Kv("inventory", "127.0.0.1:1").client
-    with coordinator(cluster) as co, co.transaction() as tx, pytest.raises(UsageError, match="takes part automatically"):
+    with (
+        coordinator(cluster) as co,
+        co.transaction() as tx,
+        pytest.raises(UsageError, match="takes part automatically"),
+    ):
         tx.enlist(STORE)
     with pytest.raises(UsageError, match=f"there are two participants named '{STORE}'"):
         coordinator(cluster, participants=[Kv(STORE, kv)])

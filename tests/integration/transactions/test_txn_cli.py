@@ -25,7 +25,7 @@ from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 AMOUNT = 7
-"""What tests/faults/chaos/txn_worker.py moves."""
+"""What tests/faults/chaos/transactions/transfer_worker.py moves."""
 
 
 class Desk:
@@ -98,7 +98,12 @@ class Desk:
         }  # fmt: skip
         known = self._known()
         while True:
-            words = [sys.executable, "-m", "tests.faults.chaos.txn_worker", json.dumps({**task, "timeout": timeout})]
+            words = [
+                sys.executable,
+                "-m",
+                "tests.faults.chaos.transactions.transfer_worker",
+                json.dumps({**task, "timeout": timeout}),
+            ]
             done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120)
             if (done.returncode, done.stdout) != (0, "survived\n"):
                 break
@@ -393,7 +398,9 @@ def test_strangers_are_told_and_left_alone(desk: Desk) -> None:
         assert "theirs" in out
         status, report = desk.json("sweep")
         assert (status, len(report["foreign"])) == (0, 2)
-        assert "foreign branches must be ended by the system that prepared them" in desk.refused("resolve", "theirs", "--abort", "--reason", "x")
+        assert "foreign branches must be ended by the system that prepared them" in desk.refused(
+            "resolve", "theirs", "--abort", "--reason", "x"
+        )
         assert "belongs to the space 'elsewhere'" in desk.refused("resolve", other, "--abort", "--reason", "x")
         assert "belongs to the space 'elsewhere'" in desk.refused("show", other)
         assert len(desk.bank.prepared()) >= 2

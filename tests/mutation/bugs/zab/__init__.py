@@ -7,7 +7,8 @@ has the table of the seeds that notice them, and as what. The numbers ZK-n are i
 from typing import Final
 
 from tests.mutation.bugs import Catalogue
-from tests.mutation.bugs.zab import core, lies, server, sessions, store
+from tests.mutation.bugs.zab import byzantine as lies
+from tests.mutation.bugs.zab import core, server, sessions, store
 
 BUGS: Final = Catalogue(*core.BUGS, *store.BUGS, *server.BUGS, *sessions.BUGS, *lies.BUGS)
 __getattr__ = BUGS.attribute

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Patch, patched
-from tests.mutation.bugs.zab.runs import SLOW_WRITES
+from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from quorate.consensus.contract import Outbox
 from quorate.consensus.zab.history import History

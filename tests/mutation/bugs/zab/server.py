@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from tests.mutation.bugs import Bug, Patch
-from tests.mutation.bugs.zab.runs import LAGGING_FOLLOWERS, SLOW_WRITES
+from tests.mutation.bugs.zab.options import LAGGING_FOLLOWERS, SLOW_WRITES
 
 from quorate.common.jute import LONG
 from quorate.consensus.zab.peer import Peer

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from tests.mutation.bugs import Bug, Patch
-from tests.mutation.bugs.zab.runs import SLOW_WRITES
+from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import Message

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
-from tests.faults.chaos.dying import die_each
-from tests.faults.chaos.txn_worker import AMOUNT, coordinator_of, move_to_znode
+from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move_to_znode
 from tests.support.bank import START, until
 from tests.support.databases import Postgres, why_no_postgres
 from tests.support.ensembles import OURS, THEIRS, Ensemble
@@ -86,7 +86,7 @@ def test_the_coordinator_dies_at_every_point(postgres: Postgres, ensemble: Ensem
     assert len(points) < ACCOUNTS
 
     tasks = [task | {"account": number, "strike": list(point)} for number, point in enumerate(points, 1)]
-    die_each("tests.faults.chaos.txn_worker", tasks, AT_ONCE)
+    die_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
 
     with closing(coordinator_of(task)) as other:
         heuristic: list[tuple[str, str, str]] = []

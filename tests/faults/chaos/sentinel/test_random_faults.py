@@ -12,7 +12,17 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.sentinel_cases import PREFERRED, SENTINELS, SERVERS, STRICT, Result, Scene, count, lines, settle
+from tests.faults.chaos.sentinel.scenarios import (
+    PREFERRED,
+    SENTINELS,
+    SERVERS,
+    STRICT,
+    Result,
+    Scene,
+    count,
+    lines,
+    settle,
+)
 from tests.support import soaking
 from tests.support.namespaces import network_or_skip
 from tests.support.redis import MASTER_NAME, OURS, REDIS, Fleet, Node, why_no

@@ -7,7 +7,7 @@ too, and reports what each lost; ``python -m benchmarks.sentinel losses`` makes 
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.sentinel_cases import CASES, KINDS, SENTINELS, SERVERS, STRICT, Result, run
+from tests.faults.chaos.sentinel.scenarios import CASES, KINDS, SENTINELS, SERVERS, STRICT, Result, run
 from tests.support.namespaces import network_or_skip
 from tests.support.redis import OURS, REDIS, VALKEY, why_no
 

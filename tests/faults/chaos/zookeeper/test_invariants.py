@@ -4,8 +4,8 @@ import copy
 from collections.abc import Callable
 
 import pytest
-from tests.faults.chaos.judging import committed_log, findings
-from tests.faults.chaos.workers import (
+from tests.faults.chaos.zookeeper.invariants import committed_log, findings
+from tests.faults.chaos.zookeeper.workers import (
     EPHEMERAL,
     REGISTER,
     SEQUENCE,

@@ -49,7 +49,7 @@ class Writer:
         command = [
             sys.executable,
             "-m",
-            "tests.faults.chaos.sentinel_writer",
+            "tests.faults.chaos.sentinel.writer",
             str(self._out),
             name,
             str(wait),

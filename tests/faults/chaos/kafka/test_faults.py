@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.kafka_load import PATIENCE, JavaLoad, Load
+from tests.faults.chaos.kafka.workload import PATIENCE, JavaLoad, Load
 from tests.support import soaking
 from tests.support.kafka import OURS, Cluster, Node, Tools, why_no_apache
 from tests.support.namespaces import Network, network_or_skip

@@ -1,6 +1,6 @@
 """A program that moves money between the two halves of the bank, and dies at one point of the commit.
 
-    python -m tests.faults.chaos.txn_worker '{"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}'
+    python -m tests.faults.chaos.transactions.transfer_worker '{"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}'
 
 With ``znodes``, the path of a znode, the money goes from PostgreSQL to a child of it; with ``zope`` the transaction is one of Zope's. Without ``strike`` it moves 1 between random accounts, on and on, and tells of each on a line: ``<outcome> <account>``.
 """

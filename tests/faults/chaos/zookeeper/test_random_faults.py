@@ -15,8 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.judging import committed_log, findings
-from tests.faults.chaos.workers import (
+from tests.faults.chaos.zookeeper.invariants import committed_log, findings
+from tests.faults.chaos.zookeeper.workers import (
     EPHEMERAL,
     REGISTER,
     SEQUENCE,

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.txn_worker import coordinator_of
+from tests.faults.chaos.transactions.transfer_worker import coordinator_of
 from tests.support import soaking
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
@@ -42,7 +42,7 @@ class Worker:
 
     def __init__(self, task: dict[str, object], told: Counter[tuple[str, int]]) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.faults.chaos.txn_worker", json.dumps(task)],
+            [sys.executable, "-m", "tests.faults.chaos.transactions.transfer_worker", json.dumps(task)],
             cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self._told = told

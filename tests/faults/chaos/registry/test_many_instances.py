@@ -13,7 +13,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.test_registry import passing
+from tests.faults.chaos.registry.test_member_failures import passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until

@@ -8,8 +8,8 @@ from typing import Any
 import psycopg
 import pytest
 from examples.folder import Folder
-from tests.faults.chaos.dying import die_each
-from tests.faults.chaos.folder_worker import coordinator_of, write
+from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.folder_worker import coordinator_of, write
 from tests.support.bank import until
 from tests.support.databases import Postgres, why_no_postgres
 
@@ -64,7 +64,7 @@ def test_both_or_neither_wherever_the_coordinator_dies(task: dict[str, Any]) -> 
     strikes = points(task)
     assert len(strikes) > 12
     tasks = [task | {"key": f"k{number}", "strike": strike} for number, strike in enumerate(strikes)]
-    die_each("tests.faults.chaos.folder_worker", tasks, len(tasks))
+    die_each("tests.faults.chaos.transactions.folder_worker", tasks, len(tasks))
     with coordinator_of(task) as coordinator:
         until(lambda: nothing_prepared(coordinator), "recovery")
     outcomes = [there(task, f"k{number}") for number in range(len(strikes))]

@@ -13,7 +13,7 @@ from itertools import count, cycle
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.test_chaos import KIND, KINDS
+from tests.faults.chaos.zookeeper.test_random_faults import KIND, KINDS
 from tests.support.ensembles import Ensemble, Member
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import TimedOut, wait_until

@@ -1,7 +1,7 @@
 """A program that appends to lists and reads them, in transactions over the shards of a store, in transactions of one shard and without any; until standard
 input ends. What it does and sees goes into a file, a line for each beginning and each end, with the machine's monotonic time.
 
-    python -m tests.faults.chaos.shard_worker '{"store": "127.0.0.1:7002,…", "name": "w1", "seed": 7, "file": "…", "tasks": 3}'
+    python -m tests.faults.chaos.kv.shard_worker '{"store": "127.0.0.1:7002,…", "name": "w1", "seed": 7, "file": "…", "tasks": 3}'
 """
 
 import asyncio

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.dying import die_each
-from tests.faults.chaos.txn_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
+from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
 from tests.support.ensembles import OURS, THEIRS, Ensemble
@@ -160,7 +160,7 @@ def test_the_process_dies_at_every_point_of_a_commit_of_zopes(bank: Bank, tmp_pa
 def dies_everywhere(stage: Stage) -> None:
     points = stage.points()
     tasks = [stage.task | {"account": number, "strike": list(point)} for number, point in enumerate(points, 1)]
-    die_each("tests.faults.chaos.txn_worker", tasks, AT_ONCE)
+    die_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
     stage.recover()
     stage.judge(points, {})
     # whatever was decided is decided before anybody is told

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.faults.chaos.shard_worker import KEYS
+from tests.faults.chaos.kv.shard_worker import KEYS
 from tests.support import soaking
 from tests.support.bank import until
 from tests.support.kvcluster import KvCluster
@@ -59,7 +59,7 @@ class Chaos:
             "file": str(self.files[-1]),
             "tasks": TASKS,
         }
-        command = [sys.executable, "-m", "tests.faults.chaos.shard_worker", json.dumps(task)]
+        command = [sys.executable, "-m", "tests.faults.chaos.kv.shard_worker", json.dumps(task)]
         return subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE)
 
     def end(self) -> None:

@@ -1,7 +1,7 @@
 """A client that writes one new key after the other, and notes which writes were acknowledged. A process, so that it can live in a network namespace.
 
-    python -m tests.faults.chaos.sentinel_writer OUT PREFIX WAIT sentinel 10.0.0.4:26379,10.0.0.5:26379
-    python -m tests.faults.chaos.sentinel_writer OUT PREFIX WAIT direct 10.0.0.1:6379
+    python -m tests.faults.chaos.sentinel.writer OUT PREFIX WAIT sentinel 10.0.0.4:26379,10.0.0.5:26379
+    python -m tests.faults.chaos.sentinel.writer OUT PREFIX WAIT direct 10.0.0.1:6379
 
 ``OUT`` gets a line for each acknowledged write: its number and time.monotonic(). With ``WAIT`` over 0 a write counts once WAIT says that so many replicas have it. What
 ended with an error counts as unknown, and the next key follows. Through sentinels the client is redis-py's own ``Sentinel``. Ends with SIGTERM.

@@ -1,6 +1,6 @@
 """Processes that die, one for each point of a commit. They are forked from one that has imported everything: that takes longer than what each does.
 
-    python -m tests.faults.chaos.dying tests.faults.chaos.txn_worker 6 < tasks.json
+    python -m tests.faults.chaos.transactions.crash_runner tests.faults.chaos.transactions.transfer_worker 6 < tasks.json
 
 ``die(task)`` of that module must not return.
 """

@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.kv_workers import (
+from tests.faults.chaos.kv.workload import (
     Increments,
     Load,
     incrementing,

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.test_registry import TTL, passing
+from tests.faults.chaos.registry.test_member_failures import TTL, passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
