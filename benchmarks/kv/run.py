@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import free_ports
 
 from benchmarks import report

@@ -15,7 +15,7 @@ import psutil
 import psycopg
 import pymysql
 from tests.support.databases import MariaDB, Postgres
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 from benchmarks.transactions.modes import Endpoints
 from benchmarks.transactions.slowsync import SlowSync

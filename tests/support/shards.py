@@ -1,4 +1,4 @@
-"""Transactions over the shards of a store, step by step: what a coordinator does, and dies at."""
+"""Runs a cross-shard transaction step by step, so that a test can stop wherever a coordinator could crash."""
 
 import time
 
@@ -13,11 +13,11 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 SPACE = "test"
 SHARDS = 'shards = ["", "m", "quorate/", "x"]'
-"""The decisions are in a shard of their own, whose number is 3."""
+"""Shard boundaries that give the decision records their own shard, number 3."""
 
 
 class Steps:
-    """One transaction. ``keys``: in shards 1, 2 and 4, such as a, n and z."""
+    """The coordinator's steps for one transaction. Use keys in shards 1, 2 and 4, such as a, n and z."""
 
     def __init__(self, kv: Client, timeout: float = 5.0, random: int = 0, decided_here: bool = True) -> None:
         self.kv = kv

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 from tests.support import soaking
 from tests.support.consul import SESSION_TTL_MIN, Consul, why_no_consul
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 Request = tuple[str, str, str]
 """The method, path and body.

@@ -25,7 +25,7 @@ import transaction
 from sqlalchemy.orm import Session
 from tests.integration.transactions.conftest import bank, decisions, servers  # noqa: F401  # fixtures
 from tests.support.bank import START, Bank, until
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from transaction.interfaces import IRetryDataManager, ISavepointDataManager, TransactionFailedError
 from transaction.tests import savepointsample, test__manager, test_savepoint
 from zope.interface.verify import verifyObject

@@ -10,7 +10,7 @@ from tests.faults.corruption.damage import remove
 from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Outcome, parameters
 from tests.faults.corruption.paxos import MATRIX, SHORT, PaxosService
 from tests.support.corruption import swap_in
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ServerProcess
 
 from quorate.kv.client.sync import Client

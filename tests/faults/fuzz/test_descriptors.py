@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kvcluster import PATIENCE, KvCluster
+from tests.support.kv_cluster import TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, set_body
 
@@ -32,9 +32,9 @@ def idle_connections(addresses: Sequence[tuple[str, int]], log: Callable[[], str
     with contextlib.ExitStack() as opened:
         for address in addresses:
             for _ in range(IDLE):
-                opened.enter_context(socket.create_connection(address, PATIENCE, (IDLE_HOST, 0)))
+                opened.enter_context(socket.create_connection(address, TIMEOUT_S, (IDLE_HOST, 0)))
         wait_until(
-            lambda: f"connections, the last one from {IDLE_HOST}" in log(), PATIENCE, "refused clients are logged"
+            lambda: f"connections, the last one from {IDLE_HOST}" in log(), TIMEOUT_S, "refused clients are logged"
         )
         yield
 
@@ -61,7 +61,7 @@ def test_store_can_open_new_journal_segments(tmp_path: Path, files: int) -> None
             # A lost peer connection can be reestablished.
             cluster.kill(3)
             cluster.start(3)
-            wait_until(lambda: "lost member 3" in cluster.log(1), PATIENCE, "member 1 logs the loss of member 3")
+            wait_until(lambda: "lost member 3" in cluster.log(1), TIMEOUT_S, "member 1 logs the loss of member 3")
             client.put("last", b"")
         for sid, process in cluster.processes.items():
             assert process.poll() is None, cluster.log(sid)[-2000:]

@@ -17,7 +17,7 @@ import pytest
 from tests.faults.fuzz.commands import command
 from tests.faults.fuzz.health import MEBIBYTE
 from tests.support import soaking
-from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
+from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, prove
 from tests.support.processes import wait_until
 
 from quorate.consul.kv.json import items_response, session_json, sessions_of
@@ -84,7 +84,7 @@ def assert_healthy(cluster: KvCluster) -> None:
         client.put("z/after", b"")  # No transaction in this file locks this key.
         wait_until(
             lambda: len({(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}) == 1,
-            PATIENCE,
+            TIMEOUT_S,
             "all members have applied the same entries",
         )
     for sid, process in cluster.processes.items():
@@ -94,12 +94,12 @@ def assert_healthy(cluster: KvCluster) -> None:
 
 def connect(address: str) -> socket.socket:
     host, port = address.split(":")
-    return socket.create_connection((host, int(port)), PATIENCE)
+    return socket.create_connection((host, int(port)), TIMEOUT_S)
 
 
 def get(cluster: KvCluster, sid: int, target: str) -> tuple[int, bytes]:
     """Send an HTTP GET and return the status and body."""
-    connection = http.client.HTTPConnection(cluster.http(sid), timeout=PATIENCE)
+    connection = http.client.HTTPConnection(cluster.http(sid), timeout=TIMEOUT_S)
     try:
         connection.request("GET", target)
         response = connection.getresponse()
@@ -190,7 +190,7 @@ def test_transaction_with_an_oversized_result_is_rejected(cluster: KvCluster) ->
         for number in range(10):
             client.put(f"tree/{number}", BIG)
     with growth(cluster) as peak:
-        connection = http.client.HTTPConnection(cluster.http(cluster.leader()), timeout=PATIENCE)
+        connection = http.client.HTTPConnection(cluster.http(cluster.leader()), timeout=TIMEOUT_S)
         connection.request("PUT", "/v1/txn", json.dumps(operations))
         response = connection.getresponse()
         assert (response.status, b"too large" in response.read()) == (413, True)

@@ -15,7 +15,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import free_ports, wait_until
 
 from quorate.cli.main import main

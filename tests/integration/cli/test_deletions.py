@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.integration.kafka.raw_requests import Topic
 from tests.support.kafka import OURS, Cluster
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.unit.transactions.test_local_log import NOW, fill, gtid
 
 from quorate.cluster.admin_client import sockets

@@ -17,7 +17,7 @@ import pytest
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 
 Consuls = list[consul.Consul]

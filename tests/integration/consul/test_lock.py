@@ -12,7 +12,7 @@ from pathlib import Path
 import consul
 import pytest
 from tests.support.consul import Consul, program, why_no_consul
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 
 from quorate.registry.client.aio import Client as AsyncClient

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.support.kvcluster import KEY, PATIENCE, KvCluster
+from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster
 from tests.support.processes import ServerProcess, in_a_child, wait_until
 
 from quorate.errors import UsageError
@@ -148,10 +148,10 @@ def test_members_are_watched_by_prometheus(cluster: KvCluster, kv: Client) -> No
     def applied() -> set[int | None]:
         return {(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}
 
-    wait_until(lambda: len(found := applied()) == 1 and None not in found, PATIENCE, "all members have applied it")
+    wait_until(lambda: len(found := applied()) == 1 and None not in found, TIMEOUT_S, "all members have applied it")
     shown = []
     for sid in (1, 2, 3):
-        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=TIMEOUT_S) as answer:
             assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
             families = text_string_to_metric_families(answer.read().decode())
             shown.append({sample.name: sample for family in families for sample in family.samples})
@@ -172,7 +172,7 @@ def test_members_are_watched_by_prometheus(cluster: KvCluster, kv: Client) -> No
 def test_every_member_answers_reads(cluster: KvCluster, kv: Client, staleness: float) -> None:
     kv.put("k", b"v")
     for address in cluster.addresses:
-        with Client(address, timeout=PATIENCE) as client:
+        with Client(address, timeout=TIMEOUT_S) as client:
             item = client.get("k", staleness=staleness)
             if staleness == 0.0:
                 assert item is not None
@@ -286,7 +286,7 @@ def test_watches_tell_each_change_once_and_in_order(cluster: KvCluster, kv: Clie
         kv.put("elsewhere", b"")
     kv.delete("w/1")
     kv.commit([], [put("w/x", b""), put("w/end", b"")])
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_S)
     values = [(event.key, event.item.value if event.item else None) for event in seen]
     assert values == [
         *[(f"w/{number % 3}", b"%d" % number) for number in range(50)],
@@ -327,7 +327,7 @@ def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> 
     thread.start()
     started.wait()
     asyncio.run(work())
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT_S)
     assert seen[-1].item is None, "nobody keeps it alive any more"
     with kv.lease(10) as lease:
         kv.put("mine", b"", lease=lease)
@@ -408,7 +408,7 @@ def test_sessions_survive_the_loss_of_any_member(tmp_path: Path) -> None:
                 before = done
                 leader = await asyncio.to_thread(cluster.leader)
                 cluster.kill(leader)
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TIMEOUT_S):
                     while done < before + 20:
                         more.clear()
                         await more.wait()
@@ -541,7 +541,7 @@ def test_two_processes_with_one_number(tmp_path: Path) -> None:
         process.start()
         try:
             told = "another process also claims to be member 1: expected a unique node.id for each"
-            wait_until(lambda: told in cluster.log(2), PATIENCE, "member 2 complains")
+            wait_until(lambda: told in cluster.log(2), TIMEOUT_S, "member 2 complains")
             assert kv.put("k", b"") == 1
         finally:
             process.kill()
@@ -554,8 +554,8 @@ def test_the_cluster_key_is_changed_while_the_cluster_serves(tmp_path: Path) -> 
         cluster.kill(3)
         (tmp_path / "3.key").write_text(new)
         cluster.start(3)
-        wait_until(lambda: "does not have this member's cluster key" in cluster.log(3), PATIENCE, "member 3 complains")
-        wait_until(lambda: "it has a different cluster key" in cluster.log(1), PATIENCE, "member 1 complains")
+        wait_until(lambda: "does not have this member's cluster key" in cluster.log(3), TIMEOUT_S, "member 3 complains")
+        wait_until(lambda: "it has a different cluster key" in cluster.log(1), TIMEOUT_S, "member 1 complains")
         assert kv.put("k", b"") == 1
         assert cluster.status(3) is not None
         for sid in (1, 2):
@@ -580,7 +580,7 @@ def test_a_follower_forwards_writes_again_when_its_key_is_mended(tmp_path: Path)
         follower = cluster.steady() % 3 + 1
 
         def written() -> bool:
-            with closing(HTTPConnection(cluster.http(follower), timeout=PATIENCE)) as connection:
+            with closing(HTTPConnection(cluster.http(follower), timeout=TIMEOUT_S)) as connection:
                 connection.request("PUT", "/v1/kv/k", b"1")
                 return connection.getresponse().status == 200
 
@@ -589,7 +589,7 @@ def test_a_follower_forwards_writes_again_when_its_key_is_mended(tmp_path: Path)
         # refused, unless the follower has become the leader meanwhile
         written()
         key.write_text(KEY)
-        wait_until(written, PATIENCE, "the follower's writes are accepted")
+        wait_until(written, TIMEOUT_S, "the follower's writes are accepted")
 
 
 def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:
@@ -599,11 +599,11 @@ def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:
             assert not path.stat().st_mode & 0o077, path
     (tmp_path / "1.key").chmod(0o644)
     command = [sys.executable, "-m", "quorate", "serve", str(tmp_path / "1.toml")]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 2
     assert "users other than its owner may read or change the cluster's key (mode 644): chmod 600" in done.stderr
     (tmp_path / "1.key").unlink()
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 2
     assert "1.key is missing: create the cluster's key with `quorate member key" in done.stderr
 

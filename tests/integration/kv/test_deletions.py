@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 
 def test_unfinished_files_are_removed(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.flaky_proxy import FlakyProxy
-from tests.support.kvcluster import PATIENCE, KvCluster
+from tests.support.kv_cluster import TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 
 from quorate.kv.client import DeadlineExceededError
@@ -33,7 +33,7 @@ def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_aga
             kv.put("k", b"after", timeout=1.0)
         assert caught.value.maybe_done
         cutter.chance = 0.0
-        wait_until(lambda: (item := other.get("k")) is not None and item.value == b"after", PATIENCE, "it is done")
+        wait_until(lambda: (item := other.get("k")) is not None and item.value == b"after", TIMEOUT_S, "it is done")
 
 
 def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[FlakyProxy, KvCluster]) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.kvcluster import KEY, PATIENCE, KvCluster
+from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, Steps
 
@@ -307,7 +307,7 @@ def test_decisions_are_not_for_clients(kv: Client, cluster: KvCluster) -> None:
     assert [item.key for item in kv.list("quorate")] == ["quorate", "quorate/txo"]
     assert kv.list("quorate/txn/") == kv.list(key) == []
     # over Consul's API: one is not found, and what begins so is not there
-    web = http.client.HTTPConnection(cluster.http(1), timeout=PATIENCE)
+    web = http.client.HTTPConnection(cluster.http(1), timeout=TIMEOUT_S)
 
     def ask(method: str, path: str, body: str = "") -> tuple[int, bytes]:
         web.request(method, path, body)

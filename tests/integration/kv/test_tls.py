@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 from tests.support.authority import issue
-from tests.support.kvcluster import PATIENCE, KvCluster
+from tests.support.kv_cluster import TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import KvError
@@ -48,7 +48,7 @@ def test_clients_write_and_read_at_every_member(secured: Secured) -> None:
     with secured.cluster.client() as client:
         version = client.put("account", b"100")
     for address in secured.cluster.addresses:
-        with Client(address, timeout=PATIENCE, tls=secured.context) as client:
+        with Client(address, timeout=TIMEOUT_S, tls=secured.context) as client:
             item = client.get("account")
             assert item is not None
             assert (item.value, item.version) == (b"100", version)
@@ -56,7 +56,7 @@ def test_clients_write_and_read_at_every_member(secured: Secured) -> None:
 
 def test_consul_s_api_is_https(secured: Secured) -> None:
     host, _, port = secured.cluster.http(2).partition(":")
-    connection = http.client.HTTPSConnection(host, int(port), context=secured.context, timeout=PATIENCE)
+    connection = http.client.HTTPSConnection(host, int(port), context=secured.context, timeout=TIMEOUT_S)
     connection.request("PUT", "/v1/kv/over/https", b"x" * 300_000)
     assert connection.getresponse().read() == b"true"
     connection.request("GET", "/v1/kv/over/https?raw")
@@ -93,7 +93,7 @@ def test_the_command_line_speaks_tls(secured: Secured) -> None:
 def answer(port: int, context: ssl.SSLContext | None) -> bytes:
     """What a port says to a request over HTTP; nothing if it breaks the connection."""
     try:
-        with socket.create_connection(("127.0.0.1", port), PATIENCE) as plain:
+        with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain:
             speaking = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
             speaking.sendall(b"GET /v1/kv/account HTTP/1.0\r\n\r\n")
             # an alert of TLS is no answer
@@ -116,7 +116,7 @@ def test_nobody_without_a_certificate_of_the_authority_is_served(secured: Secure
 def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> None:
     def serial() -> object:
         with (
-            socket.create_connection(("127.0.0.1", secured.cluster.ports[1][1]), PATIENCE) as plain,
+            socket.create_connection(("127.0.0.1", secured.cluster.ports[1][1]), TIMEOUT_S) as plain,
             secured.context.wrap_socket(plain, server_hostname="127.0.0.1") as speaking,
         ):
             shown = speaking.getpeercert()
@@ -127,11 +127,11 @@ def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> No
     # a certificate without its key is could not be reloaded
     kept = (secured.folder / "node.key").read_bytes()
     (secured.folder / "node.key").write_bytes(Path(secured.client_files[1]).read_bytes())
-    wait_until(lambda: "could not be reloaded" in secured.cluster.log(1), PATIENCE, "the member sees the wrong key")
+    wait_until(lambda: "could not be reloaded" in secured.cluster.log(1), TIMEOUT_S, "the member sees the wrong key")
     assert serial() == before
     (secured.folder / "node.key").write_bytes(kept)
     issue(secured.authority, secured.folder, "node")
-    wait_until(lambda: serial() != before, PATIENCE, "the new certificate is shown")
+    wait_until(lambda: serial() != before, TIMEOUT_S, "the new certificate is shown")
     # members find each other with it, too
     leader = secured.cluster.leader()
     secured.cluster.kill(leader)
@@ -143,5 +143,5 @@ def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> No
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, 1, started=False, tls=(TABLE, ssl.create_default_context()))
     cluster.start(1)
-    assert cluster.processes[1].wait(PATIENCE) == 2
+    assert cluster.processes[1].wait(TIMEOUT_S) == 2
     assert f"{tmp_path}/tls/ca.pem" in cluster.log(1)

@@ -10,7 +10,7 @@ import consul
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.integration.longlife.harness import TIMEOUT, Server, Workload
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import CompactedError

@@ -12,7 +12,7 @@ from tests.integration.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.bank import Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
 from quorate.transactions.gtid import parse

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import Ensemble
 from tests.support.kafka import Cluster
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT, free_ports
 from tests.support.redis import OURS, SentinelNode
 

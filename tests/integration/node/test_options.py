@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode
 from tests.support.sockets import TIMEOUT_S, listeners

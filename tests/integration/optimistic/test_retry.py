@@ -17,7 +17,7 @@ from sqlalchemy import String, create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 from quorate.optimistic import RetriesExhaustedError, Retry, retry
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.consul import Consul, why_no_consul
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import in_a_child, wait_until
 from tests.support.registry_nodes import RegistryNodes
 from tests.support.snippets import DOCS, snippet

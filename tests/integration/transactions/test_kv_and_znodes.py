@@ -8,7 +8,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.bank import until
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 from quorate.kv.client.sync import Client
 from quorate.transactions import AbortedError, Kv

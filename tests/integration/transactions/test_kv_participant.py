@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from tests.support import snippets
 from tests.support.bank import Bank
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, SPACE, Steps
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.drivers.ensemble import replace

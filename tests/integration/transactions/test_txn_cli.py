@@ -14,7 +14,7 @@ import pymysql
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.bank import INNODB_SECONDS, Bank, until
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT, free_ports
 
 from quorate.cli.commands.txn import needs_operator

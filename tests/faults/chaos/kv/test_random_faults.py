@@ -28,7 +28,7 @@ from tests.faults.chaos.kv.workload import (
 )
 from tests.support import soaking
 from tests.support.flaky_proxy import FlakyProxy
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 

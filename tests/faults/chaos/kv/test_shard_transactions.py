@@ -20,7 +20,7 @@ import pytest
 from tests.faults.chaos.kv.shard_worker import KEYS
 from tests.support import soaking
 from tests.support.bank import until
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 from tests.support.shards import SHARDS
 

@@ -15,7 +15,7 @@ from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 
 from quorate.errors import QuorateError
 from quorate.transactions.protocol.recovery import SweepReport

@@ -22,7 +22,7 @@ from tests.faults.chaos.transactions.transfer_worker import coordinator_of
 from tests.support import soaking
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
-from tests.support.kvcluster import KvCluster
+from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
 from quorate.errors import QuorateError

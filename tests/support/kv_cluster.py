@@ -1,4 +1,4 @@
-"""A cluster of the key-value store: one process for each member, as a user runs it."""
+"""A key-value store cluster with one process per member, started as a user would start it."""
 
 import http.client
 import json
@@ -21,32 +21,40 @@ from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import coordinator_auth, wire
 
-PATIENCE = 30.0
+TIMEOUT_S = 30.0
 KEY = "0123456789abcdef" * 4
-"""Of all members, in a file each."""
+"""The cluster key. Each member has its own copy in a file."""
 
 
 def prove(sock: socket.socket, key: bytes) -> None:
-    """Make this new connection to a member's port for clients a coordinator's."""
+    """Authenticate a new connection to a member's client port as a transaction coordinator."""
     frames = wire.Frames()
 
-    def ask(op: int, body: bytes) -> bytes:
+    def request(op: int, body: bytes) -> bytes:
         sock.sendall(wire.request(0, op, body))
-        while not (answers := frames.feed(data := sock.recv(1 << 16))):
+        while not (responses := frames.feed(data := sock.recv(1 << 16))):
             if not data:
                 raise ConnectionResetError
-        ((_, status, answer),) = answers
-        assert status == wire.DONE, answer
-        return answer
+        ((_, status, response),) = responses
+        assert status == wire.DONE, response
+        return response
 
-    greeted = json.loads(ask(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,))))
-    ask(wire.PROVE, coordinator_auth.proof(key, bytes.fromhex(greeted["challenge"])))
+    hello = json.loads(request(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,))))
+    request(wire.PROVE, coordinator_auth.proof(key, bytes.fromhex(hello["challenge"])))
 
 
 class KvCluster:
-    """``members``: how many it begins with; ports are kept for ``spare`` more. ``settings``: lines for the ``[kv]`` table. ``network``: the
-    namespaces that the members live in, one each. ``fronts``: of each member the address that clients are told, if something stands before it. ``tls``: the ``[tls]`` table, and what clients need.
-    ``prefix``: of each member's command."""
+    """A cluster of member processes.
+
+    Args:
+        members: The initial number of members.
+        spare: The number of additional members to reserve ports for.
+        settings: Lines for the ``[kv]`` table.
+        network: The network namespaces to run the members in, one each.
+        fronts: The advertised client address of each member that is behind a proxy.
+        tls: The ``[tls]`` table, and the SSL context for clients.
+        prefix: Arguments to put before each member's command.
+    """
 
     def __init__(
         self,
@@ -70,7 +78,7 @@ class KvCluster:
         self.fronts = dict(fronts or {})
         ports = free_ports(3 * (members + spare))
         self.ports = {sid: ports[3 * sid - 3 : 3 * sid] for sid in range(1, members + spare + 1)}
-        """Of each member: for the others, for clients, for HTTP."""
+        """The peer, client and HTTP ports of each member."""
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._leader = 0
         if started:
@@ -86,13 +94,13 @@ class KvCluster:
     ) -> None:
         self.close()
 
-    # ---- where
+    # ---- addresses
 
     def host(self, sid: int) -> str:
         return "127.0.0.1" if self.network is None else self.network.host(sid - 1)
 
     def client_address(self, sid: int) -> str:
-        """Where the member listens for clients."""
+        """Return the address on which the member listens for clients."""
         return f"{self.host(sid)}:{self.ports[sid][1]}"
 
     @property
@@ -108,13 +116,13 @@ class KvCluster:
         return {**found, "client": self.fronts.get(sid) or found["client"]}
 
     def options(self, sid: int) -> list[str]:
-        """As `quorate member add` takes them."""
+        """Return the member's addresses as options of `quorate member add`."""
         return [word for name, address in self._addresses(sid).items() for word in (f"--{name}", address)]
 
     # ---- processes
 
     def configuration(self, sid: int, join: bool) -> str:
-        # as `quorate up` has them, so that `quorate member` finds all of them
+        # Use the directory layout of `quorate up`, so that `quorate member` finds all members.
         lines = ["[node]", f"id = {sid}", f'data_dir = "kv/{sid}/data"', "[kv]", 'cluster = "test"']
         lines += [f'cluster_key = "{sid}.key"', self.settings]
         if join:
@@ -147,7 +155,7 @@ class KvCluster:
     def kill(self, sid: int, number: signal.Signals = signal.SIGKILL) -> None:
         process = self.processes.pop(sid)
         process.send_signal(number)
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT_S)
 
     def signal(self, sid: int, number: signal.Signals) -> None:
         self.processes[sid].send_signal(number)
@@ -161,7 +169,7 @@ class KvCluster:
             process.terminate()
         for process in self.processes.values():
             try:
-                process.wait(PATIENCE)
+                process.wait(TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
@@ -169,19 +177,19 @@ class KvCluster:
 
     # ---- clients
 
-    def client(self, timeout: float = PATIENCE) -> Client:
+    def client(self, timeout: float = TIMEOUT_S) -> Client:
         return Client(self.addresses, timeout=timeout, tls=None if self.tls is None else self.tls[1])
 
-    def async_client(self, timeout: float = PATIENCE) -> AsyncClient:
+    def async_client(self, timeout: float = TIMEOUT_S) -> AsyncClient:
         return AsyncClient(self.addresses, timeout=timeout, tls=None if self.tls is None else self.tls[1])
 
     def wait(self) -> None:
-        """Until it serves."""
+        """Wait until the cluster serves reads."""
         with self.client() as client:
             client.get("nothing")
 
     def status(self, sid: int) -> dict[str, Any] | None:
-        """What the member says of its first group, None if it does not answer."""
+        """Return the status of the member's first group, or None if the member does not respond."""
         connection = http.client.HTTPConnection(self.http(sid), timeout=2.0)
         try:
             connection.request("GET", "/quorate/v1/status")
@@ -193,9 +201,9 @@ class KvCluster:
         return found
 
     def steady(self) -> int:
-        """Wait until all members agree who leads, and have applied what it has; that one."""
+        """Wait until all running members agree on the leader, and return its ID."""
 
-        def look() -> bool:
+        def agreed() -> bool:
             found = [self.status(sid) for sid in self.processes]
             states = [status for status in found if status is not None]
             leaders = {status["leader"] for status in states}
@@ -204,12 +212,12 @@ class KvCluster:
             (self._leader,) = leaders
             return [status["leading"] for status in states].count(True) == 1
 
-        wait_until(look, PATIENCE, "all members agree who leads")
+        wait_until(agreed, TIMEOUT_S, "all members agree on the leader")
         return self._leader
 
     def leader(self) -> int:
-        """Of the first shard."""
-        deadline = time.monotonic() + PATIENCE
+        """Return the ID of the first shard's leader."""
+        deadline = time.monotonic() + TIMEOUT_S
         with self.client() as client:
             while time.monotonic() < deadline:
                 try:
@@ -218,4 +226,4 @@ class KvCluster:
                     continue
                 if leader in self.processes:
                     return leader
-        raise AssertionError("nobody leads")
+        raise AssertionError("no leader was elected")
