@@ -62,9 +62,12 @@ CORES = (
     "consul",
     "eureka",
 )
+TRANSACTION_FRONT_ENDS = ("aio.py", "sync.py", "coordinator.py", "engine.py", "local.py")
 TWIN_MODULES = ("aio.py", "blocking.py", "sync.py")
 """The asyncio or blocking variant of a sibling module has the same class names."""
 PER_SIMULATION = ("Run", "World", "Nemesis")
+AMBIGUOUS_CLASSES = ("Member", "Entry", "Settings", "Replica", "Outcome")
+"""Words that all services use. Each names at most one class in all of Quorate."""
 
 Problem = tuple[Path, int, str]
 
@@ -115,7 +118,7 @@ def check_determinism(path: Path, tree: ast.AST) -> Iterator[Problem]:
 def is_core(path: Path) -> bool:
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
-        return rest[0] in ("protocol", "participants", "logs", "admin") and path.name != "local.py"
+        return rest[0] not in ("conformance", "drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
     return package in CORES and not (package in ("kv", "registry") and rest[0] == "client")
 
 
@@ -133,7 +136,7 @@ def check_package() -> Iterator[Problem]:
         package = path.relative_to(PACKAGE).parts[0]
         for node in tree.body if path.name not in TWIN_MODULES else ():
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                classes[package, node.name].append((path, node.lineno))
+                classes["quorate" if node.name in AMBIGUOUS_CLASSES else package, node.name].append((path, node.lineno))
     for (package, name), places in classes.items():
         if len(places) > 1 and not (package == "simulation" and name in PER_SIMULATION):
             for path, line in places:

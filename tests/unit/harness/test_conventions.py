@@ -1,0 +1,36 @@
+"""Each rule of scripts/conventions.py reports a violation."""
+
+from pathlib import Path
+
+import pytest
+from scripts import conventions
+
+
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"kv/a.py": "def f(told): ..."}, "told has a retired word"),
+        ({"kv/a.py": '"""Of keys."""'}, "a docstring must begin by saying"),
+        ({"kv/a.py": "# nobody leads"}, "'nobody' is a retired word"),
+        ({"kv/a.py": "def f():\n    import random"}, "only the types Random and UUID"),
+        ({"kv/a.py": "from uuid import uuid4"}, "only the types Random and UUID"),
+        ({"kv/a.py": "datetime.now()"}, "must not read the clock"),
+        ({"kv/a.py": "class Client: ...", "kv/b.py": "class Client: ..."}, "kv has 2 classes named Client"),
+        ({"kv/a.py": "class Member: ...", "kafka/a.py": "class Member: ..."}, "quorate has 2 classes named Member"),
+        ({f"kv/m{number}.py": "" for number in range(26)}, "the folder has 26 modules"),
+    ],
+)
+def test_a_violation_is_reported(
+    files: dict[str, str],
+    message: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name, source in files.items():
+        path = conventions.PACKAGE / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(source)
+    assert conventions.main([]) == 1
+    assert message in capsys.readouterr().out
