@@ -67,8 +67,12 @@ class Child:
         """Describe a child that has not been started yet.
 
         Args:
+            name: The name of the child in the status table and in control commands.
             address: The client address that the status table shows.
             page: The status page that the status table shows.
+            command: The program and its arguments.
+            log: The path of its log file.
+            role_probe: The way to poll its role, for a program that does not report the role itself.
             after: Another child that must respond before this one is started.
             ports: All of its ports, by name.
             no_clock_advance_reason: The reason why tests cannot advance its clock, if any.

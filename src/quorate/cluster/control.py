@@ -70,6 +70,8 @@ class ControlServer:
         """Start listening.
 
         Args:
+            children: The processes that the commands control.
+            selector: The supervisor's selector, with which the sockets are registered.
             folder: The directory in which the socket is created.
             path_file: The file to which the socket's path is written.
             network: Whether the members support network and clock faults.

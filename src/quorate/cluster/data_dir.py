@@ -95,6 +95,7 @@ class DataFolder:
 
         Args:
             nodes: The number of members per service. None means as recorded, or three.
+            base: The port number from which all ports are derived, or None.
             first: The preferred start of the free ports.
 
         Returns:

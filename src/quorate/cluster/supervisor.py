@@ -58,8 +58,9 @@ _FULL_BYTES = 1 << 16
 
 
 class Supervisor:
-    """Starts ``children`` and keeps them running until a stop signal. ``ready`` is called once, when all are
-    serving.
+    """Starts ``children`` and keeps them running until a stop signal.
+
+    ``ready`` is called once, when all are serving.
     """
 
     def __init__(
@@ -77,7 +78,11 @@ class Supervisor:
         """Create a supervisor.
 
         Args:
+            title: The heading of the status table.
+            children: The processes to run.
             lock: A file descriptor that children inherit, so that its lock is held as long as any of them runs.
+            ready: Called once, when all children are serving.
+            stop_seconds: The time that children get to stop before they are killed.
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
             with_parent: Whether to stop when the parent process exits.

@@ -119,8 +119,9 @@ class Environment(Protocol):
         """Return cryptographically secure random bytes, independent of ``random``."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` after the events that are already pending. Drivers use this to drain a core once per
-        batch.
+        """Call ``callback`` after the events that are already pending.
+
+        Drivers use this to drain a core once per batch.
         """
 
     def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
@@ -132,6 +133,9 @@ class Environment(Protocol):
         """Accept connections, and serve each with a new handler from ``accept``.
 
         Args:
+            host: The address to bind.
+            port: The port to bind.
+            accept: Creates the handler of one connection.
             backlog: The length of the accept queue; 0 selects the implementation's default.
             members: True if other members connect to this port. Clients are rejected earlier than members when the
                 process runs out of file descriptors.

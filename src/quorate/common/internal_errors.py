@@ -121,8 +121,9 @@ def _alert_watchdogs() -> None:
 
 @contextmanager
 def counted(post: Callable[[Callable[[], None]], object]) -> Iterator[None]:
-    """Count internal errors while the context is active. ``post`` schedules a call on the event loop from any
-    thread.
+    """Count internal errors while the context is active.
+
+    ``post`` schedules a call on the event loop from any thread.
     """
     logger, handler = logging.getLogger("quorate"), _Counter(post)
     logger.addHandler(handler)

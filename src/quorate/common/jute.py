@@ -80,8 +80,9 @@ class Reader:
         return self.string() or ""
 
     def count(self, item_size: int) -> int:
-        """Read a vector's length, or 0 for null. Each item takes at least ``item_size`` bytes, which bounds the
-        length.
+        """Read a vector's length, or 0 for null.
+
+        Each item takes at least ``item_size`` bytes, which bounds the length.
         """
         count = self.int32()
         if count == -1:

@@ -37,8 +37,9 @@ def counter(name: str, text: str, value: Number) -> Family:
 
 
 def labelled(name: str, text: str, kind: str, samples: Iterable[tuple[Mapping[str, str], Number]]) -> Family:
-    """Return a family from (labels, value) pairs. Labels are sorted, and a counter's name gets the suffix
-    ``_total``.
+    """Return a family from (labels, value) pairs.
+
+    Labels are sorted, and a counter's name gets the suffix ``_total``.
     """
     encoded = [(labels(**dict(sorted(pairs.items()))) if pairs else "", value) for pairs, value in samples]
     return Family(f"{name}_total" if kind == "counter" else name, kind, text, encoded)

@@ -24,8 +24,9 @@ def read(file: str) -> "Table":
 
 
 class Table:
-    """A TOML table that tracks which keys have been read. Its getters raise ConfigError for missing or invalid
-    values.
+    """A TOML table that tracks which keys have been read.
+
+    Its getters raise ConfigError for missing or invalid values.
     """
 
     def __init__(self, values: Mapping[str, Any], name: str, file: str) -> None:

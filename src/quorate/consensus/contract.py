@@ -106,8 +106,9 @@ class Outbox(Generic[Message]):
         return ready, held, self._issued - durable
 
     def ahead(self, token: int) -> int:
-        """Return the distance of ``token`` from the durable token, or 0 if it is durable. Used in model-checker
-        states.
+        """Return the distance of ``token`` from the durable token, or 0 if it is durable.
+
+        Used in model-checker states.
         """
         return max(token - self._durable, 0)
 

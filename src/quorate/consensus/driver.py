@@ -92,8 +92,9 @@ class Driver:
         self.schedule()
 
     def _written(self, then: Callable[[], None]) -> Done:
-        """Return a write callback that calls ``then`` on success. On failure the member stops and acknowledges
-        nothing.
+        """Return a write callback that calls ``then`` on success.
+
+        On failure the member stops and acknowledges nothing.
         """
 
         def done(error: StorageError | None) -> None:

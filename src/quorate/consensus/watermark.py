@@ -36,6 +36,7 @@ def read(disk: Disk, member: int, folder: str) -> bytes:
     The file holds no data of its own, so damage to it is only a warning.
 
     Args:
+        disk: The disk whose root directory holds the file.
         member: The id of the member that reads it; 0 skips the check of the id.
         folder: The prefix of file names in messages.
 

@@ -1,8 +1,10 @@
-"""The ``[registry.eureka]`` table of node.toml::
+"""The ``[registry.eureka]`` table of node.toml.
 
-[registry.eureka]
-peers = ["http://10.0.0.9:8761/eureka/"]    # Netflix Eureka servers that treat the members as their peers
-self_preservation = true                    # no lease is evicted while more than 15 % are overdue
+For example::
+
+    [registry.eureka]
+    peers = ["http://10.0.0.9:8761/eureka/"]    # Netflix Eureka servers that treat the members as their peers
+    self_preservation = true                    # no lease is evicted while more than 15 % are overdue
 """
 
 from base64 import b64encode

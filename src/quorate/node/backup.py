@@ -40,6 +40,7 @@ def create(service: str, source: str, target: str) -> str:
     Args:
         service: ``zookeeper`` or ``kv``.
         source: The configuration file of a running member, or for ``kv`` its data directory.
+        target: The directory to create.
 
     Raises:
         UsageError: ``target`` exists or cannot be created, or ``source`` names no running member.

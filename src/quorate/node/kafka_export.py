@@ -88,8 +88,9 @@ def export(config: ServerConfig) -> str:
 def _agree(
     disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: MetadataImage, epoch: int
 ) -> tuple[kafka_export_offers.Offer, bytes]:
-    """Write this controller's offer, and return the chosen offer and its snapshot. Raises UsageError or
-    StorageError.
+    """Write this controller's offer, and return the chosen offer and its snapshot.
+
+    Raises UsageError or StorageError.
     """
     folder = kafka_export_offers.FOLDER
     # The timestamp is 0, so that each run writes the same offer.

@@ -10,8 +10,9 @@ log = logging.getLogger(__name__)
 
 
 class OpenPort(NamedTuple):
-    """A port without authentication. ``may`` says what any client can do, and ``closed_by`` which setting prevents
-    it.
+    """A port without authentication.
+
+    ``may`` says what any client can do, and ``closed_by`` which setting prevents it.
     """
 
     host: str

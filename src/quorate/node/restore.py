@@ -36,6 +36,7 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     Args:
         service: ``zookeeper`` or ``kv``.
         file: The new member's configuration file.
+        backup: The directory that holds the backup.
         restored: How often this backup or a later one has been restored before.
 
     Raises:

@@ -28,8 +28,9 @@ class StateFile:
         """The total duration of all writes."""
 
     def save(self, done: Callable[[str], None]) -> None:
-        """Write the current configuration. Call ``done`` with "" once it is durable, or with the reason for a
-        failure.
+        """Write the current configuration.
+
+        Call ``done`` with "" once it is durable, or with the reason for a failure.
         """
         text = self._text()
 

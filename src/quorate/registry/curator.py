@@ -1,4 +1,6 @@
-"""Synchronizes the catalog with Curator's service discovery (curator-x-discovery), in both directions::
+"""Synchronizes the catalog with Curator's service discovery (curator-x-discovery), in both directions.
+
+Curator's znodes are::
 
     <base>/<service>/<id>     one instance, in Curator's JSON
 

@@ -274,8 +274,9 @@ class Registry:
         self.override(key, OUT_OF_SERVICE if enable else "", reason if enable else "", done)
 
     def heartbeat(self, key: Key, check: str, status: str, output: str, done: Done) -> None:
-        """Restart a check's TTL, and write its status and output if they changed. Otherwise it normally needs no
-        write.
+        """Restart a check's TTL, and write its status and output if they changed.
+
+        Otherwise it normally needs no write.
         """
         heartbeat = CheckMessage(key, check, status)
         found = self._check(heartbeat)

@@ -1,5 +1,4 @@
-"""Deterministic simulation testing: the production code runs on a virtual clock, network and disk, with fault
-injection.
+"""Deterministic simulation testing: production code on a virtual clock, network and disk, with fault injection.
 
 One seed determines a whole run. ``engine`` is the simulator, and ``protocols`` lists the simulations. Each other
 subpackage simulates one protocol, and most have these modules:

@@ -92,8 +92,9 @@ class Member:
         self._control.request("cut", member=self.name, others=[other.name for other in others], clients=clients)
 
     def delay(self, ms: int) -> None:
-        """Delay everything that the member receives, and everything that it sends to clients, by ``ms``
-        milliseconds.
+        """Delay the member's network traffic by ``ms`` milliseconds.
+
+        The delay applies to everything that the member receives, and everything that it sends to clients.
         """
         self._control.request("delay", member=self.name, ms=ms)
 

@@ -619,8 +619,9 @@ class TransactionState:
             )
 
     def apply(self, ended: CommitResult) -> Flow[DecisionRecord | None]:
-        """Run the second phase after an early acknowledgement. Return the record if all participants have applied
-        it.
+        """Run the second phase after an early acknowledgement.
+
+        Return the record if all participants have applied it.
         """
         assert ended.decided is not None
         try:

@@ -18,8 +18,9 @@ class TransactionError(QuorateError):
 
 
 class AbortedError(TransactionError):
-    """The transaction is not committed anywhere, and never will be. ``__cause__`` is the participant's error, if
-    any.
+    """The transaction is not committed anywhere, and never will be.
+
+    ``__cause__`` is the participant's error, if any.
     """
 
 

@@ -156,8 +156,9 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
                 self._wake_helper()
 
     def later(self, work: Callable[[], None]) -> bool:
-        """Run a function in a background thread. Return False if too many are running, or the coordinator is
-        closing.
+        """Run a function in a background thread.
+
+        Return False if too many are running, or the coordinator is closing.
         """
         with self._work_to_do:
             if self._closing or self._applying >= APPLYING_MAX:

@@ -145,8 +145,9 @@ class DataManager:
         return given
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
-        """Register a hook, which runs after the other data managers have finished. See
-        ``sync.Transaction.on_commit``.
+        """Register a hook, which runs after the other data managers have finished.
+
+        See ``sync.Transaction.on_commit``.
         """
         self._tx.on_commit(hook)
 

@@ -51,8 +51,9 @@ def values(text: str, source: str) -> Iterator[tuple[Any, int]]:
 
 
 def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
-    """Like ``values``, but if ``text`` starts with a vector or list, yield its elements and reject anything after
-    it.
+    """Yield the values in ``text``, like ``values``.
+
+    If ``text`` starts with a vector or list, yield its elements instead, and reject anything after it.
     """
     parser = Parser(text, source)
     if not parser.more() or not parser.opens():

@@ -103,8 +103,9 @@ def _recorded(data_dir: str) -> "list[_Member]":
 
 
 class _Member:
-    """The status of one address. ``kinds`` are the candidate services; the one that can parse the response is
-    chosen.
+    """The status of one address.
+
+    ``kinds`` are the candidate services; the one that can parse the response is chosen.
     """
 
     def __init__(self, host: str, port: int, kinds: tuple[Service, ...]) -> None:

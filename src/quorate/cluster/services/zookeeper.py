@@ -51,9 +51,7 @@ def _page(ports: Mapping[str, int]) -> str:
 
 
 def fields(text: str) -> dict[str, str]:
-    """Parse the ``name: value`` lines of a ``srvr`` response, or the ``name<tab>value`` lines of a ``mntr``
-    response.
-    """
+    """Parse the ``name: value`` lines of ``srvr``, or the ``name<tab>value`` lines of ``mntr``."""
     found = {}
     for line in text.splitlines():
         name, separator, value = line.partition("\t") if "\t" in line else line.partition(": ")

@@ -178,8 +178,9 @@ class Acceptor:
             self.learn(decided)
 
     def learn(self, decided: int) -> None:
-        """Mark the local entries up to ``decided`` as chosen. The index comes from the leader of the accepted
-        ballot.
+        """Mark the local entries up to ``decided`` as chosen.
+
+        The index comes from the leader of the accepted ballot.
         """
         log = self.log
         decided = min(decided, log.last)

@@ -81,10 +81,21 @@ class HostSettings:
         """Create the settings.
 
         Args:
+            sid: This member's id.
             members: The initial members of every group. If this member is not listed, it is to be added later, and it
                 dials the listed members.
             listen: The (host, port) for connections from other members.
+            cluster: The cluster's name. Members compare its hash in the handshake.
             groups: The numbers of the groups.
+            accept_quorum: The size of phase-2 quorums, or 0 for majorities.
+            heartbeat: The interval between the leader's heartbeats, in nanoseconds.
+            election_timeout: The minimum silence of the leader before an election, in nanoseconds.
+            lease: The duration of a leader lease in nanoseconds, or 0 for no leases.
+            clock_error: The maximum drift of a clock, in parts per million.
+            eager: If true, connection events also start elections (see ``PaxosSettings``).
+            limits: The snapshot limits of each group, or None for the defaults.
+            segment: The size in bytes beyond which a new journal segment starts.
+            preallocate: The step in bytes by which journal files grow; 0 disables preallocation.
             folder: The prefix of file names in messages.
             keys: The cluster keys with which members authenticate each other.
         """
@@ -142,6 +153,12 @@ class Host(Driver):
         """Recover the groups from disk.
 
         Args:
+            env: The clock, timers and network.
+            journal_disk: The disk for the journal.
+            snapshot_disk: The disk for the snapshots.
+            settings: The settings of this member.
+            factory: Creates the empty service of each group.
+            failed: Called with the reason when this member must stop.
             role_changed: Called when a group's leader changes or becomes unknown.
             watermark_disk: The disk for the journal's watermark, by default ``snapshot_disk``.
         """

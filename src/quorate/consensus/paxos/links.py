@@ -190,6 +190,10 @@ class Links:
         """Create the links.
 
         Args:
+            env: The clock, timers and network.
+            sid: This member's id.
+            cluster: The cluster's id, which members compare in the handshake.
+            receiver: The callbacks through which the links report to the host.
             idle: The nanoseconds of silence after which a member counts as down. The lesser sid also waits at least
                 this long before it dials.
             eager: If true, the lesser sid also dials a newly listed member at once, because the greater one may be

@@ -102,6 +102,9 @@ class PaxosPeer:
         """Create the core from the recovered state.
 
         Args:
+            settings: The settings of this member of the group.
+            now: The current time, in nanoseconds.
+            random: The source of random election timeouts.
             promised: The promised ballot on disk.
             accepted: The accepted ballot on disk.
             entries: The entries on disk after ``base``.

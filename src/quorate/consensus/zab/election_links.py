@@ -58,6 +58,8 @@ class ElectionLinks:
         """Create the links.
 
         Args:
+            env: The clock, timers and network.
+            sid: This member's id.
             addresses: The host and election port of every member, by sid.
             received: Called with the sender's sid and each notification.
             reachable: Called with the connected sids whenever they change.

@@ -140,8 +140,9 @@ class LeaderInfo(Message):
 
 
 class AckEpoch(Message):
-    """ACKEPOCH. ``current_epoch`` is -1 if the learner had already accepted this epoch; it then counts for no
-    quorum.
+    """The ACKEPOCH message.
+
+    ``current_epoch`` is -1 if the learner had already accepted this epoch; it then counts for no quorum.
     """
 
     __slots__ = ("current_epoch", "last_zxid")

@@ -70,8 +70,11 @@ class Peer:
         """Create the core from the recovered state.
 
         Args:
+            settings: The settings of this member.
             base: The zxid of the service's recovered state.
             tail: The logged entries after ``base``.
+            accepted_epoch: The acceptedEpoch on disk.
+            current_epoch: The currentEpoch on disk.
             window: The number of committed entries to keep for learners.
         """
         self.outbox: Outbox[Message] = Outbox()

@@ -30,6 +30,9 @@ class ZabSettings:
         """Create the settings.
 
         Args:
+            sid: This member's id.
+            voters: The sids of the voting members.
+            observers: The sids of the observers.
             tick: The length of a tick, in nanoseconds.
             init_limit: initLimit, in ticks.
             sync_limit: syncLimit, in ticks.

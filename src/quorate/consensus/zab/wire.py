@@ -303,8 +303,9 @@ class PacketDecoder:
         self.requests = 0
 
     def feed(self, data: bytes) -> list[Packet]:
-        """Return the messages that ``data`` completes. Raises RemoteProtocolError; the connection must then be
-        closed.
+        """Return the messages that ``data`` completes.
+
+        Raises RemoteProtocolError; the connection must then be closed.
         """
         out: list[Packet] = []
         if self._missing:

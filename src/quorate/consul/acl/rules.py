@@ -1,4 +1,6 @@
-"""Consul's ACL rules, which say what a token may read and write::
+"""Consul's ACL rules, which say what a token may read and write.
+
+For example::
 
     service_prefix "web-" { policy = "write" }
     key "web/secret"      { policy = "deny" }

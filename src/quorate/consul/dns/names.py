@@ -1,10 +1,12 @@
-"""Parses DNS names in the domain ``consul.``, from right to left as Consul does::
+"""Parses DNS names in the domain ``consul.``, from right to left as Consul does.
 
-[tag.]web.service[.dc1].consul
-_web._tag.service[.dc1].consul
-n1.node[.dc1].consul
-db.query[.dc1].consul
-0a000005.addr[.dc1].consul
+The forms are::
+
+    [tag.]web.service[.dc1].consul
+    _web._tag.service[.dc1].consul
+    n1.node[.dc1].consul
+    db.query[.dc1].consul
+    0a000005.addr[.dc1].consul
 """
 
 from collections.abc import Sequence

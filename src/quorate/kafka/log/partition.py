@@ -131,6 +131,9 @@ class PartitionLog(LogFiles):
         """Validate batches, assign their offsets and append them.
 
         Args:
+            data: The encoded batches, or a producer's batch as a ``ClientBatch``.
+            leader_epoch: The leader epoch to write into the batches.
+            now_ms: The wall-clock time, in milliseconds.
             client: True for a producer's single batch, which is validated as in Kafka. False for the broker's own
                 batches, which may be control batches and only get their offsets.
 
@@ -290,6 +293,7 @@ class PartitionLog(LogFiles):
         """Locate complete batches, starting with the one that contains ``offset``.
 
         Args:
+            offset: The first offset that the caller needs.
             max_bytes: The maximum total size.
             below: Only batches before this offset are returned.
             done: Called once with the result, immediately if no disk read is needed. It gets OFFSET_OUT_OF_RANGE for

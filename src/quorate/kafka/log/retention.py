@@ -38,8 +38,9 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
 
 
 def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int:
-    """Return the maximum timestamp (ms) before ``following``. Lost records count as being as new as the next
-    segment.
+    """Return the maximum timestamp (ms) before ``following``.
+
+    Lost records count as being as new as the next segment.
     """
     newest = partition.largest_time(segment)
     if segment.end < following:

@@ -185,8 +185,9 @@ class SegmentScanner:
         return ""
 
     def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
-        """Return whether the batch's CRC is correct. It is read in chunks, so a corrupt length cannot exhaust
-        memory.
+        """Return whether the batch's CRC is correct.
+
+        It is read in chunks, so a corrupt length cannot exhaust memory.
         """
         if self.at + batch.size > len(self.data) and (self.at or len(self.data) < CHUNK):
             yield from self._fill(batch.size)

@@ -12,6 +12,8 @@ from quorate.kafka.protocol.varints import Data
 
 
 class Checksum(Protocol):
+    """A function that computes a checksum incrementally."""
+
     def __call__(self, data: Data, value: int = 0, /) -> int:
         """Return the checksum of ``data``, continuing from ``value``, the checksum of the preceding bytes."""
 

@@ -13,6 +13,8 @@ log = getLogger(__name__)
 
 
 class ErrorCode(IntEnum):
+    """The error codes of the Kafka protocol (Kafka's ``Errors``)."""
+
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0
     OFFSET_OUT_OF_RANGE = 1

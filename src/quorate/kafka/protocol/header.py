@@ -31,6 +31,8 @@ class UnsupportedVersionError(RemoteProtocolError):
 
 
 class RequestHeader:
+    """The header of a request. ``flexible`` is True if the request's version uses tagged fields (KIP-482)."""
+
     __slots__ = ("api", "client_id", "correlation_id", "flexible", "version")
 
     def __init__(self, api: Api, version: int, correlation_id: int, client_id: str | None) -> None:

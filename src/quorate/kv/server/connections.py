@@ -210,8 +210,9 @@ class ClientConnection:
         return 0 if self._connection is None else self._connection.queued()
 
     def is_late(self) -> bool:
-        """Return True if the client owes its first request or the rest of one, and sent nothing since the last
-        sweep.
+        """Return True if the client owes a request, and has sent nothing since the last sweep.
+
+        A client owes its first request, and the rest of any request that it has begun.
         """
         frames, before = self._frames, self._last_progress
         self._last_progress = frames.count, len(frames.rest)

@@ -318,8 +318,9 @@ class RequestHandler(ClientConnection):
         service.read(ready, staleness)
 
     def _read(self, id_: int, service: KvService, send_response: Callable[[], None], staleness: int = 0) -> None:
-        """Call ``send_response`` when the shard is fresh enough and the client is reading. The response may be
-        large.
+        """Call ``send_response`` when the shard is fresh enough and the client is reading.
+
+        The response may be large.
         """
 
         def guarded() -> None:

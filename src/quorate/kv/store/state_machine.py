@@ -128,8 +128,9 @@ class _View:
         return [] if item is None else [item]
 
     def read_all(self, reads: Iterable[commands.Read], items: list[list[StoredItem]]) -> bool:
-        """Append the result of each read to ``items``. Return False if the view's reads exceed ``READ_MAX`` in
-        total.
+        """Append the result of each read to ``items``.
+
+        Return False if the view's reads exceed ``READ_MAX`` in total.
         """
         for start, end in reads:
             found = self.read(start, end)

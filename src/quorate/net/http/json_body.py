@@ -1,6 +1,6 @@
-"""Parsing of JSON request bodies into strings that can always be encoded again.
+r"""Parsing of JSON request bodies into strings that can always be encoded again.
 
-Python's ``json`` accepts a lone surrogate (``"\\ud800"``), which cannot be written to a file or a response. Like Go's
+Python's ``json`` accepts a lone surrogate (``"\ud800"``), which cannot be written to a file or a response. Like Go's
 decoder, this module replaces lone surrogates and invalid UTF-8 with U+FFFD.
 """
 

@@ -165,8 +165,9 @@ class Catalog:
             self._floor = self._changed(list(self._services.values()), zxid)
 
     def put(self, instance: Instance) -> None:
-        """Add or replace an instance. It may be older than the known one, if the ensemble was restored from a
-        backup.
+        """Add or replace an instance.
+
+        It may be older than the known one, if the ensemble was restored from a backup.
         """
         before = self._all.get(instance.key)
         if instance != before:

@@ -1,4 +1,6 @@
-"""The blocking client of the registry, with the same calls as ``aio.Client``::
+"""The blocking client of the registry, with the same calls as ``aio.Client``.
+
+For example::
 
     with Client("127.0.0.1:8500") as registry, registry.register("web", port=80):
         for instances in registry.watch("web"):

@@ -61,8 +61,9 @@ def expires(check: Check) -> bool:
 
 
 def renews(before: Record | None, check: Check) -> bool:
-    """Return whether writing the check counts as a heartbeat. New output does not, as it may be written minutes
-    late.
+    """Return whether writing the check counts as a heartbeat.
+
+    New output does not, as it may be written minutes late.
     """
     was = before.check(check.id) if before is not None else None
     return was is None or check.stamp > was.stamp or was._replace(output=check.output, stamp=check.stamp) != check

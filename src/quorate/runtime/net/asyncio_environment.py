@@ -209,8 +209,9 @@ class AsyncioEnvironment:
 
 
 def cannot_listen(shown: str, error: Exception) -> UsageError:
-    """Return the exception for a failed bind. It is retryable if the cause may be temporary, as while a machine
-    boots.
+    """Return the exception for a failed bind.
+
+    It is retryable if the cause may be temporary, as while a machine boots.
     """
     passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
     kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError

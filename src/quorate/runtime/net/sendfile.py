@@ -49,6 +49,7 @@ class FileSender:
         """Create an empty queue.
 
         Args:
+            transport: The connection's transport.
             write: Passes bytes to the transport.
             encrypted: True if ``write`` encrypts, which rules out sendfile.
             moved: Called when data was sent or added.

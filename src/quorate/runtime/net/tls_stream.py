@@ -50,7 +50,10 @@ class TlsStream(Stream):
         """Create a stream.
 
         Args:
+            accept: Creates the connection's handler.
+            context: The TLS settings and certificates.
             server: The host name for an outgoing connection, or None for an incoming one.
+            admission: The admission control for an incoming connection, or None.
             allow_plaintext: Whether the client may use plain TCP instead.
         """
         super().__init__(accept, admission)
@@ -147,8 +150,9 @@ class TlsStream(Stream):
             self._peer_closed = True
 
     def _deliver_last(self, text: bytes, error: ssl.SSLError) -> None:
-        """Deliver the valid records before ``error``, as if an earlier read had returned them. No response is
-        possible.
+        """Deliver the valid records before ``error``, as if an earlier read had returned them.
+
+        No response is possible.
         """
         # Send the alert and set the reason first, because the handler may close the connection.
         self._flush()

@@ -19,8 +19,9 @@ class Inherited(Protocol):
     """An object that must reset itself in a forked child."""
 
     def forked(self) -> None:
-        """Reset the object in the child, which has one thread and no running event loop. Must not block or start
-        work.
+        """Reset the object in the child, which has one thread and no running event loop.
+
+        Must not block or start work.
         """
 
 

@@ -26,6 +26,7 @@ class Programs:
         """Start ``command``. The callbacks are always called later, never during this call.
 
         Args:
+            command: The program and its arguments.
             started: Called with the process ID, unless the program cannot be started.
             ended: Called with the signal number (or 0) and the exit status, which may be ``NOT_STARTED``.
         """

@@ -74,6 +74,7 @@ class Tls:
         """Return the context from ``make``, with the certificates loaded. It is rebuilt when they are reloaded.
 
         Args:
+            make: Creates a context without certificates.
             clients: If not empty, a client's certificate must name one of these hosts.
 
         Raises:

@@ -86,8 +86,9 @@ class ConfigFile:
         self._apply_all(statements, own)
 
     def render(self, config: SentinelConfig) -> str:
-        """Return the new text for ``path``: its lines in order with the values of ``config``, then any missing
-        lines.
+        """Return the new text for ``path``.
+
+        It has the file's lines in order, with the values of ``config``, and then any missing lines.
         """
         masters = config.masters
         touched = {name for name, master in masters.items() if self._written.get(name) != master}
@@ -181,8 +182,9 @@ class ConfigFile:
         return lines
 
     def _apply_all(self, statements: list[_Line], own: list[_Line]) -> None:
-        """Apply the ``sentinel`` directives: prerequisites first, and the rewritten file last because it has the
-        state.
+        """Apply the ``sentinel`` directives.
+
+        Prerequisites come first. The rewritten file comes last, because it has the state.
         """
         written = own[0].file if own else ""
         statements.sort(

@@ -264,8 +264,9 @@ class Failover:
         return sent
 
     def _skip_slow_replicas(self, now: int) -> None:
-        """Skip replicas that ignore SLAVEOF, so that they do not block the others. ``info_handler`` repairs them
-        later.
+        """Skip replicas that ignore SLAVEOF, so that they do not block the others.
+
+        ``info_handler`` repairs them later.
         """
         timeout = self._parameters.slave_reconf_timeout * MILLISECOND
         for replica in self._master.replicas.values():

@@ -23,8 +23,9 @@ class WriteConfig(Protocol):
     """The callback that writes the configuration and its state to disk."""
 
     def __call__(self, done: Callable[[str], None]) -> None:
-        """Call ``done`` with an empty string once the file is durable, or with the error. Later changes may be
-        missing.
+        """Call ``done`` with an empty string once the file is durable, or with the error.
+
+        Later changes may be missing.
         """
 
 
@@ -59,8 +60,9 @@ class Persistence:
             self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
 
     def when_durable(self, done: Callable[[str], None]) -> None:
-        """Call ``done("")`` once all changes so far are on disk, possibly at once. If the save fails, pass the
-        error.
+        """Call ``done("")`` once all changes so far are on disk, possibly at once.
+
+        If the save fails, pass the error.
         """
         if self._saved == self._changes:
             done("")

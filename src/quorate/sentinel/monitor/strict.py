@@ -125,8 +125,9 @@ class StrictSelection:
             self._choose(fencing)
 
     def _is_fenced(self, fencing: FencingAttempt, replica: RedisReplica) -> bool:
-        """Return whether our fence is the replica's last SLAVEOF. That of another sentinel would close our
-        connection.
+        """Return whether this sentinel's fence is the replica's last SLAVEOF.
+
+        Another sentinel's fence would close this sentinel's connection.
         """
         unbroken = replica.link.connected_since(fencing.began)
         return unbroken and replica in fencing.replied and replica.follows(FENCE_ADDRESS, self._resolver)
@@ -194,8 +195,9 @@ class FenceGuard:
         self._quiet_until = 0
 
     def current(self, master: Master) -> bool:
-        """Return whether a majority has recently confirmed our master. An isolated sentinel may have missed a
-        failover.
+        """Return whether a majority has recently confirmed our master.
+
+        An isolated sentinel may have missed a failover.
         """
         return master.failover_state == NO_FAILOVER and master.confirmed(self._env.now() - FENCE_DURATION_MAX)
 

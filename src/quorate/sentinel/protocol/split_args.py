@@ -1,8 +1,8 @@
-"""The splitting and quoting of arguments in Redis configuration files (``sdssplitargs`` in Redis).
+r"""The splitting and quoting of arguments in Redis configuration files (``sdssplitargs`` in Redis).
 
 Whitespace separates words. A word may end with a quoted part, which can contain whitespace. Double quotes support the
-escapes ``\\n \\r \\t \\b \\a \\xHH``, and a backslash before any other character yields that character. Single quotes
-support only ``\\'``. ``quoted`` turns any value into one word on one line.
+escapes ``\n \r \t \b \a \xHH``, and a backslash before any other character yields that character. Single quotes
+support only ``\'``. ``quoted`` turns any value into one word on one line.
 """
 
 import re

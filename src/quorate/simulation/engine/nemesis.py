@@ -142,8 +142,9 @@ class Nemesis(BaseNemesis):
         return stream.log_uniform(5 * MILLISECOND, 20 * self._cluster.time_unit)
 
     def _pick_sides(self, stream: RandomStream) -> tuple[list[int], list[int]]:
-        """Return two sides of a partition. Sometimes they are one member and some of the others (a partial
-        partition).
+        """Return two sides of a partition.
+
+        Sometimes they are one member and some of the others (a partial partition).
         """
         members = stream.shuffled(self._cluster.member_ids)
         if len(members) == 1:

@@ -15,6 +15,8 @@ _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
 
 
 class Nemesis(nemesis.Nemesis):
+    """Injects the faults of the Kafka simulation."""
+
     def __init__(self, world: World, admin: AdminClient) -> None:
         super().__init__(world)
         self._world = world

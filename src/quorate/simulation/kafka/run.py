@@ -36,6 +36,8 @@ _KINDS: Final = (IDEMPOTENT, PLAIN, IDEMPOTENT, LEADER)
 
 
 class Run(run.Run[World]):
+    """One run of the Kafka simulation."""
+
     def __init__(self, seed: int, options: dict[str, object], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged

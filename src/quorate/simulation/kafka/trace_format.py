@@ -9,8 +9,9 @@ _FRAME_MAX = 1 << 30
 
 
 class KafkaFormatter:
-    """Formats one direction of one connection. Traffic on the controller port, which may be Paxos, shows only its
-    size.
+    """Formats one direction of one connection.
+
+    Traffic on the controller port, which may be Paxos, shows only its size.
     """
 
     def __init__(self, port: int, toward_server: bool) -> None:

@@ -71,8 +71,9 @@ class NodeVolumes(Volumes):
         self._opened = dict.fromkeys(self._opened, 0)
 
     def slow_logs(self, slow: bool) -> None:
-        """Make the log disks so slow that no follower keeps up, or restore their speed. Metadata disks are
-        unaffected.
+        """Make the log disks so slow that no follower keeps up, or restore their speed.
+
+        Metadata disks are unaffected.
         """
         for disk in self._by_folder[LOGS]:
             if slow:
@@ -217,8 +218,9 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
         return topic.partitions[partition_of(group, len(topic.partitions))].leader
 
     def health_problem(self) -> str:
-        """Return "" if every broker serves and every partition has a leader and a full ISR, and otherwise the
-        problem.
+        """Return the cluster's health problem, or "" if there is none.
+
+        The cluster is healthy if every broker serves, and every partition has a leader and a full ISR.
         """
         image = self.image()
         if image is None:

@@ -25,6 +25,8 @@ _STALE_READ_CHECKS = 12
 
 
 class Nemesis(nemesis.Nemesis):
+    """Injects the faults of the Paxos simulation."""
+
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
@@ -139,8 +141,9 @@ class Nemesis(nemesis.Nemesis):
         return [group, leader, others, to, delay, stream.between(timeout // 4, 3 * timeout)]
 
     def _deaf_leader(self, group: int, leader: int, others: list[int], to: int, delay: int, duration: int) -> None:
-        """Block all messages to the leader, but not from it. If ``to`` is set, first start a handover to that
-        member.
+        """Block all messages to the leader, but not from it.
+
+        If ``to`` is set, first start a handover to that member.
         """
         world = self._world
         host = world.host(leader)

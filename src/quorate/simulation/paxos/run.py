@@ -24,6 +24,8 @@ _POLLS_PER_TIMEOUT = 20
 
 
 class Run(run.Run[World]):
+    """One run of the Paxos simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
@@ -71,8 +73,9 @@ class Run(run.Run[World]):
             self._add_member()
 
     def _quorum(self) -> tuple[int, ...]:
-        """Return a minimal set of members that can make progress in every group, or () if membership may have
-        changed.
+        """Return a minimal set of members that can make progress in every group.
+
+        The result is () if the membership may have changed.
         """
         world = self.world
         if any(len(world.started) != len(world.first) for _ in world.groups) or world.probes.get("fault: members"):

@@ -310,8 +310,9 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         return service.service
 
     def enter(self, sid: int, call: Callable[..., None], *args: object, first: bool = False) -> None:
-        """Run ``call`` in the member's process, if it has one. With ``first``, it precedes the events held by a
-        pause.
+        """Run ``call`` in the member's process, if it has one.
+
+        With ``first``, it precedes the events held by a pause.
         """
         incarnation = self.incarnations.get(sid)
         if incarnation is not None:

@@ -9,6 +9,8 @@ from quorate.simulation.zookeeper.world import World
 
 
 class Nemesis(faults.Nemesis):
+    """Injects the faults of the registry simulation."""
+
     def __init__(self, world: World, nodes: Sequence[RegistryNode]) -> None:
         super().__init__(world)
         self._nodes = nodes

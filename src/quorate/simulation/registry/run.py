@@ -40,6 +40,8 @@ class _HttpFormatter:
 
 
 class Run(run.Run[World]):
+    """One run of the registry simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         network = self.world.network

@@ -19,6 +19,8 @@ _STEPS = ("+elected-leader", "+selected-slave", "+promoted-slave", "+slave-recon
 
 
 class Nemesis(nemesis.Nemesis):
+    """Injects the faults of the Sentinel simulation."""
+
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
@@ -46,8 +48,9 @@ class Nemesis(nemesis.Nemesis):
         return [self._world.leader(), self._replica(stream), duration, down, int(stream.chance(0.4))]
 
     def _lagging(self, master: int, replica: int, duration: int, down: int, alone: int) -> None:
-        """Crash the master while the replica lags. With ``alone``, also crash all other servers that have the
-        writes.
+        """Crash the master while the replica lags.
+
+        With ``alone``, also crash all other servers that have the writes.
         """
         world = self._world
         self._cut(world.machines[master], world.machines[replica], duration)
@@ -107,8 +110,9 @@ class Nemesis(nemesis.Nemesis):
         return [self._replica(stream), stream.choice((0, *self._world.servers))]
 
     def _misled(self, replica: int, master: int) -> None:
-        """Promote a replica by hand, or point it at any server. The sentinels must know it first, or it would be
-        lost.
+        """Promote a replica by hand, or point it at any server.
+
+        The sentinels must know it first, or it would be lost.
         """
         monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
         name = f"{address_of(replica)}:{redis.PORT}"
@@ -146,8 +150,9 @@ class Nemesis(nemesis.Nemesis):
         return [stream.choice(self._world.member_ids), stream.between(0, 4), stream.choice(self._world.sentinels)]
 
     def _stranger(self, sid: int, kind: int, pretended: int) -> None:
-        """Send a Sentinel protocol message to a server or sentinel, from a client that is not a sentinel of this
-        master.
+        """Send a Sentinel protocol message to a server or sentinel.
+
+        The sender is a client that is not a sentinel of this master.
         """
         world = self._world
         master, epoch = address_of(world.leader()), max(world.invariants.addresses)

@@ -39,6 +39,8 @@ class CheckedSentinels(Protocol):
 
 
 class SentinelInvariants:
+    """The invariants of the sentinels, which are checked during a run."""
+
     def __init__(self, world: CheckedSentinels) -> None:
         self.announced: dict[int, AnnouncedEpochs] = {sid: AnnouncedEpochs() for sid in world.sentinels}
         self.addresses: dict[int, tuple[str, int]] = {}

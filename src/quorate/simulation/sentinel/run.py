@@ -26,6 +26,8 @@ _QUIET_PERIOD = 5 * SECOND
 
 
 class Run(run.Run[World]):
+    """One run of the Sentinel simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged

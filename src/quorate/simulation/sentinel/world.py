@@ -113,6 +113,8 @@ class SentinelIncarnation:
 
 
 class ServerIncarnation:
+    """One process of a simulated Redis server, from its start to its crash."""
+
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.sid = sid
         self.env = env
@@ -259,8 +261,9 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         return next((f"server {sid} has other data" for sid in self.servers if self.redis_disks[sid].data != data), "")
 
     def recovery_timeout(self) -> int:
-        """Return the time allowed for recovery, which covers TILT, slow detection of dead links and a delayed
-        failover.
+        """Return the time allowed for recovery.
+
+        It covers TILT, slow detection of dead links and a delayed failover.
         """
         options = self.options
         return int(60 * SECOND + 3 * options["failover_timeout"] + 2 * options["link_timeout"])

@@ -1,5 +1,6 @@
-"""The simulation of cross-shard transactions, with the faults of ``simulation.paxos`` and coordinators that die or
-pause.
+"""The simulation of cross-shard transactions.
+
+It has the faults of ``simulation.paxos``, and coordinators that die or pause.
 
 ``client``
     a process's store client: it sends and retries requests, and resolves intents with the production code;

@@ -54,8 +54,9 @@ class SimKv:
         self._groups = {group: ShardSession() for group in world.groups}
 
     def group_of(self, key: bytes) -> int:
-        """Return the key's shard: 2 for ``k2/…`` and so on, and 1 for decision records and keys that start with
-        ``r``.
+        """Return the key's shard.
+
+        It is 2 for ``k2/…`` and so on, and 1 for decision records and keys that start with ``r``.
         """
         return int(key[1:].partition(b"/")[0]) if key.startswith(b"k") else 1
 

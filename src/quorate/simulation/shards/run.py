@@ -81,6 +81,8 @@ class ShardProcesses:
 
 
 class Run(PaxosRun):
+    """One run of the cross-shard transaction simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, {**options, "clients": 1}, keep_trace)
         self.processes = self.clients = ShardProcesses(self.world)  # type: ignore[assignment]  # same interface

@@ -13,6 +13,8 @@ _PROCESSES_MAX = 20
 
 
 class Nemesis(BaseNemesis):
+    """Injects the faults of the two-phase commit simulation."""
+
     typical_kinds = 2
 
     def __init__(self, world: World, processes: list[CoordinatorProcess], start_process: Callable[[], None]) -> None:

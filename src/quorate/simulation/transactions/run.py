@@ -20,6 +20,8 @@ _RECOVERY_TIMEOUT = 300 * SECOND
 
 
 class Run(run.Run[World]):
+    """One run of the two-phase commit simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.processes: list[CoordinatorProcess] = []

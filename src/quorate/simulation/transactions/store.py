@@ -18,6 +18,8 @@ from quorate.transactions.protocol.flow import Done, Failed
 
 
 class SimStore:
+    """The simulated key-value store, which may be unavailable or lose responses."""
+
     def __init__(self, scheduler: Scheduler, stream: RandomStream, delay: int) -> None:
         self._scheduler = scheduler
         self._stream = stream

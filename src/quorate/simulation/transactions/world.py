@@ -13,6 +13,8 @@ SPACE = "sim"
 
 
 class World(world.World):
+    """The simulated databases and store of one run, with the checks of their invariants."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace)
         enabled = options["enabled"]
@@ -121,8 +123,9 @@ class World(world.World):
             self.report_violation(f"unfinished decisions: {', '.join(left)}")
 
     def _check_self_commit(self, gtid: str, where: str) -> None:
-        """Check that an application that committed a branch itself gets a heuristic error, unless it lost a
-        connection.
+        """Check that an application that committed a branch itself gets a heuristic error.
+
+        An application that lost a connection is exempt.
         """
         partly_committed = any(committed for (named, _), committed in self.outcomes.items() if named == gtid)
         reported = self.reported.get(gtid, "nothing")
@@ -132,8 +135,9 @@ class World(world.World):
             self.probes["told of a commit behind our back"] += 1
 
     def _check_manual_outcome(self, gtid: str, server: str, committed: bool) -> None:
-        """Check that the record of a manually ended branch lists it as heuristic exactly if it contradicts the
-        decision.
+        """Check the record of a manually ended branch.
+
+        It must list the branch as heuristic exactly if the branch's outcome contradicts the decision.
 
         Such a record must be kept. If there is no record, then either no decision had to be published, or the
         transaction was aborted and all its branches were notified at once.

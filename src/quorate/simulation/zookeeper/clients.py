@@ -14,6 +14,8 @@ from quorate.verification.history import History, Operation
 
 
 class ZooKeeperClients:
+    """The ZooKeeper clients of a run, and the history of their operations."""
+
     def __init__(self, world: World) -> None:
         options = world.options
         self._world = world

@@ -20,6 +20,8 @@ SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpTo
 
 
 class Nemesis(nemesis.Nemesis):
+    """Injects the faults of the ZooKeeper simulation."""
+
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
@@ -96,9 +98,7 @@ class Nemesis(nemesis.Nemesis):
         ]
 
     def _lagging(self, sid: int, duration: int, moves: int) -> None:
-        """Block the leader's messages to a serving member so that it lags, and move clients to that member
-        meanwhile.
-        """
+        """Make a serving member lag by blocking the leader's messages to it, and move clients to it meanwhile."""
         world = self._world
         leader = world.leader()
         if leader and leader != sid:

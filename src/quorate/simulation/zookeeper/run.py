@@ -37,6 +37,8 @@ def recovery_timeout(options: Mapping[str, Any], all_up: bool) -> int:
 
 
 class Run(run.Run[World]):
+    """One run of the ZooKeeper simulation."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged

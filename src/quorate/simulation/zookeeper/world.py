@@ -347,8 +347,9 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return MemberIncarnation(self, sid, env)
 
     def start_failed(self, incarnation: MemberIncarnation, error: QuorateError) -> None:
-        """Handle a failed recovery. It is legitimate only on a damaged disk, which the operator then wipes or
-        repairs.
+        """Handle a failed recovery.
+
+        It is legitimate only on a damaged disk, which the operator then wipes or repairs.
         """
         sid = incarnation.sid
         if sid not in self.damaged:
@@ -381,8 +382,9 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return super().may_stop(sid) or sid in self.damaged
 
     def is_redundant(self, sid: int) -> bool:
-        """Return whether the member's disk may be wiped: enough other voters durably hold all that it holds or
-        promised.
+        """Return whether the member's disk may be wiped.
+
+        This is so if enough other voters durably hold all that it holds or has promised.
         """
         if sid not in self.voters:
             return True

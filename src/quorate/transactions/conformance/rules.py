@@ -194,8 +194,9 @@ def work_that_is_not_prepared_does_not_survive_a_restart(check: Check) -> None:
 
 @rule()
 def the_vote_is_a_vote(check: Check) -> None:
-    """Any result but YES, GUARDS or READ_ONLY counts as no, so a participant that returns True aborts all its
-    transactions.
+    """Any result but YES, GUARDS or READ_ONLY counts as no.
+
+    So a participant that returns True aborts all its transactions.
     """
     probe = check.participant()
     branch = check.branch()
@@ -535,8 +536,9 @@ def recover_lists_what_is_none_of_ours_as_foreign(check: Check) -> None:
 
 @rule("down")
 def a_system_that_is_down_says_so(check: Check) -> None:
-    """An empty list, an unknown branch or an invented outcome would be trusted, and decisions that are still needed
-    would be deleted.
+    """An empty list, an unknown branch or an invented outcome would be trusted.
+
+    Decisions that are still needed would then be deleted.
     """
     branch = check.participant().prepared(check.branch(), "asleep")
     other = check.participant()
@@ -575,8 +577,9 @@ def _can_be_reached(check: Check) -> bool:
 
 @rule()
 def the_outcome_is_not_known_while_it_is_at_work(check: Check) -> None:
-    """A coordinator that loses the response to a one-phase commit queries the outcome. "Rolled back" would be wrong
-    while the commit is still in flight.
+    """A coordinator that loses the response to a one-phase commit queries the outcome.
+
+    "Rolled back" would be wrong while the commit is still in flight.
     """
     probe = check.participant()
     branch = check.branch()
@@ -726,8 +729,9 @@ def commit_with_a_lost_response_can_be_repeated(check: Check) -> None:
 
 @rule("lose_response")
 def one_phase_with_a_lost_response_is_not_reported_as_rolled_back(check: Check) -> None:
-    """Every error of commit_one_phase means a rollback, except ConnectionBrokenError, after which the outcome is
-    queried.
+    """Every error of commit_one_phase means a rollback, except ConnectionBrokenError.
+
+    After that error, the outcome is queried.
     """
     probe = check.participant()
     probe.needs("commit_one_phase")

@@ -112,8 +112,9 @@ class Session(Protocol):
     def state(self) -> str: ...
 
     def attach(self, why: str) -> None:
-        """Take control of transactions. The driver's own ways to end one then raise UsageError with the reason
-        ``why``.
+        """Take control of transactions.
+
+        The driver's own ways to end one then raise UsageError with the reason ``why``.
         """
 
     def detach(self) -> None:

@@ -282,8 +282,9 @@ class ZooKeeperLog:
         return self._horizon
 
     def _make(self) -> Flow[None]:
-        """Create the log's znodes in one multi, so that a log that has lost its horizon is not mistaken for a new
-        one.
+        """Create the log's znodes in one multi.
+
+        A log that has lost its horizon is therefore not mistaken for a new one.
         """
         parts = self.root.split("/")
         for end in range(2, len(parts)):

@@ -217,8 +217,9 @@ _classes: dict[type[Any], type[Any]] = {}
 
 
 def install(engine: Engine) -> Coordinated:
-    """Mix ``Coordinated`` into the engine's dialect, and return it. Connections that are not enlisted are
-    unaffected.
+    """Mix ``Coordinated`` into the engine's dialect, and return it.
+
+    Connections that are not enlisted are unaffected.
     """
     dialect = engine.dialect
     if not isinstance(dialect, Coordinated):

@@ -295,8 +295,9 @@ class JoinedScope(TransactionScope):
             following()
 
     def rollback(self, enlistment: Enlistment | None = None) -> None:
-        """Roll back one connection. The transaction can then only abort, and the others are rolled back when it
-        ends.
+        """Roll back one connection.
+
+        The transaction can then only abort, and the others are rolled back when it ends.
         """
         if enlistment is None:
             super().rollback()

@@ -79,8 +79,9 @@ class Call:
 
 
 class Model:
-    """A sequential specification. Each key starts in the state ``initial``. Some models accept ANY for an unknown
-    one.
+    """A sequential specification.
+
+    Each key starts in the state ``initial``. Some models accept ANY for an unknown one.
     """
 
     name: str = ""

@@ -49,8 +49,9 @@ class Options:
 
 
 class Report:
-    """The result of a check: a one-sentence ``summary``, readable ``details`` (or ""), and the same as an HTML
-    ``page``.
+    """The result of a check.
+
+    It has a one-sentence ``summary``, readable ``details`` (or ""), and the same as an HTML ``page``.
     """
 
     __slots__ = ("details", "outcome", "page", "summary")

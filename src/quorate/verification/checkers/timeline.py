@@ -33,8 +33,9 @@ def title(operation: Operation, limit: int = _TITLE) -> str:
 
 
 class _Row:
-    """One bar. ``order`` is the call's position in the partial linearization, or 0. ``begin`` and ``end`` are
-    columns.
+    """One bar.
+
+    ``order`` is the call's position in the partial linearization, or 0. ``begin`` and ``end`` are columns.
     """
 
     __slots__ = ("begin", "call", "end", "note", "order")

@@ -35,8 +35,9 @@ def has_magic(head: bytes, extension: str) -> bool:
 
 
 def compress(pieces: Iterator[bytes], extension: str) -> Iterator[bytes]:
-    """Compress a file's contents. It yields one piece, possibly empty, per input piece, so that the caller can
-    pause.
+    """Compress a file's contents.
+
+    It yields one piece, possibly empty, per input piece, so that the caller can pause.
     """
     if extension == GZIP:
         return _gzip(pieces)

@@ -22,8 +22,9 @@ _SMALLEST_SNAPSHOT: Final = 10
 
 
 def is_valid_snapshot(disk: Disk, path: str) -> bool:
-    """Return whether a snapshot looks complete, by Apache's check: it ends with a seal, or has its compression's
-    magic.
+    """Return whether a snapshot looks complete.
+
+    This is Apache's check: the file ends with a seal, or has its compression's magic.
     """
     for extension in (GZIP, SNAPPY):
         if path.endswith(extension):

@@ -243,8 +243,9 @@ class Store:
             self._txn_log.append(entries, done)
 
     def truncate(self, zxid: int, done: Done) -> None:
-        """Remove all transactions after ``zxid``. Fails with StorageError if the log lacks it or a snapshot is
-        newer.
+        """Remove all transactions after ``zxid``.
+
+        Fails with StorageError if the log lacks it or a snapshot is newer.
         """
 
         def start(finished: Done) -> None:
@@ -294,8 +295,9 @@ class Store:
         self._run(start, done)
 
     def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
-        """Atomically replace the history with ``tree``, the leader's state as of ``zxid``, and the ``entries`` after
-        it.
+        """Atomically replace the history with ``tree`` and the ``entries`` after it.
+
+        ``tree`` is the leader's state as of ``zxid``.
 
         See snapshot_install.py.
         """

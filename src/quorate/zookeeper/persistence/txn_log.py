@@ -172,8 +172,9 @@ class TxnLog:
             self._submit(operations, size, _ignore_result)
 
     def _pack(self, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
-        """Encode entries from ``start`` on, up to UNSYNCED_LIMIT. Return the operations, their size and the next
-        index.
+        """Encode entries from ``start`` on, up to UNSYNCED_LIMIT.
+
+        Return the operations, their size and the next index.
         """
         first = entries[start].zxid
         if first <= self.last_zxid:

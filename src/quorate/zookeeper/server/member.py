@@ -100,6 +100,9 @@ class ZooKeeperMember(Driver):
         """Recover the member's state from ``store``.
 
         Args:
+            env: The clock, timers and network.
+            config: The member's configuration.
+            store: The member's durable state.
             run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
             failed: Called with the reason when the member must stop, because its disk failed or the ensemble has a
                 different member list.
@@ -516,8 +519,9 @@ class ZooKeeperMember(Driver):
             self.failed(str(error))
 
     def _inspect(self, leader: int, packet: Packet) -> None:
-        """Check a leader's packet before the core logs or acknowledges it. Raises RemoteProtocolError,
-        MembershipError.
+        """Check a leader's packet before the core logs or acknowledges it.
+
+        Raises RemoteProtocolError, MembershipError.
         """
         if type(packet) is Proposals:
             for entry in _decode(packet):

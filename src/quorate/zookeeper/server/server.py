@@ -89,8 +89,15 @@ class Server(ConnectionServer):
         """Create a server that does not serve yet.
 
         Args:
+            env: The clock, timers and network.
+            sid: This member's id.
+            settings: The settings for request processing.
+            tick_ms: tickTime, in ms.
             session_timeouts: The minimum and maximum session timeout, in ms.
             connections_per_address: maxClientCnxns; 0 means no limit.
+            outstanding_limit: globalOutstandingLimit: the number of outstanding requests above which clients are
+                throttled.
+            run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
             schedule: Schedules a drain of the member.
         """
         self.env = env

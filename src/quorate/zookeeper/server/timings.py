@@ -50,8 +50,9 @@ class Timings:
             self._since(created, commits, stats.commit_propagation_latency)
 
     def logging(self, began: int, entries: list[ZabEntry], leading: bool, done: Done) -> Done:
-        """Record that ``entries`` were submitted to the log at ``began``. Return ``done``, wrapped to time the
-        write.
+        """Record that ``entries`` were submitted to the log at ``began``.
+
+        Return ``done``, wrapped to time the write.
         """
         stats = self._stats
         count = len(entries)

@@ -66,6 +66,8 @@ class FetchedPartition:
 
 
 class FetchResponse:
+    """A Fetch response, with the partitions of all topics in one list."""
+
     __slots__ = ("error_code", "partitions", "session_id", "throttle_time_ms")
 
     def __init__(

@@ -7,6 +7,8 @@ SHOWN: Final = 10
 
 
 class Findings:
+    """The findings of a check, grouped by anomaly."""
+
     def __init__(self) -> None:
         self._reported: dict[str, list[str]] = {}
         self._more: dict[str, int] = {}

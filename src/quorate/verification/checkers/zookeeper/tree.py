@@ -62,6 +62,8 @@ class DataNode:
 
 
 class Tree:
+    """The reference model of ZooKeeper's data tree."""
+
     def __init__(self) -> None:
         self.nodes = {
             "/": DataNode(b"", 0, 0),
