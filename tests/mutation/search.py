@@ -35,7 +35,7 @@ def find_seed(protocol: str, name: str) -> int | None:
 
 
 def main() -> None:
-    """Search for all bugs of the given protocols. A bug that is no longer detected stays in the file and is reported."""
+    """Search seeds for all bugs of the given protocols. An undetected bug stays in the file and is reported."""
     missed: list[str] = []
     with ProcessPoolExecutor(len(os.sched_getaffinity(0)), get_context("spawn")) as pool:
         for protocol in sys.argv[1:] or SEEDS:

@@ -10,10 +10,10 @@ MINIMUM_DETECTED = {"zab": 55, "paxos": 20}
 
 
 @pytest.mark.parametrize(("protocol", "name"), [(protocol, name) for protocol in SEEDS for name in SEEDS[protocol]])
-def test_a_planted_bug_is_detected(protocol: str, name: str) -> None:
+def test_planted_bug_is_detected(protocol: str, name: str) -> None:
     bug, recorded = bugs(protocol)[name], SEEDS[protocol][name]
     seed = find_seed(protocol, name)
-    assert seed is not None, f"not detected in {RUNS_MAX} runs: {bug.what}"
+    assert seed is not None, f"not detected in {RUNS_MAX} runs: {bug.description}"
     if seed != recorded:
         warnings.warn(f"{name}: seed {seed} detects it, {recorded} no longer does; see {SEEDS_FILE}", stacklevel=1)
     failure = bug.simulation.run(seed, bug.options(seed)).failure

@@ -1,5 +1,7 @@
-"""The specification of Zab in spec/: TLC finds nothing wrong with it, finds what is planted in it, and takes the traces of the
-simulated production members for behaviours of it, but not traces that were tampered with.
+"""The TLA+ specification of Zab in spec/.
+
+TLC finds no violation in it and detects planted bugs. It accepts the traces of simulated members as behaviours of the
+specification, and rejects tampered traces.
 """
 
 import shutil
@@ -20,7 +22,7 @@ from quorate.simulation.zookeeper.run import SIMULATION
 
 SPEC = Path(__file__).parents[2] / "spec"
 STEPS = 250
-"""Of each trace: a beginning of a behaviour is a behaviour, and TLC needs more than linear time."""
+"""The number of steps to check per trace. A prefix of a behaviour is a behaviour, and TLC's time is superlinear."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -31,11 +33,11 @@ def _tlc() -> None:
         pytest.skip(str(error))
 
 
-# ---- the specification
+# ---- Specification
 
 
 def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -> tlc.TlcResult:
-    """Two epochs and one transaction, with the specification's text changed, and only this invariant if one is given."""
+    """Run TLC on the edited specification with two epochs and one transaction. ``invariant`` replaces all others."""
     for name in ("Zab.tla", "MCZab.tla", "MCZab.cfg"):
         shutil.copy(SPEC / name, folder)
     text = (folder / "Zab.tla").read_text()
@@ -51,7 +53,7 @@ def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -
 
 
 @pytest.mark.soak
-def test_all_states_within_the_bounds_are_safe(tmp_path: Path) -> None:
+def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
     outcome = explore(tmp_path)
     assert outcome.violated == ""
     assert (outcome.distinct, outcome.depth) == (109_308, 26)
@@ -84,44 +86,44 @@ def test_all_states_within_the_bounds_are_safe(tmp_path: Path) -> None:
             "/\\ Len(h) >= Shared(history[s], Whole(e))",
             "/\\ TRUE",
             {"Durability"},
-            id="synchronisation gives up what is shared",
+            id="synchronisation drops the common prefix",
             marks=pytest.mark.soak,
         ),
         pytest.param(
             "/\\ IsQuorum(Acknowledged(e, n))\n",
             "",
             {"Durability"},
-            id="a leader commits what nobody acknowledged",
+            id="a leader commits without acknowledgements",
         ),
     ],
 )
-def test_a_planted_bug_is_found(tmp_path: Path, old: str, new: str, invariants: set[str]) -> None:
+def test_planted_specification_bug_is_detected(tmp_path: Path, old: str, new: str, invariants: set[str]) -> None:
     outcome = explore(tmp_path, (old, new))
     assert outcome.violated in invariants
     assert len(outcome.counterexample) == outcome.depth > 3
 
 
 @pytest.mark.soak
-def test_the_bounds_reach_a_commit_after_a_change_of_leader(tmp_path: Path) -> None:
-    """Otherwise the invariants would hold of nothing."""
+def test_bounds_reach_commit_after_leader_change(tmp_path: Path) -> None:
+    """Otherwise the invariants would hold vacuously."""
     unreached = "Unreached == ~(committed[2] = 0 /\\ Initial(2) # <<>>)\n"
     outcome = explore(tmp_path, ("Safety ==", unreached + "\nSafety =="), invariant="Unreached")
     assert outcome.violated == "Unreached"
 
 
-def test_a_specification_that_does_not_parse_is_an_error(tmp_path: Path) -> None:
+def test_syntax_error_in_specification_raises(tmp_path: Path) -> None:
     with pytest.raises(tlc.TlcError, match=r"line \d+"):
         explore(tmp_path, ("Safety ==", "Safety == /\\"))
 
 
-# ---- traces
+# ---- Traces
 
 
 SEED = 1
 
 
-def honest(seed: int) -> dict[str, Any]:
-    """The seed's options without the faults that the specification does not know: damaged disks, and lies."""
+def modelled_options(seed: int) -> dict[str, Any]:
+    """Return the seed's options without the faults that the specification omits: disk damage and faulty peers."""
     options = swarm.complete(seed, None)
     options["enabled"] = [fault for fault in options["enabled"] if fault not in ("wipe", "bit_flip", "liar")]
     return options
@@ -129,21 +131,21 @@ def honest(seed: int) -> dict[str, Any]:
 
 @cache
 def trace(seed: int) -> tuple[int, tuple[Step, ...]]:
-    options = honest(seed)
+    options = modelled_options(seed)
     result, recorder = record(seed, options)
     assert not result.failure
-    assert SIMULATION.run(seed, options).digest == result.digest, "a recorded run is the same run"
+    assert SIMULATION.run(seed, options).digest == result.digest, "recording must not change the run"
     return options["voters"], tuple(recorder.steps[:STEPS])
 
 
-def judge(voters: int, steps: Sequence[Step]) -> Verdict:
+def validate(voters: int, steps: Sequence[Step]) -> Verdict:
     return zab_trace.validate(SPEC, voters, steps)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 6])
-def test_simulated_members_do_what_the_specification_says(seed: int) -> None:
+def test_simulated_trace_is_accepted(seed: int) -> None:
     voters, steps = trace(seed)
-    verdict = judge(voters, steps)
+    verdict = validate(voters, steps)
     assert verdict.accepted, str(verdict)
     assert {event for event, *_ in steps} == set(zab_trace.EVENTS)
 
@@ -157,57 +159,57 @@ def test_simulated_members_do_what_the_specification_says(seed: int) -> None:
         ("minority-commits", "applied", 1),
     ],
 )
-def test_members_with_a_bug_do_not(bug: str, event: str, seed: int) -> None:
-    """Most of these runs end well: the bug does no harm in them."""
+def test_trace_with_planted_bug_is_rejected(bug: str, event: str, seed: int) -> None:
+    """Most of these runs pass the simulation's own checks, because the bug causes no damage in them."""
     with BUGS[bug].applied():
-        _, recorder = record(seed, honest(seed))
-    verdict = judge(len(recorder.voters), recorder.steps[:STEPS])
+        _, recorder = record(seed, modelled_options(seed))
+    verdict = validate(len(recorder.voters), recorder.steps[:STEPS])
     assert verdict.step is not None, f"{bug}: {verdict}"
     assert verdict.step[0] == event, str(verdict)
 
 
-def test_a_commit_without_a_quorum_is_refused() -> None:
-    """The acknowledgements of the followers for the first transaction are taken out of the trace."""
+def test_commit_without_quorum_is_rejected() -> None:
+    """The followers' acknowledgements of the first transaction are removed from the trace."""
     voters, steps = trace(SEED)
     commit = next(n for n, (event, _, _, counter) in enumerate(steps) if event == "applied" and counter)
     _, leader, epoch, _ = steps[commit]
     tampered = [s for s in steps[:commit] if s[:3] != ("history", leader, epoch)]
     tampered = [s for s in tampered if s[0] != "history" or s[2] != epoch]
     line = len(tampered)
-    verdict = judge(voters, [*tampered, *steps[commit:]])
+    verdict = validate(voters, [*tampered, *steps[commit:]])
     assert (verdict.line, verdict.step, verdict.violated) == (line, steps[commit], "")
 
 
-def test_a_step_that_is_left_out_is_missed() -> None:
+def test_omitted_step_is_detected() -> None:
     voters, steps = trace(SEED)
     begun = next(n for n, step in enumerate(steps) if step[0] == "begun")
     tampered = [*steps[:begun], *steps[begun + 1 :]]
-    verdict = judge(voters, tampered)
+    verdict = validate(voters, tampered)
     assert not verdict.accepted
     assert tampered[verdict.line][0] == "entered"
 
 
-def test_a_durable_loss_is_refused() -> None:
-    """A member comes back without what it had acknowledged."""
+def test_loss_of_durable_entry_is_rejected() -> None:
+    """A member restarts without an entry that it had acknowledged."""
     voters, steps = trace(SEED)
     logged = max(n for n, (event, _, _, counter) in enumerate(steps) if event == "history" and counter > 1)
     _, member, epoch, counter = steps[logged]
     lost: Step = ("history", member, epoch, counter - 1)
-    verdict = judge(voters, [*steps[: logged + 1], ("looking", member, 0, 0), lost])
+    verdict = validate(voters, [*steps[: logged + 1], ("looking", member, 0, 0), lost])
     assert (verdict.line, verdict.step) == (logged + 2, lost)
 
 
-def test_an_epoch_accepted_twice_is_refused() -> None:
+def test_epoch_accepted_twice_is_rejected() -> None:
     voters, steps = trace(SEED)
     accepted = next(n for n, step in enumerate(steps) if step[0] == "accepted")
-    verdict = judge(voters, [*steps[: accepted + 1], steps[accepted]])
+    verdict = validate(voters, [*steps[: accepted + 1], steps[accepted]])
     assert (verdict.line, verdict.step) == (accepted + 1, steps[accepted])
 
 
-# ---- the file
+# ---- Trace files
 
 
-def test_a_trace_is_written_and_read(tmp_path: Path) -> None:
+def test_trace_file_round_trip(tmp_path: Path) -> None:
     voters, steps = trace(SEED)
     zab_trace.write(tmp_path / "trace", voters, steps)
     assert zab_trace.read(tmp_path / "trace") == (voters, list(steps))
@@ -225,7 +227,7 @@ def test_a_trace_is_written_and_read(tmp_path: Path) -> None:
         ('{"voters": 3}\n' + "[" * 150 + "\n", ":2: "),
     ],
 )
-def test_a_file_that_is_no_trace_is_refused(tmp_path: Path, text: str, where: str) -> None:
+def test_malformed_trace_file_is_rejected(tmp_path: Path, text: str, where: str) -> None:
     path = tmp_path / "trace"
     path.write_text(text)
     with pytest.raises(UsageError, match=where):

@@ -1,4 +1,4 @@
-"""The compiled build runs as the pure one does: the same seeds, event by event."""
+"""The compiled build produces the same simulation events as the pure Python build."""
 
 import os
 import subprocess
@@ -16,11 +16,11 @@ MODULES = {
     "paxos": "quorate.kv.store.state_machine",
     "shards": "quorate.kv.store.intents",
 }
-"""Of each protocol's simulation a module that is compiled."""
+"""One compiled module that each protocol's simulation uses."""
 
 
 def run(packages: Path, protocol: str, seed: int, trace: Path) -> str:
-    """What the run said; its events go to ``trace``."""
+    """Run one seed and return its output. The events are written to ``trace``."""
     command = [sys.executable, "-m", "quorate", "simulate", protocol, "--seed", str(seed), "--trace-json", str(trace)]
     done = subprocess.run(
         command,
@@ -36,7 +36,7 @@ def run(packages: Path, protocol: str, seed: int, trace: Path) -> str:
 @pytest.mark.soak  # the compiler takes minutes
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("protocol", MODULES)
-def test_the_same_seeds_give_the_same_events(protocol: str, tmp_path: Path) -> None:
+def test_compiled_build_produces_same_events(protocol: str, tmp_path: Path) -> None:
     subprocess.run(["make", str(COMPILED.relative_to(ROOT)), "COMPILED=1"], cwd=ROOT, check=True)
     where = [sys.executable, "-c", f"import {MODULES[protocol]} as module; print(module.__file__)"]
     found = subprocess.run(where, env={**os.environ, "PYTHONPATH": str(COMPILED)}, capture_output=True, text=True)
@@ -44,7 +44,7 @@ def test_the_same_seeds_give_the_same_events(protocol: str, tmp_path: Path) -> N
     assert found.stdout.rstrip().endswith(".so")
     trace = tmp_path / "trace.json"
     for seed in SEEDS:
-        said = run(PURE, protocol, seed, trace)
+        output = run(PURE, protocol, seed, trace)
         events = trace.read_bytes()
-        assert run(COMPILED, protocol, seed, trace) == said
+        assert run(COMPILED, protocol, seed, trace) == output
         assert trace.read_bytes() == events, f"seed {seed}"

@@ -1,11 +1,13 @@
-"""Power failures for programs that write real files in this process: what was not fsynced is gone, in the worst way that POSIX allows.
+"""Simulated power failures for code that writes real files in this process.
+
+Everything that was not fsynced is lost, which is the worst case that POSIX allows::
 
     with PowerFailures(folder) as power:
         ...
-        power.strike()
+        power.inject()
 
-A file comes back as it was at its last fsync, empty if there was none; a folder with the names that it had at its own last fsync. Renames and links that were
-not followed by an fsync of their folder are undone.
+A file reverts to its contents at its last fsync, or is empty if there was none. A folder reverts to its entries at its
+own last fsync, which undoes later renames and links.
 """
 
 import errno
@@ -18,8 +20,10 @@ from typing import Any
 
 
 class PowerFailures:
-    """Of all below ``root``. While it is open, ``os.fsync`` and ``os.fdatasync`` are listened to. ``failing``: asked after each of them, with what was made
-    durable; True makes the call fail."""
+    """Power failures for everything below ``root``. The context manager intercepts ``os.fsync`` and ``os.fdatasync``.
+
+    ``failing`` is called with the path after each sync. If it returns True, the sync raises an I/O error.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -47,7 +51,7 @@ class PowerFailures:
             if not path.is_relative_to(self.root):
                 genuine(descriptor)
                 return
-            # no need to wait for the real disk
+            # The real sync is unnecessary.
             self._durable(path)
             if self.failing(path):
                 raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -64,7 +68,7 @@ class PowerFailures:
         }
 
     def all_durable(self) -> None:
-        """As it is now."""
+        """Treat the current state of all files as durable."""
         self._files.clear()
         self._folders.clear()
         for folder, _, names in os.walk(self.root):
@@ -72,7 +76,7 @@ class PowerFailures:
             for name in names:
                 self._durable(Path(folder) / name)
 
-    def strike(self) -> None:
+    def inject(self) -> None:
         self._copies += 1
         new = self.root.with_name(f"{self.root.name}.{self._copies}")
         self._build(new, self.root.stat().st_ino)

@@ -1,4 +1,4 @@
-"""Real processes whose system resolver hangs: a name server that does not answer, named in their own resolv.conf."""
+"""Real processes whose system resolver hangs, because their resolv.conf names an unresponsive name server."""
 
 import socket
 import subprocess
@@ -13,8 +13,8 @@ from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, DataServer, SentinelNode
 from tests.support.registry_nodes import RegistryNode
 
-PATIENCE = 25
-"""Seconds; less than the resolver's timeout, so nothing succeeds because a look-up has ended."""
+TIMEOUT = 25
+"""In seconds. It is below the resolver's timeout, so no test can pass because a lookup timed out."""
 
 
 def watching(folder: Path, master: DataServer, prefix: list[str]) -> SentinelNode:
@@ -31,7 +31,7 @@ def wait_connected(master: DataServer) -> None:
         with master.client() as client:
             return len([found for found in client.client_list() if found["name"].startswith("sentinel-")]) == 2
 
-    wait_until(connected, PATIENCE, "the sentinel has both its connections")
+    wait_until(connected, TIMEOUT, "the sentinel has both its connections")
 
 
 def drop_clients(master: DataServer) -> None:
@@ -39,7 +39,7 @@ def drop_clients(master: DataServer) -> None:
         master.execute("CLIENT", "KILL", "TYPE", kind)
 
 
-def test_a_sentinel_reconnects_while_the_look_up_hangs(tmp_path: Path) -> None:
+def test_sentinel_reconnects_while_lookup_hangs(tmp_path: Path) -> None:
     with name_server(tmp_path) as names, ExitStack() as stack:
         names.records["master.test"] = "127.0.0.1"
         master = DataServer(tmp_path / "master")
@@ -53,12 +53,12 @@ def test_a_sentinel_reconnects_while_the_look_up_hangs(tmp_path: Path) -> None:
         for _ in range(3):
             drop_clients(master)
             wait_connected(master)
-        assert 1 <= len(names.queried) <= 2, "one look-up, for IPv4 and IPv6"
+        assert 1 <= len(names.queried) <= 2, "one lookup, for IPv4 and IPv6"
         assert "+sdown" not in sentinel.log()
-        assert sentinel.stop() == 0, "the look-up does not hold up the end of the process"
+        assert sentinel.stop() == 0, "the lookup must not delay the shutdown"
 
 
-def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: Path) -> None:
+def test_sentinel_resolves_new_address_after_dns_outage(tmp_path: Path) -> None:
     with name_server(tmp_path, timeout_s=1) as names, ExitStack() as stack:
         names.records["master.test"] = "127.0.0.1"
         old = DataServer(tmp_path / "old")
@@ -72,7 +72,7 @@ def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: 
         names.silent.add("master.test")
         names.queried.clear()
         drop_clients(old)
-        wait_until(lambda: len(names.queried) > 2, PATIENCE, "a look-up has failed and is repeated")
+        wait_until(lambda: len(names.queried) > 2, TIMEOUT, "a lookup has failed and is repeated")
         wait_connected(old)
         names.records["master.test"] = "127.0.0.2"
         names.silent.clear()
@@ -81,7 +81,7 @@ def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: 
         assert "+sdown" not in sentinel.log()
 
 
-def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> None:
+def test_hanging_lookups_do_not_fail_other_health_checks(tmp_path: Path) -> None:
     with ExitStack() as stack:
         names = stack.enter_context(name_server(tmp_path))
         ensemble = stack.enter_context(Ensemble([OURS], tmp_path / "ensemble"))
@@ -98,13 +98,13 @@ def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> N
             def check() -> Any:
                 return node.request("GET", "/v1/agent/checks")[f"service:{name}"]
 
-            wait_until(lambda: output in check()["Output"], PATIENCE, f"check {name} says {output}")
+            wait_until(lambda: output in check()["Output"], TIMEOUT, f"check {name} says {output}")
 
         hanging = {f"hangs-{number}.test" for number in range(40)}
         names.silent |= hanging
         for host in hanging:
             register(host, host)
-        wait_until(lambda: hanging <= set(names.queried), PATIENCE, "all these look-ups run")
+        wait_until(lambda: hanging <= set(names.queried), TIMEOUT, "all these lookups run")
         names.records |= {"web.test": "127.0.0.1", "gone.test": "127.0.0.1"}
         for name in ("web", "gone"):
             register(name, f"{name}.test")
@@ -117,7 +117,7 @@ def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> N
         assert node.process.stop() == 0
 
 
-def test_an_ensemble_elects_a_leader_while_look_ups_hang(tmp_path: Path) -> None:
+def test_ensemble_elects_leader_while_lookups_hang(tmp_path: Path) -> None:
     with (
         name_server(tmp_path) as names,
         closing(Ensemble([OURS] * 3, tmp_path, prefixes=[names.prefix] * 3)) as ensemble,
@@ -131,10 +131,10 @@ def test_an_ensemble_elects_a_leader_while_look_ups_hang(tmp_path: Path) -> None
         ensemble.start()
         names.silent |= names.records.keys()
         ensemble.leader().kill()
-        wait_until(lambda: any(member.mode == "leader" for member in ensemble.members), PATIENCE, "a new leader")
+        wait_until(lambda: any(member.mode == "leader" for member in ensemble.members), TIMEOUT, "a new leader")
 
 
-def test_status_does_not_count_a_look_up_against_other_servers(tmp_path: Path) -> None:
+def test_hanging_lookup_does_not_time_out_status_of_other_servers(tmp_path: Path) -> None:
     with name_server(tmp_path, timeout_s=3) as names, Ensemble([OURS], tmp_path / "ensemble") as ensemble:
         names.silent.add("hangs.test")
         status = [sys.executable, "-m", "quorate", "status", "--timeout", "2", ensemble.addresses, "hangs.test:2181"]

@@ -1,4 +1,5 @@
-"""The procedure for one cell of the corruption matrix (docs/verification.md), for any replicated service.
+"""The procedure for one cell of the corruption matrix (docs/verification/corruption-matrix.md), for any replicated
+service.
 
 Each service prepares the folders of three stopped replicas once. The last acknowledged writes are only on ``DAMAGED``
 and ``ABSENT``, because ``LAGGING`` was stopped before them. A cell damages a copy of the first folder and starts that
@@ -99,7 +100,7 @@ class Service(ABC):
         finally:
             self.kill_all()
 
-    # ---- steps
+    # ---- Steps
 
     def launch(self, replica: int) -> None:
         """Start the replica's process."""
@@ -142,7 +143,7 @@ class Service(ABC):
         for replica in REPLICAS:
             self.process(replica).kill()
 
-    # ---- copies of the folders
+    # ---- Copies of the folders
 
     def keep(self, label: str) -> None:
         """Keep a copy of the folder of ``DAMAGED`` as it is now, for :meth:`old`."""
@@ -168,7 +169,7 @@ class Service(ABC):
             corruption.swap_in(self.root / f"prepared-{replica}", self.folder(replica))
             self.process(replica).log.unlink(missing_ok=True)
 
-    # ---- one cell
+    # ---- One cell
 
     def starts(self, replica: int) -> bool:
         """Start the replica alone, and return whether it accepts its files."""

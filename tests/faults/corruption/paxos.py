@@ -76,10 +76,10 @@ def first_snapshot(service: Service, path: Path) -> None:
 
 
 SEGMENT = r"journal/\w{8}: offset \d+: "
-NO_SEGMENT = r"journal/\w{8} is (no|a) journal"
+NO_SEGMENT = r"journal/\w{8} is (not )?a journal"
 SHORT = SEGMENT + "the journal ends here"
 SNAPSHOT = r"snapshot-\w{16}: offset \d+: "
-NO_SNAPSHOT = r"snapshot-\w{16} is (no|a) snapshot"
+NO_SNAPSHOT = r"snapshot-\w{16} is (not )?a snapshot"
 MISSING = r"groups/1: offset 0: no snapshot covers the trimmed entries"
 RECORD_FIELDS = {"length": 3, "group": 7, "kind": 8, "durable": 12, "body CRC": 16, "header CRC": 20, "body": 28}
 SNAPSHOT_FIELDS = {

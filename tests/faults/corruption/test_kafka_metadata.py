@@ -1,4 +1,4 @@
-"""The corruption matrix for Kafka's metadata quorum: three real nodes, and kafka-python's requests. An item is a topic."""
+"""The corruption matrix for Kafka's metadata quorum, with three real nodes. Each item is a topic."""
 
 import contextlib
 import socket
@@ -50,15 +50,15 @@ class Controllers(PaxosService):
     def serves(self, replica: int) -> bool:
         return replica in self.cluster.node(replica).known_brokers()
 
-    def _ask(self, replica: int, api: str, version: int, **fields: Any) -> dict[str, Any]:
+    def _request(self, replica: int, api: str, version: int, **fields: Any) -> dict[str, Any]:
         node = self.cluster.node(replica)
         with Wire(node.host, node.port, TIMEOUT) as wire:
             return wire.request(api, version, **fields)
 
     def _create(self, replica: int, name: str) -> bool:
         topic = {"name": name, "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
-        answer = self._ask(replica, "CreateTopics", 5, topics=[topic], timeout_ms=30_000, validate_only=False)
-        return answer["topics"][0]["error_code"] in (0, TOPIC_ALREADY_EXISTS)
+        response = self._request(replica, "CreateTopics", 5, topics=[topic], timeout_ms=30_000, validate_only=False)
+        return response["topics"][0]["error_code"] in (0, TOPIC_ALREADY_EXISTS)
 
     def put(self, replica: int, names: list[str]) -> None:
         for name in names:
@@ -68,11 +68,11 @@ class Controllers(PaxosService):
         client = {"entity_type": "client-id", "entity_name": "c" * (SEGMENT // 4)}
         rate = {"key": "producer_byte_rate", "value": 1e6 + len(self.acknowledged), "remove": False}
         entries = [{"entity": [client], "ops": [rate]}]
-        answer = self._ask(DAMAGED, "AlterClientQuotas", 1, entries=entries, validate_only=False)
-        assert answer["entries"][0]["error_code"] == 0, answer
+        response = self._request(DAMAGED, "AlterClientQuotas", 1, entries=entries, validate_only=False)
+        assert response["entries"][0]["error_code"] == 0, response
 
     def names(self, replica: int) -> set[str]:
-        return {topic["name"] for topic in self._ask(replica, "Metadata", 9, topics=None)["topics"]}
+        return {topic["name"] for topic in self._request(replica, "Metadata", 9, topics=None)["topics"]}
 
 
 @pytest.fixture(scope="module")
@@ -86,7 +86,7 @@ def test_no_acknowledged_topic_is_lost(controllers: Controllers, file: str, dama
     controllers.run(file, *MATRIX[file, damage])
 
 
-def test_the_way_back_is_an_empty_folder_while_the_others_run(controllers: Controllers) -> None:
+def test_damaged_controller_recovers_from_empty_folder(controllers: Controllers) -> None:
     controllers.run("journal", remove, Outcome.REFUSES, SHORT)
     controllers.restore(LAGGING, ABSENT)
     try:

@@ -1,4 +1,5 @@
-"""The corruption matrix for the files of Kafka's partitions (docs/verification.md), with confluent-kafka.
+"""The corruption matrix for the files of Kafka's partitions (docs/verification/corruption-matrix.md), with
+confluent-kafka.
 
 Each cell is one partition, so that one cluster runs all cells at once. Broker 1 is damaged, broker 2 was stopped before
 the last writes, and broker 3 has everything. They start in this order.
@@ -41,10 +42,10 @@ REPLICATED, COMPACTED, SINGLE = TOPICS = "replicated", "compacted", "single"
 """``single`` has its only replica on the damaged broker."""
 LAG = "min.compaction.lag.ms"
 ROUNDS, OLD_FROM, LAGGING_FROM = 18, 10, 15
-"""Transactions with one record for each partition; every third one is aborted."""
+"""Each round is a transaction with one record per partition. Every third one is aborted."""
 
 Damage = Callable[[Path, Path], None]
-"""Damages the first path; the second is an old copy of it."""
+"""A function that damages the first path. The second path is an old copy of it."""
 Target = Callable[[Path], Path]
 
 
@@ -94,7 +95,7 @@ def swap(path: Path, old: Path) -> None:
 
 
 def old_segment(path: Path, old: Path) -> None:
-    """All files of the segment, as they were while it was the active one."""
+    """Restore all files of the segment from the time when it was active."""
     delete_segment(path, old)
     for each in old.parent.glob(f"{old.stem}.*"):
         corruption.copy(each, path.with_name(each.name))
@@ -120,7 +121,7 @@ FIELDS = {
     "record": (70, 0),
 }
 PLACES = {"closed segment": (1, 2), "active segment": (-1, 1), "last batch": (-1, -1)}
-"""The number of the segment, and of the batch in it."""
+"""The index of the segment, and of the batch in it."""
 INDEXES = {
     file_names.INDEX: ({"offset": (-5, 1), "position": (-1, 3), "position, high bit": (-3, 1)}, 8),
     file_names.TIME_INDEX: ({"time": (-10, 0), "time of the first entry": (2, 0), "offset": (11, 2)}, 12),
@@ -175,16 +176,16 @@ CHECKPOINTS = (
     file_names.TOPIC_IDS,
 )
 LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(file_names.METADATA)))
-"""An only replica may stay without a leader after these."""
+"""The cells after which a partition with a single replica may stay leaderless."""
 SHORTENED = (*LOST, "folder: old copy")
-"""An only replica does not know which offsets it has lost after these. It logs the loss, and has no gap to report."""
+"""The cells after which a single replica cannot know the lost offsets. It logs the loss, but reports no gap."""
 
 
 Key = tuple[str, int]
 
 
 class Matrix:
-    """``expected``: the committed values that each partition got. ``times``: the timestamp of each round."""
+    """The cluster with all cells. ``expected`` has the committed values, and ``times`` each round's timestamp."""
 
     def __init__(self, root: Path) -> None:
         self.old = root / "old"
@@ -210,7 +211,7 @@ class Matrix:
             node.start()
         self.cluster.serving()
 
-    # ---- before the damage
+    # ---- Preparation
 
     def prepare(self, clean: bool) -> None:
         sizes = {"internal.segment.bytes": "2048", "index.interval.bytes": "300"}
@@ -267,15 +268,15 @@ class Matrix:
                 path = target(self.data / f"{topic}-{partition}")
                 damage(path, self.old / path.relative_to(self.data))
 
-    # ---- what clients see
+    # ---- Client-side checks
 
     def offsets(self, topics: Sequence[str], timestamp: int) -> dict[Key, int]:
-        """ListOffsets for all cells, from the broker that leads each; -1 where none answers."""
+        """Return the ListOffsets result of each cell's leader, or -1 where no leader responds."""
         found = {(topic, partition): -1 for topic in topics for partition in range(len(CELLS))}
         rows = [{"partition_index": partition, "timestamp": timestamp} for partition in range(len(CELLS))]
         for node in [node for node in self.cluster.nodes if node.process.alive]:
-            asked = [{"name": topic, "partitions": rows} for topic in topics]
-            for topic in ask(node, "ListOffsets", 5, replica_id=-1, topics=asked)["topics"]:
+            requested = [{"name": topic, "partitions": rows} for topic in topics]
+            for topic in send_request(node, "ListOffsets", 5, replica_id=-1, topics=requested)["topics"]:
                 for row in topic["partitions"]:
                     if not row["error_code"]:
                         found[topic["name"], row["partition_index"]] = row["offset"]
@@ -321,7 +322,7 @@ class Matrix:
         )
 
     def in_sync(self) -> bool:
-        topics = ask(self.damaged, "Metadata", 9, topics=[{"name": REPLICATED}, {"name": COMPACTED}])["topics"]
+        topics = send_request(self.damaged, "Metadata", 9, topics=[{"name": REPLICATED}, {"name": COMPACTED}])["topics"]
         return all(len(row["isr_nodes"]) == 3 for topic in topics for row in topic["partitions"])
 
     def metric(self, name: str) -> float:
@@ -329,10 +330,10 @@ class Matrix:
             (value,) = re.findall(rf"^{name} (\S+)$", response.read().decode(), re.MULTILINE)
         return float(value)
 
-    def unlike(self, topic: str) -> list[str]:
-        """The cells in which some broker's files lack a committed record, or have an invalid batch."""
+    def damaged_cells(self, topic: str) -> list[str]:
+        """Return the cells in which a broker's files lack a committed record or have an invalid batch."""
 
-        def is_whole(folder: Path) -> bool:
+        def is_intact(folder: Path) -> bool:
             found: dict[int, bytes | None] = {}
             try:
                 for data in [path.read_bytes() for path in sorted(folder.glob("*.log"))]:
@@ -345,22 +346,24 @@ class Matrix:
 
         folders = [node.folder / "data" for node in self.cluster.nodes]
         return describe(
-            (topic, n) for n in range(len(CELLS)) if not all(is_whole(each / f"{topic}-{n}") for each in folders)
+            (topic, n) for n in range(len(CELLS)) if not all(is_intact(each / f"{topic}-{n}") for each in folders)
         )
 
     def wait_repaired(self) -> None:
         problems: list[str] = []
 
         def repaired() -> bool:
-            problems[:] = self.unlike(REPLICATED) + self.unlike(COMPACTED) if self.in_sync() else ["not in sync"]
+            problems[:] = (
+                self.damaged_cells(REPLICATED) + self.damaged_cells(COMPACTED) if self.in_sync() else ["not in sync"]
+            )
             return not problems
 
         with contextlib.suppress(TimedOut):
-            wait_until(repaired, TIMEOUT, "all replicas are whole")
+            wait_until(repaired, TIMEOUT, "all replicas are repaired")
         assert not problems
 
 
-def ask(node: Node, api: str, version: int, **fields: object) -> Fields:
+def send_request(node: Node, api: str, version: int, **fields: object) -> Fields:
     with Wire(node.host, node.port, TIMEOUT) as wire:
         return wire.request(api, version, **fields)
 
@@ -385,12 +388,14 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, clean: bool) -> Non
     matrix.prepare(clean)
     matrix.damage()
 
-    # only readers can find the damage: the scrubber is off
+    # The scrubber is off, so only reads can detect the damage.
     matrix.start(matrix.damaged, matrix.lagging)
     values, failed = matrix.consume([SINGLE])
     if clean:
         short = [key for key in values if key[0] == SINGLE and values[key] != matrix.expected and key not in failed]
-        assert {name.partition(": ")[2] for name in describe(short)} <= set(SHORTENED), "no error, but a silent gap"
+        assert {name.partition(": ")[2] for name in describe(short)} <= set(SHORTENED), (
+            "records are missing without an error"
+        )
     assert re.search(r"single-\d+/0+\d\d\.log is damaged at byte \d+, offset \d+: .* checksum", matrix.damaged.log())
 
     matrix.start(matrix.complete)
@@ -412,13 +417,13 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, clean: bool) -> Non
     matrix.wait_repaired()
     assert 0 < matrix.metric("quorate_kafka_damaged_replicas") < len(CELLS), "only those without another replica"
 
-    # the repaired replicas alone, with the broker that lagged
+    # Read from the repaired broker and the formerly lagging one alone.
     matrix.complete.stop()
     matrix.check_replicated()
 
 
 def flip_digits(path: Path, old: Path) -> None:
-    """In each entry, the offset grows: '0' becomes '8', and '3' becomes '7'."""
+    """Increase the offset in each entry by flipping a bit. For example, '0' becomes '8', and '3' becomes '7'."""
     content = path.read_bytes()
     for match in re.finditer(rb"^\S+ \d+ ([0-3])", content, re.MULTILINE):
         corruption.flip_bit(path, match.start(1), 3 if match[1] in b"01" else 2)

@@ -66,7 +66,7 @@ class Store(PaxosService):
 
     def names(self, replica: int) -> set[str]:
         with self._client(replica) as client:
-            # the member that the client is connected to answers a read that may be stale
+            # The connected member serves a stale read from its own state.
             items = client.list("item-", staleness=TIMEOUT)
         return {item.key for item in items if item.value == VALUE}
 
@@ -82,12 +82,12 @@ def test_no_acknowledged_write_is_lost(store: Store, file: str, damage: str) -> 
     store.run(file, *MATRIX[file, damage])
 
 
-def test_the_folder_of_another_member_is_refused(store: Store) -> None:
+def test_data_folder_of_another_member_is_rejected(store: Store) -> None:
     other = store.root / f"prepared-{LAGGING}" / "data"
     store.run(".", lambda _, path: swap_in(other, path), Outcome.REFUSES, "belongs to member 2")
 
 
-def test_the_way_back_is_a_new_member(store: Store) -> None:
+def test_damaged_member_can_be_replaced(store: Store) -> None:
     store.run("journal", remove, Outcome.REFUSES, SHORT)
     store.restore(LAGGING, ABSENT)
     try:

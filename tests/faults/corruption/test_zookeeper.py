@@ -70,7 +70,7 @@ class ZooKeeper(Service):
         self._begin_epoch()
         self.process(DAMAGED).stop()
         with self._client(ABSENT) as client:
-            # more than commitLogCount, so that the leader sends a snapshot
+            # Write more than commitLogCount, so that the leader sends a snapshot.
             for result in [client.set_async("/item-0", VALUE) for _ in range(520)]:
                 result.get(TIMEOUT)
         self.start(DAMAGED)
@@ -88,7 +88,7 @@ class ZooKeeper(Service):
         self.save()
 
     def _begin_epoch(self) -> None:
-        # a leader takes a snapshot, which would cover the logs of the earlier epochs
+        # DAMAGED must not lead, because a leader takes a snapshot that would cover the earlier logs.
         self.start(LAGGING, ABSENT)
         self.start(DAMAGED)
         self.write(DAMAGED, 10)
@@ -250,7 +250,7 @@ def test_no_acknowledged_write_is_lost(zookeeper: ZooKeeper, file: str, damage: 
     zookeeper.run(file, *MATRIX[file, damage])
 
 
-def test_the_way_back_is_safe_in_any_order_and_across_restarts(zookeeper: ZooKeeper) -> None:
+def test_wiped_member_rejoins_safely_after_restart(zookeeper: ZooKeeper) -> None:
     """The operator removes version-2 of a member that refuses to start. That member then starts twice."""
 
     def remove_and_start_once(_: Service, path: Path) -> None:
@@ -259,7 +259,7 @@ def test_the_way_back_is_safe_in_any_order_and_across_restarts(zookeeper: ZooKee
         zookeeper.process(DAMAGED).stop()
 
     zookeeper.run("version-2", remove_and_start_once, ABSTAINS, SHORT)
-    # it is a full member again
+    # The member is a full voter again.
     try:
         zookeeper.start(DAMAGED, LAGGING)
         zookeeper.check(DAMAGED, LAGGING)
@@ -267,7 +267,7 @@ def test_the_way_back_is_safe_in_any_order_and_across_restarts(zookeeper: ZooKee
         zookeeper.kill_all()
 
 
-def test_an_ensemble_starts_after_version_2_was_removed_on_all_members(zookeeper: ZooKeeper) -> None:
+def test_ensemble_starts_after_version_2_was_removed_on_all_members(zookeeper: ZooKeeper) -> None:
     zookeeper.restore(*REPLICAS)
     for replica in REPLICAS:
         delete(zookeeper.folder(replica) / "version-2")
@@ -279,7 +279,7 @@ def test_an_ensemble_starts_after_version_2_was_removed_on_all_members(zookeeper
         zookeeper.kill_all()
 
 
-def test_an_emptied_observer_follows_a_leader_of_an_earlier_epoch(tmp_path: Path) -> None:
+def test_wiped_observer_follows_leader_of_earlier_epoch(tmp_path: Path) -> None:
     """A leader begins a new epoch for a voter that has accepted a later one, but not for an observer."""
     with Ensemble([OURS] * 3, tmp_path, SETTINGS, observers=(3,)) as ensemble:
         observer = ensemble.member(3)
@@ -294,7 +294,7 @@ def test_an_emptied_observer_follows_a_leader_of_an_earlier_epoch(tmp_path: Path
 
 
 @pytest.mark.soak
-def test_an_apache_server_gets_no_vote_from_a_damaged_member(zookeeper: ZooKeeper) -> None:
+def test_damaged_member_does_not_vote_for_apache_server(zookeeper: ZooKeeper) -> None:
     others = [zookeeper.ensemble.member(replica) for replica in (LAGGING, ABSENT)]
     for member in others:
         zookeeper.ensemble.replace(member, THEIRS)

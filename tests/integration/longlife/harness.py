@@ -21,7 +21,7 @@ TIMEOUT = 60.0
 """Seconds for one request, and by which an expiry may be late."""
 MIB = 1 << 20
 TIMES = 3
-"""How often each job must show its effect."""
+"""The number of times that each job must show its effect."""
 MIN_ROUNDS = 40
 SLOW_JOBS_SECONDS = 300
 """A run of at least this length also requires the jobs whose interval cannot be set below a minute."""
@@ -30,14 +30,14 @@ _SLICE_PERIOD, _SOAK_PERIOD = 0.2, 2.0
 _OVERTIME = 200
 """Seconds beyond a run's length within which the jobs must have reached their counts."""
 _EXTENSIONS = 2
-"""How often a slice that shows growth is doubled in length. A warm-up or noise ends; a leak does not."""
+"""The maximum number of times that a short run with growth is doubled. Warm-up and noise end, but a leak does not."""
 _PROGRESS_SECONDS = 300
 _CLOCK_ERROR = 0.05
 """Servers round their clocks."""
 _SLOW_DISK = r"sync.* took \d+"
 """A warning about the machine, not about the server."""
 _INFO = re.compile(r"\d{4}-\d\d-\d\d \S+ (\[myid:\d+\] )?INFO |\d+:X \d\d \w+ \d{4} \S+ \* ")
-"""The head of a line at level INFO, in our format and in that of Redis."""
+"""The start of an INFO line, in Quorate's format and in that of Redis."""
 
 
 class Server(NamedTuple):
@@ -65,7 +65,7 @@ class Usage(NamedTuple):
 
 
 TOLERANCE = Usage(memory=3 * MIB, open_files=4, threads=4, disk=2 * MIB, disk_files=30)
-"""By how much a resource may grow from one quarter of a run to the next, twice in a row; or by a tenth, if more."""
+"""The allowed growth per quarter of a run, or a tenth if that is more. Exceeding it twice in a row is a leak."""
 
 
 def usage_of(server: Server) -> Usage:
@@ -79,26 +79,26 @@ def usage_of(server: Server) -> Usage:
     return Usage(process.memory_info().rss, process.num_fds(), process.num_threads(), sum(sizes), len(sizes))
 
 
-def floors(samples: Sequence[Usage]) -> list[Usage]:
-    """The minimum of each resource in the second, third and fourth quarter of a run. The first is the warm-up.
+def minima(samples: Sequence[Usage]) -> list[Usage]:
+    """Return the minimum of each resource in the last three quarters of a run. The first is the warm-up.
 
-    A minimum ignores bursts and the sawtooth of a periodic clean-up. A leak raises it in every quarter.
+    A minimum ignores bursts and the sawtooth of a periodic cleanup. A leak raises it in every quarter.
     """
     bounds = [len(samples) * quarter // 4 for quarter in (1, 2, 3, 4)]
     return [Usage(*map(min, zip(*samples[start:end], strict=True))) for start, end in pairwise(bounds)]
 
 
 def leaks(samples: Sequence[Usage]) -> list[str]:
-    """The resources whose floor rose by more than ``TOLERANCE`` twice in a row, with the three floors."""
+    """Describe the resources whose minimum rose by more than ``TOLERANCE`` twice in a row."""
     return [
         f"{name} keeps growing: {first}, {second}, {third}"
-        for name, tolerance, first, second, third in zip(Usage._fields, TOLERANCE, *floors(samples), strict=True)
+        for name, tolerance, first, second, third in zip(Usage._fields, TOLERANCE, *minima(samples), strict=True)
         if min(second - first, third - second) > max(tolerance, first // 10)
     ]
 
 
 def unexpected(lines: Iterable[str], expected: Sequence[str]) -> list[str]:
-    """The lines of a log that are not at level INFO and match none of the ``expected`` patterns."""
+    """Return the log lines that are not at level INFO and match none of the ``expected`` patterns."""
     return [line for line in lines if not _INFO.match(line) and not any(re.search(one, line) for one in expected)]
 
 
@@ -114,7 +114,7 @@ class Workload(ABC):
     """Patterns of further warnings, allowed only while servers start or are killed."""
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack, slow: bool) -> None:
-        """``stack`` is closed at the end of the run. ``slow``: whether ``SLOW_JOBS`` are to be exercised."""
+        """``stack`` is closed at the end of the run. If ``slow`` is set, ``SLOW_JOBS`` are exercised too."""
         self.folder = folder
         self.stack = stack
         self.slow = slow
@@ -128,7 +128,7 @@ class Workload(ABC):
 
     @abstractmethod
     def servers(self) -> dict[str, Server]:
-        """The processes of ours, by name."""
+        """Return the Quorate processes by name."""
 
     @abstractmethod
     def round(self, number: int) -> None:
@@ -189,7 +189,7 @@ class Run:
         self._problems: list[str] = []
 
     def execute(self) -> None:
-        """Raises AssertionError with all problems that were found."""
+        """Run the workload, and raise AssertionError with all problems found."""
         workload = self._workload
         with self._stack:
             workload.start()
@@ -212,7 +212,7 @@ class Run:
         assert not self._problems, "\n".join(self._problems)
 
     def _load(self, rounds: int) -> None:
-        """Go on until the run has this many rounds, has lasted long enough, and has seen all jobs."""
+        """Run until there were ``rounds`` rounds, the minimum duration has passed, and all jobs were seen."""
         workload = self._workload
         period = _SOAK_PERIOD if workload.slow else _SLICE_PERIOD
         began = time.monotonic() - self._elapsed
@@ -225,7 +225,7 @@ class Run:
             for name, server in workload.servers().items():
                 self._samples[name].append(usage_of(server))
                 self._cpu[name] = sum(psutil.Process(server.pid).cpu_times()[:2])
-            # this paces the load; no result depends on it
+            # This sleep only paces the load. No result depends on it.
             time.sleep(max(0, due - time.monotonic()))
             self._elapsed = time.monotonic() - began
             if self._elapsed > progress:
@@ -248,7 +248,9 @@ class Run:
             self._problems += [f"{name} logged: {line}" for line in found[:40]]
 
     def report(self) -> list[str]:
-        """Rounds, job counts, and each server's resources in the first round, after the warm-up, and at the end."""
+        """Return the rounds, the job counts, and each server's resource usage at the start, when warm, and at the
+        end.
+        """
         counts = ", ".join(f"{job} {self._workload.jobs[job]}" for job in self._required)
         lines = [f"{type(self._workload).__name__}: {self._rounds} rounds in {self._elapsed:.0f} s; {counts}"]
         for name, samples in self._samples.items():

@@ -29,7 +29,7 @@ _RETENTION_MS = 3000
 _RETENTION_BYTES = 20_000
 _TOMBSTONE_MS = 1500
 _EXPIRATION_MS = 3000
-"""Of producers and of transactional ids."""
+"""The expiration time of producer IDs and transactional IDs."""
 _SHORT_MS = 1000
 """The timeout of abandoned transactions and sessions, and the retention of short-lived offsets."""
 SETTINGS = {
@@ -108,13 +108,13 @@ class Kafka(Workload):
         self.logs: dict[str, dict[int, Record]] = {"by-time": {}, "by-size": {}}
         """The acknowledged records by offset, from the last known log start offset on."""
         self.table: dict[bytes, bytes] = {}
-        """What committed transactions have left in the compacted topic."""
+        """The committed contents of the compacted topic."""
         self.table_end = 0
         self.position = -1
         """The offset that the last committed transaction stored for the group "pipeline"."""
         self.seen: dict[str, dict[int, Record]] = {topic: {} for topic in _COMPACTED}
         self.deleted: dict[str, set[Hashable]] = {topic: set() for topic in _COMPACTED}
-        """Names in keys that have got a tombstone, which the cleaner has yet to remove."""
+        """The names in keys whose tombstones the cleaner has yet to remove."""
 
     def servers(self) -> dict[str, Server]:
         return {
@@ -147,7 +147,7 @@ class Kafka(Workload):
             self._create_and_delete_topic(number)
         self._observe()
 
-    # ---- load
+    # ---- Load
 
     def _produce(self, number: int) -> None:
         errors = []
@@ -244,7 +244,7 @@ class Kafka(Workload):
             self.expect_expiry("topic removal", name, time.monotonic())
             self.admin.delete_topics([name])[name].result(TIMEOUT)
 
-    # ---- effects
+    # ---- Effects of the jobs
 
     def _list(self, api: str, version: int, field: str) -> list[Any]:
         responses = [wire.request(api, version) for wire in self.wires.values()]
@@ -255,7 +255,7 @@ class Kafka(Workload):
         return {entry["transactional_id"]: entry for entry in self._list("ListTransactions", 0, "transaction_states")}
 
     def _producers(self) -> set[int]:
-        """The producers that any replica of the compacted topic knows."""
+        """Return the producer IDs that any replica of the compacted topic knows."""
         request = [{"name": "table", "partition_indexes": [0]}]
         responses = [wire.request("DescribeProducers", 0, topics=request) for wire in self.wires.values()]
         partitions = [response["topics"][0]["partitions"][0] for response in responses]
@@ -278,10 +278,10 @@ class Kafka(Workload):
         self.observe_files("metadata snapshot", "metadata snapshot removal", folder, "metadata/**/snapshot-*")
         self.observe_files("metadata roll", "metadata trimming", folder, "metadata/**/journal/*")
 
-    # ---- the model
+    # ---- Model
 
     def _watermarks(self, topic: str) -> tuple[int, int]:
-        """The log start offset and the last stable offset; zeros while the partition has no leader."""
+        """Return the log start offset and the last stable offset, or zeros while the partition has no leader."""
         with contextlib.suppress(KafkaException):
             return self.reader.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT)
         return 0, 0
@@ -290,7 +290,7 @@ class Kafka(Workload):
         wait_until(lambda: self._watermarks(topic)[1] >= end, TIMEOUT, f"{topic} is stable up to offset {end}")
 
     def _read(self) -> dict[str, dict[int, Record]]:
-        """All committed records of the modelled and the internal topics, by offset."""
+        """Return all committed records of the modelled and the internal topics, by offset."""
         found = defaultdict[str, dict[int, Record]](dict)
         unread = {*self.logs, *_COMPACTED}
         self.reader.assign([TopicPartition(topic, 0, OFFSET_BEGINNING) for topic in unread])
@@ -339,7 +339,7 @@ class Kafka(Workload):
         if topic == "by-time":
             assert deleted[-1].timestamp <= time.time() * 1000 - _RETENTION_MS, "records were deleted early"
         else:
-            # a record in a batch of its own takes 70 bytes more than its value
+            # A single-record batch is 70 bytes larger than its value.
             assert len(log) * (_VALUE_BYTES + 70) >= _RETENTION_BYTES, "too many records were deleted"
 
     def _observe_compaction(self, topic: str, found: dict[int, Record]) -> None:

@@ -1,4 +1,4 @@
-"""The long-life workload of the key-value store: three members with two shards, our client and py-consul."""
+"""The long-life workload of the key-value store: three members with two shards, Quorate's client and py-consul."""
 
 import subprocess
 import sys
@@ -27,7 +27,7 @@ _KEYS = 20
 _LARGE = 64 << 10
 _LEASE_SECONDS = 3
 _SESSION_SECONDS = 2
-"""A Consul session ends after two of these."""
+"""The session TTL. Consul expires a session after twice its TTL."""
 _LOCK_DELAY_SECONDS = 1
 _CRASHING_CLIENT = f"""
 import os, sys
@@ -60,7 +60,7 @@ def restart_all(cluster: KvCluster) -> None:
 
 
 def metrics_of(cluster: KvCluster) -> Counter[str]:
-    """The metrics of the first member, summed over the shards."""
+    """Return the metrics of the first member, summed over the shards."""
     with urllib.request.urlopen(f"http://{cluster.http(1)}/metrics", timeout=TIMEOUT) as response:
         families = text_string_to_metric_families(response.read().decode())
     found = Counter[str]()
@@ -128,7 +128,7 @@ class Store(Workload):
         assert event.item is not None
         assert event.item.value == value
         self.jobs["watch"] += 1
-        # a blocking read that times out
+        # Run a blocking query that times out.
         key = f"never/{number}"
         assert agent.kv.get(key, index=agent.kv.get(key)[0], wait="10ms")[1] is None
 
@@ -136,7 +136,7 @@ class Store(Workload):
         began = time.monotonic()
         key = f"brief/lock-{number}"
         body = {"TTL": f"{_SESSION_SECONDS}s", "LockDelay": f"{_LOCK_DELAY_SECONDS}s", "Behavior": "delete"}
-        # py-consul refuses a TTL below 10 s
+        # py-consul rejects a TTL below 10 s.
         session = agent.http.session.put(f"{agent.http.base_uri}/v1/session/create", json=body).json()["ID"]
         assert agent.kv.put(key, b"", acquire=session)
         self.expect_expiry("Consul session expiry", key, began + 2 * _SESSION_SECONDS)
@@ -150,7 +150,7 @@ class Store(Workload):
                 self.expect_expiry("lease expiry", key, began + _LEASE_SECONDS)
 
     def _lock(self, agent: consul.Consul, key: object) -> bool:
-        """Whether the key can be locked. It is deleted again."""
+        """Return whether the key can be locked, and delete it again."""
         return bool(agent.kv.put(key, b"", acquire=self.session) and agent.kv.delete(key))
 
     def _observe_metrics(self) -> None:

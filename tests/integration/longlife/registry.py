@@ -42,7 +42,7 @@ class _Health(BaseHTTPRequestHandler):
 class Registry(Workload):
     JOBS = ("TTL check expiry", "Eureka lease expiry", "HTTP check", "TCP check", "service znode removal")
     SLOW_JOBS = ("critical service removal", "event trimming")
-    EXPECTED_AT_START = (zookeeper.OPEN_PORT, "does not answer .*: connection refused")
+    EXPECTED_AT_START = (zookeeper.OPEN_PORT, "does not respond to .*: connection refused")
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
@@ -61,7 +61,7 @@ class Registry(Workload):
         threading.Thread(target=self.target.serve_forever, daemon=True).start()
         self.stack.callback(self.target.shutdown)
         self.model = {"probed": 1, "steady": 2, "steady-eureka": 3}
-        """The port of each service that must be there."""
+        """The port of each service that must be registered."""
         register = self.agents[0].agent.service.register
         register("probed", port=1, check=consul.Check.http(f"http://127.0.0.1:{self.target.server_port}/", "1s"))
         register("steady", port=2, check=consul.Check.ttl(f"{_STEADY_SECONDS}s"))
@@ -93,9 +93,9 @@ class Registry(Workload):
         self.loop.run(eureka.send_heartbeat(url, "STEADY-EUREKA", "steady-eureka", 1))
         self._register(number, agent, url)
         self._observe(self.agents[(number + 1) % 3])
-        # the other nodes must drop old changes without being asked for them
+        # The other nodes must drop old changes even if no client requests their delta.
         self.loop.run(eureka.get_delta(self.urls[0]))
-        # a blocking read that times out
+        # Run a blocking query that times out.
         name = f"never-{number}"
         assert not agent.health.service(name, index=agent.health.service(name)[0], wait="10ms")[1]
         if self.slow:
@@ -108,7 +108,7 @@ class Registry(Workload):
             self.verify()
 
     def _register(self, number: int, agent: consul.Consul, url: str) -> None:
-        """Every name is new, so that state which outlives its service adds up."""
+        """Register services under new names, so that any state that outlives a service accumulates."""
         service = agent.agent.service
         name = f"tcp-{number}"
         assert service.register(
@@ -134,7 +134,7 @@ class Registry(Workload):
         if ("probed" in passing) == self.target.healthy:
             self.jobs["HTTP check"] += 1
             self.target.healthy = not self.target.healthy
-        # a new TCP check is critical until its first probe
+        # A new TCP check is critical until its first probe.
         self.observe_expiry("TCP check", self.model.keys() - passing)
         services = agent.catalog.services()[1]
         self.observe_expiry("critical service removal", services)

@@ -1,4 +1,4 @@
-"""The long-life workload of Sentinel: three sentinels of ours, three Redis servers, and redis-py."""
+"""The long-life workload of Sentinel: three Quorate sentinels, three Redis servers, and redis-py."""
 
 import contextlib
 import socket
@@ -46,10 +46,10 @@ class Sentinel(Workload):
         self.model: dict[str, str] = {}
         self.epoch = 0
         self.next_failover = 3
-        """The number of a round."""
+        """The round in which the next failover is due."""
         self.idle: dict[int, socket.socket] = {}
         self.stack.callback(self._close_idle)
-        # a replica and a sentinel that come and go
+        # An extra replica and an extra sentinel join and leave repeatedly.
         self.extra_replica = DataServer(self.folder / "extra-replica", settings={"replica-priority": "0"})
         self.extra_sentinel = SentinelNode(self.folder / "extra-sentinel", REDIS)
         self.extra_config = self.extra_sentinel.config.read_text()
@@ -77,12 +77,12 @@ class Sentinel(Workload):
         self.idle[number].setblocking(False)
         for closed in self.observe_expiry("idle client timeout", [at for at, one in self.idle.items() if _open(one)]):
             self.idle.pop(closed).close()  # type: ignore[call-overload]  # an int
-        # a failover restarts the time after which a replica is forgotten
+        # A failover restarts the timeout after which a replica is forgotten.
         if number >= self.next_failover and not self.pending("replica forgotten"):
             self.next_failover = number + 7
             self._fail_over(node, crash=self.jobs["planned failover"] > self.jobs["failover after a crash"])
         if self.slow:
-            self._come_and_go()
+            self._cycle_extra_nodes()
         self.jobs["notification script"] = self.notifications.read_text().count("+switch-master")
 
     def _write(self, key: str, value: str) -> bool:
@@ -107,7 +107,7 @@ class Sentinel(Workload):
         self.jobs["state saved"] += saved in node.config.read_text()
         self.verify()
 
-    def _come_and_go(self) -> None:
+    def _cycle_extra_nodes(self) -> None:
         """Start the extra replica and sentinel, kill each once it is known, and start it again once it is forgotten."""
         observer = self.fleet.sentinels[0]
         for job, node, known in (
@@ -118,7 +118,7 @@ class Sentinel(Workload):
             self.observe_expiry(job, ports)
             if node.process.alive and node.port in ports:
                 node.kill()
-                # the time counts from its last response
+                # The timeout runs from the node's last response.
                 self.expect_expiry(job, node.port, time.monotonic() + _FORGET_SECONDS / 2)
             elif not node.process.alive and not self.pending(job):
                 host, port = self.fleet.master().address

@@ -1,4 +1,4 @@
-"""The criteria of the long-life tests notice what they are for, and nothing else."""
+"""The checks of the long-life harness detect leaks and unexpected log lines, without false positives."""
 
 import pytest
 from tests.integration.longlife.harness import MIB, Usage, leaks, unexpected
@@ -7,12 +7,12 @@ STEADY = Usage(memory=30 * MIB, open_files=30, threads=3, disk=MIB, disk_files=1
 
 
 @pytest.mark.parametrize(("name", "each"), [("memory", MIB // 2), ("open_files", 1), ("disk", MIB // 4)])
-def test_a_leak_in_every_round_is_found(name: str, each: int) -> None:
+def test_steady_growth_is_reported_as_leak(name: str, each: int) -> None:
     samples = [STEADY._replace(**{name: getattr(STEADY, name) + each * number}) for number in range(40)]
     assert [leak.split()[0] for leak in leaks(samples)] == [name]
 
 
-def test_a_warm_up_a_single_step_and_a_sawtooth_are_no_leaks() -> None:
+def test_warm_up_single_step_and_sawtooth_are_not_leaks() -> None:
     for extras in zip(*[(min(at, 20), 100 * (at > 25), at % 8 * at) for at in range(40)], strict=True):
         assert not leaks([STEADY._replace(open_files=30 + extra) for extra in extras])
 

@@ -1,6 +1,7 @@
 """Every service runs until each of its background jobs has shown its effect several times.
 
-``make test`` runs a slice of each. ``make soak ARGS="tests/integration/longlife -s"`` runs all side by side for an hour.
+``make test`` runs a slice of each. ``make soak ARGS="tests/integration/longlife -s"`` runs all side by side for an
+hour.
 """
 
 import traceback
@@ -33,14 +34,14 @@ def test_background_jobs_keep_the_data_and_leak_nothing(
 
 @pytest.mark.soak
 @pytest.mark.chaos
-def test_all_services_side_by_side(tmp_path: Path, report: list[str]) -> None:
+def test_all_services_in_parallel(tmp_path: Path, report: list[str]) -> None:
     runs = [Run(kind, tmp_path / kind.__name__, soaking.seconds(0)) for kind in WORKLOADS]
 
     def passes(run: Run) -> bool:
         try:
             run.execute()
         except Exception:
-            # at once, because the other services go on
+            # Print immediately, because the other services keep running.
             print(*run.report(), traceback.format_exc(), sep="\n", flush=True)  # noqa: T201
             return False
         return True

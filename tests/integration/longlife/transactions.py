@@ -45,7 +45,7 @@ class Transactions(Workload):
         self.committed: set[int] = set()
         self.last_in_store = -1
         self.undecided: dict[int, str] = {}
-        """The transactions whose coordinator crashed, with the job that is to end them."""
+        """The transactions whose coordinator crashed, with the job that must finish them."""
         self.count = 0
         self.gauges = {"witness row removal": 0, "outcome expiry": 0}
 
@@ -103,7 +103,7 @@ class Transactions(Workload):
             self.undecided[self.count] = "commit by recovery" if action == "crash-after" else "abort by recovery"
 
     def _observe_recovery(self) -> None:
-        """A prepared branch locks its row's key, so an insert of the same key gets through only when it has ended."""
+        """Count finished recoveries. A prepared branch locks its key, so an insert succeeds only after it has ended."""
         for number, job in list(self.undecided.items()):
             with self.bank.pg() as connection, connection.transaction(force_rollback=True):
                 connection.execute("set local lock_timeout = 1")

@@ -76,7 +76,7 @@ class ZooKeeper(Workload):
     def round(self, number: int) -> None:
         member = self.ensemble.members[number % 3]
         self._write(number)
-        # a short session that leaves a watch behind, which never fires
+        # This short session leaves behind a watch that never fires.
         visitor = self._connect(member.address)
         visitor.exists(f"/never-{number}", watch=lambda event: None)
         visitor.create(f"/short/visitor-{number}", ephemeral=True)

@@ -1,6 +1,6 @@
-"""Deliberate bugs, patched into the production code at run time: each must be noticed by the simulation, or what it finds in good code means nothing.
+"""Planted bugs, which are patched into the production code at run time to show that the simulations detect them.
 
-A module has the bugs of one protocol. Each bug is a simulation of its own, which the command runs, shrinks and draws as any other:
+Each module has the bugs of one protocol. Each bug is a simulation that the command can run, shrink and draw::
 
     python -m quorate simulate tests.mutation.bugs.zab:trunc-skipped --seeds 1..60
 """
@@ -15,7 +15,7 @@ from quorate.simulation.engine.run import ProtocolSimulation
 
 
 class Patch(NamedTuple):
-    """``attribute`` of ``owner``, a class or a module that has it itself, becomes ``replacement``."""
+    """A replacement for ``attribute``, which the class or module ``owner`` must define itself."""
 
     owner: Any
     attribute: str
@@ -24,7 +24,7 @@ class Patch(NamedTuple):
 
 @contextmanager
 def patched(*patches: Patch) -> Iterator[None]:
-    """Patch the code of this process; it is as before when the block ends, however it ends."""
+    """Apply the patches in this process, and revert them when the block exits."""
     originals = [(owner, name, vars(owner)[name]) for owner, name, _ in patches]
     try:
         for owner, name, replacement in patches:
@@ -36,25 +36,30 @@ def patched(*patches: Patch) -> Iterator[None]:
 
 
 class Bug:
-    """``quorate.simulation.engine.result.Simulation`` of a protocol with one bug in it."""
+    """A ``quorate.simulation.engine.result.Simulation`` of a protocol with one planted bug."""
 
     def __init__(
         self,
         simulation: ProtocolSimulation,
         name: str,
-        what: str,
+        description: str,
         *patches: Patch,
         issue: str = "",
         faults: tuple[str, ...] = (),
         without: tuple[str, ...] = (),
         options: Mapping[str, object] | None = None,
     ) -> None:
-        """``issue``: the real bug, or the literature's, that it resembles. ``faults`` are switched on in every run
-        beside those that the seed draws, and ``options`` replace what the seed draws: the bug shows only with them.
-        ``without`` are switched off: they end most runs' processes before the bug shows."""
+        """Define a bug.
+
+        Args:
+            issue: The real or published bug that this one resembles.
+            faults: Faults that the bug needs. They are enabled in addition to those that the seed selects.
+            without: Faults to disable, because they would stop most runs' processes before the bug shows.
+            options: Options that the bug needs. They override those that the seed selects.
+        """
         self.simulation = simulation
         self.name = name
-        self.what = what
+        self.description = description
         self.patches = patches
         self.issue = issue
         self.faults = simulation.faults
@@ -78,21 +83,21 @@ class Bug:
         return patched(*self.patches)
 
 
-class Catalogue(dict[str, Bug]):
+class Catalog(dict[str, Bug]):
     """The bugs of one protocol by name."""
 
     def __init__(self, *bugs: Bug) -> None:
         super().__init__((bug.name, bug) for bug in bugs)
-        assert len(self) == len(bugs), "two bugs have one name"
+        assert len(self) == len(bugs), "two bugs have the same name"
 
     def attribute(self, name: str) -> Bug:
-        """For the module's ``__getattr__``, so that ``module:name`` finds a bug."""
+        """Look up a bug for a module's ``__getattr__``, so that ``module:name`` resolves."""
         if name not in self:
             raise AttributeError(f"no deliberate bug {name!r}: expected one of {', '.join(self)}")
         return self[name]
 
 
-def bugs(protocol: str) -> Catalogue:
-    """Those of a protocol, by the name that the command line knows it by."""
-    found: Catalogue = import_module(f"{__name__}.{protocol}").BUGS
+def bugs(protocol: str) -> Catalog:
+    """Return the bugs of a protocol, given by its command-line name."""
+    found: Catalog = import_module(f"{__name__}.{protocol}").BUGS
     return found

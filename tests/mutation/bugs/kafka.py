@@ -1,10 +1,10 @@
-"""Deliberate bugs in Kafka's replication, logs, controllers and coordinators: each must be noticed, or what the simulation finds in good code means nothing."""
+"""Planted bugs in Kafka's replication, logs, controllers and coordinators."""
 
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from tests.mutation.bugs import Bug, Catalogue, Patch
+from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
@@ -45,7 +45,7 @@ def _leader_alone(self: LeaderState, now: int) -> None:
         self.events.append(HighWatermark(log.high_watermark))
 
 
-def _whoever_fetches(self: LeaderState, follower: int, progress: FollowerState) -> bool:
+def _join_on_fetch(self: LeaderState, follower: int, progress: FollowerState) -> bool:
     return self.eligible(follower, progress)
 
 
@@ -108,16 +108,16 @@ def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any,
 
 
 def _without_the_new(self: Any) -> None:
-    """The new replicas count before they are in sync, and the old ones go."""
+    """Count the new replicas before they are in sync, and remove the old ones."""
     if self.adding or self.removing:
         self.replicas = tuple(replica for replica in self.replicas if replica not in self.removing)
         self.isr, self.adding, self.removing = self.replicas, (), ()
 
 
 def _own_records_alone(
-    self: PartitionReplica, data: Any, acks: int, timeout: int, answered: Callable[..., None], *, client: bool = True
+    self: PartitionReplica, data: Any, acks: int, timeout: int, callback: Callable[..., None], *, client: bool = True
 ) -> None:
-    _append(self, data, acks if client else 1, timeout, answered, client=client)
+    _append(self, data, acks if client else 1, timeout, callback, client=client)
 
 
 def _the_same_ids(self: ProducerIdManager, given: Callable[[int], None]) -> None:
@@ -128,7 +128,7 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 
 _LEADERS: Final = ("crash", "pause", "partition", "prefer", "rolling")
 _ALONE: Final = ("lagging", "crash")
-_SOON: Final = {
+_SHORT_TIMEOUTS: Final = {
     "session": SECOND,
     "lag": SECOND,
     "think": 20 * MILLISECOND,
@@ -137,31 +137,154 @@ _SOON: Final = {
     "transactors": 0,
     "members": 0,
 }
-_SYNCED: Final = {**_SOON, "fsync": True}
-_LIED_TO: Final = {"enabled": [], "faults": 60, "duration": 3 * SECOND}
-_KILLED: Final = {**_SOON, "fsync": False}
+_SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}
+_FAULTY_PEER: Final = {"enabled": [], "faults": 60, "duration": 3 * SECOND}
+_KILLED: Final = {**_SHORT_TIMEOUTS, "fsync": False}
 
-BUGS: Final = Catalogue(
-    _bug("leader-alone", "a record is committed when the leader has it", Patch(LeaderState, "advance_high_watermark", _leader_alone), faults=_LEADERS, options=_SOON),
-    _bug("below-the-minimum", "records are committed by fewer replicas than min.insync.replicas", Patch(LeaderState, "has_min_isr", True), issue="KAFKA-15332", faults=_ALONE, options=_SYNCED),
-    _bug("joins-by-fetching", "a follower joins as soon as it fetches", Patch(LeaderState, "may_join", _whoever_fetches), faults=_ALONE, options=_SYNCED),
-    _bug("never-diverging", "a leader does not look whether a follower's log is like its own", Patch(LeaderState, "on_fetch", _never_diverging), faults=_LEADERS, options=_SOON),
-    _bug("gone-at-once", "a follower that is to leave does not count any more", Patch(LeaderState, "maybe_shrink_isr", _gone_at_once), faults=("pause", "partition", "oneway"), options=_SOON),
-    _bug("writes-outlive-leaders", "a write that waits is answered by what another leader committed at its offset", Patch(Partition, "state_changed", _writes_outlive_leaders), Patch(Partition, "outcome", _by_high_watermark), faults=_LEADERS, options=_SOON),
-    _bug("read-ahead", "consumers get what is not committed", Patch(Partition, "high_watermark", property(_ahead)), faults=_LEADERS, options={**_SOON, "consumers": 2}),
-    _bug("never-synced", "flush.messages is ignored", Patch(LogFiles, "configure", _never_synced), faults=("blackout", "power"), options=_SYNCED),
-    _bug("unclean-elections", "any replica may lead", Patch(ResultBuilder, "unclean", _always), Patch(UncleanRecovery, "choose", _itself), faults=_LEADERS, options=_SOON),
-    _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(partition_change._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
-    _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStateManager, "check", _nothing), faults=_LEADERS, options=_SOON),
-    _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStateManager, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
-    _bug("disk-not-reported", "a broker does not report a replaced disk", Patch(LogDirManager, "placed", _nothing), faults=("wipe",), options=_SOON),
-    _bug("torn-batches-stay", "recovery does not check what the disk has of the last batches", Patch(SegmentScanner, "_crc_matches", _any_batch), faults=("power", "crash_at_disk"), options=_KILLED),
-    _bug("damage-ignored", "a replica whose files are damaged stays as it is", Patch(LogFiles, "report", _nothing), faults=("bit_rot",), options=_KILLED),
-    _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStateManager, "add_batch", _nothing), faults=_LEADERS, options=_SOON),
-    _bug("commits-alone", "an offset counts as committed when the coordinator has it", Patch(PartitionReplica, "append", _own_records_alone), faults=_LEADERS, options={**_SOON, "consumers": 2}),
-    _bug("ids-twice", "two producers get one id", Patch(ProducerIdManager, "generate", _the_same_ids), options=_SOON),
-    _bug("offsets-believed", "a follower believes any offset in its leader's answer", Patch(replica_fetcher, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),
-    _bug("batches-anywhere", "a follower appends a batch at any offset", Patch(partition, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),
-)  # fmt: skip
+BUGS: Final = Catalog(
+    _bug(
+        "leader-alone",
+        "A record is committed as soon as the leader has it.",
+        Patch(LeaderState, "advance_high_watermark", _leader_alone),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "below-the-minimum",
+        "Records are committed by fewer replicas than min.insync.replicas.",
+        Patch(LeaderState, "has_min_isr", True),
+        issue="KAFKA-15332",
+        faults=_ALONE,
+        options=_SYNCED,
+    ),
+    _bug(
+        "joins-by-fetching",
+        "A follower joins the ISR as soon as it fetches.",
+        Patch(LeaderState, "may_join", _join_on_fetch),
+        faults=_ALONE,
+        options=_SYNCED,
+    ),
+    _bug(
+        "never-diverging",
+        "A leader does not check whether a follower's log has diverged.",
+        Patch(LeaderState, "on_fetch", _never_diverging),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "gone-at-once",
+        "A follower stops counting as soon as its removal from the ISR is proposed.",
+        Patch(LeaderState, "maybe_shrink_isr", _gone_at_once),
+        faults=("pause", "partition", "oneway"),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "writes-outlive-leaders",
+        "A pending write is acknowledged when another leader commits a record at its offset.",
+        Patch(Partition, "state_changed", _writes_outlive_leaders),
+        Patch(Partition, "outcome", _by_high_watermark),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "read-ahead",
+        "Consumers receive uncommitted records.",
+        Patch(Partition, "high_watermark", property(_ahead)),
+        faults=_LEADERS,
+        options={**_SHORT_TIMEOUTS, "consumers": 2},
+    ),
+    _bug(
+        "never-synced",
+        "flush.messages is ignored.",
+        Patch(LogFiles, "configure", _never_synced),
+        faults=("blackout", "power"),
+        options=_SYNCED,
+    ),
+    _bug(
+        "unclean-elections",
+        "Any replica may become leader.",
+        Patch(ResultBuilder, "unclean", _always),
+        Patch(UncleanRecovery, "choose", _itself),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "reassigned-too-early",
+        "A reassignment completes before the new replicas have the records.",
+        Patch(partition_change._Target, "complete_reassignment", _without_the_new),
+        faults=("reassign", "crash"),
+        options={**_SHORT_TIMEOUTS, "nodes": 4},
+    ),
+    _bug(
+        "duplicates-pass",
+        "A retried batch is written again.",
+        Patch(ProducerStateManager, "check", _nothing),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "old-batch-out-of-order",
+        "A log that knows only a producer's last batch rejects retries of earlier batches as out of order.",
+        Patch(ProducerStateManager, "check", _only_what_is_known),
+        issue="as Kafka 4.4",
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "disk-not-reported",
+        "A broker does not report a replaced disk.",
+        Patch(LogDirManager, "placed", _nothing),
+        faults=("wipe",),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "torn-batches-stay",
+        "Recovery does not validate the last batches on disk.",
+        Patch(SegmentScanner, "_crc_matches", _any_batch),
+        faults=("power", "crash_at_disk"),
+        options=_KILLED,
+    ),
+    _bug(
+        "damage-ignored",
+        "A replica with damaged files is not repaired.",
+        Patch(LogFiles, "report", _nothing),
+        faults=("bit_rot",),
+        options=_KILLED,
+    ),
+    _bug(
+        "followers-forget-producers",
+        "Only the leader tracks the producers' last batches.",
+        Patch(ProducerStateManager, "add_batch", _nothing),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "commits-alone",
+        "An offset counts as committed as soon as the coordinator has it.",
+        Patch(PartitionReplica, "append", _own_records_alone),
+        faults=_LEADERS,
+        options={**_SHORT_TIMEOUTS, "consumers": 2},
+    ),
+    _bug(
+        "ids-twice",
+        "Two producers get the same ID.",
+        Patch(ProducerIdManager, "generate", _the_same_ids),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "offsets-believed",
+        "A follower accepts any offset in its leader's response.",
+        Patch(replica_fetcher, "check_offset", _nothing),
+        faults=("liar",),
+        options=_FAULTY_PEER,
+    ),
+    _bug(
+        "batches-anywhere",
+        "A follower appends a batch at any offset.",
+        Patch(partition, "check_offset", _nothing),
+        faults=("liar",),
+        options=_FAULTY_PEER,
+    ),
+)
 
 __getattr__ = BUGS.attribute

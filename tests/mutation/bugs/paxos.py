@@ -1,10 +1,10 @@
-"""Deliberate bugs in Paxos, its disk, its host and the store: each must be noticed, or what the simulation finds in good code means nothing."""
+"""Planted bugs in Paxos, its storage, its host and the key-value store."""
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from tests.mutation.bugs import Bug, Catalogue, Patch
+from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.disk import Disk, Done, Sync
 from quorate.consensus.contract import Outbox
@@ -59,7 +59,7 @@ _once = KvStateMachine._once
 _confirm = PaxosLeader._confirm
 
 
-def _believe(message: Message, sender: int, own: int, bounds: object) -> Entries:
+def _skip_validation(message: Message, sender: int, own: int, bounds: object) -> Entries:
     return message.entries if isinstance(message, Accept | AcceptSync | Promise) else ()
 
 
@@ -78,7 +78,7 @@ def _minority_accepts(self: PaxosSettings, size: int) -> tuple[int, int]:
 
 
 def _choose_with_learners(self: PaxosLeader) -> None:
-    """As the original, but whoever is sent the log counts."""
+    """Like the real method, but count every member that receives the log."""
     held = sorted([self._durable, *[follower.accepted for follower in self._followers.values()]], reverse=True)
     quorum = self._settings.quorums(len(self._acceptor.log.sids))[1]
     if len(held) >= quorum and held[quorum - 1] >= self._first:
@@ -98,7 +98,7 @@ def _describe_nothing(self: Acceptor, prepare: Prepare) -> Promise:
 
 
 def _accept_older(self: Acceptor, sender: int, message: Accept) -> None:
-    """As the original, without its look at what was promised since."""
+    """Like the real method, but without the check for a later promise."""
     if message.ballot != self._synced or (message.entries and message.first != self.log.last + 1):
         return
     if message.entries:
@@ -133,7 +133,7 @@ def _drain_untimed(self: Group) -> Any:
     return self.peer.drain()
 
 
-def _lease_from_the_answer(self: PaxosLeader, now: int) -> None:
+def _lease_from_response(self: PaxosLeader, now: int) -> None:
     confirmed = self._confirmed
     _confirm(self, now)
     if self._confirmed > confirmed:
@@ -167,9 +167,9 @@ def _sync_folder(path: str) -> Sync:
     return Sync(path.rpartition("/")[0] or path)
 
 
-def _trim_early(self: Group, asked: bool = False) -> None:
+def _trim_early(self: Group, requested: bool = False) -> None:
     idle = self._writer is None
-    _maybe_snapshot(self, asked)
+    _maybe_snapshot(self, requested)
     if idle and self._writer is not None:
         self._trim(self.applied)
 
@@ -188,7 +188,9 @@ def _twice(self: KvStateMachine, kind: int, body: bytes | Put, id_: int, seq: in
     return self._execute(kind, body)
 
 
-def _only_the_last_answer(self: KvStateMachine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
+def _keep_last_response_only(
+    self: KvStateMachine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int
+) -> bytes:
     reply = _once(self, kind, body, id_, seq, acked)
     session = self.sessions.get(id_)
     if session is not None and seq in session.replies:
@@ -250,9 +252,9 @@ def _free_at_once(self: KvStateMachine, write: StoreWrite, holder: int) -> bool:
     return holder in (0, write.lease)
 
 
-def _renew_at_once(self: KvService, ids: Sequence[int], told: Callable[[list[int] | None], None]) -> None:
+def _renew_at_once(self: KvService, ids: Sequence[int], callback: Callable[[list[int] | None], None]) -> None:
     now = self.env.now()
-    told([id_ for id_ in ids if not self.expiry.keep_alive(now, id_)] if self.leading else None)
+    callback([id_ for id_ in ids if not self.expiry.keep_alive(now, id_)] if self.leading else None)
 
 
 _read_segment = journals._Reader.__init__
@@ -268,41 +270,227 @@ def _unreadable_is_empty(self: journals._Reader, disk: Disk, path: str, shown: s
 _bug = partial(Bug, SIMULATION)
 
 
-BUGS: Final = Catalogue(
-    _bug("send-before-durable", "promises leave before they are on disk", Patch(Outbox, "send_after", _send_at_once), faults=("power", "blackout")),
-    _bug("promise-in-memory", "a promise is not written", Patch(Acceptor, "promise", _promise_in_memory), faults=("crash", "blackout")),
-    _bug("minority-accepts", "one acceptance too few makes an entry chosen", Patch(PaxosSettings, "quorums", _minority_accepts)),
-    _bug("learners-count", "a member that is sent the log before it is added counts towards the quorum", Patch(PaxosLeader, "_choose", _choose_with_learners), faults=("members",)),
-    _bug("minority-promises", "one promise too few makes a leader", Patch(PaxosSettings, "quorums", _minority_promises), faults=("partition",)),
-    _bug("own-log-preferred", "a new leader ignores what others accepted", Patch(Acceptor, "describe", _describe_nothing), faults=("crash",)),
-    _bug("older-ballot-accepted", "entries of a ballot older than the promised one are accepted", Patch(Acceptor, "accept", _accept_older), faults=("late_words",), options={**_THREE, "clients": 6, "requests": 1000, "faults": 40, "disk_latency": 4 * MILLISECOND}),
-    _bug("promises-count-as-acceptances", "what was accepted in older ballots counts as chosen", Patch(PaxosLeader, "_synchronise", _count_promises), issue="Raft, figure 8", faults=("crash", "partition")),
-    _bug("lease-not-kept", "an acceptor bound by a lease promises another", Patch(Acceptor, "may_promise", _may_always_promise), faults=("oneway", "partition", "hand_over"), options=_LEASED),
-    _bug("lease-forgotten", "a member that restarts does not wait out the lease it may be bound by", Patch(PaxosPeer, "__init__", _free_at_restart), without=("failing_read",), faults=("forgetful_voter",), options={**_LEASED, **_THREE, "faults": 40}),
-    _bug("lease-by-last-event", "a lease is judged by the time of the last event", Patch(Group, "drain", _drain_untimed), issue="etcd #20418", faults=("sleeping_leader",), options=_LEASED),
-    _bug("lease-from-the-answer", "a lease is counted from when followers' answers arrive", Patch(PaxosLeader, "_confirm", _lease_from_the_answer), faults=("late_answers",), options={**_LEASED, **_THREE}),
-    _bug("read-at-once", "a leader answers reads without asking", Patch(PaxosLeader, "read", _read_at_once), faults=("partition", "pause"), options=_UNLEASED),
-    _bug("read-by-old-heartbeat", "a read is confirmed by a heartbeat sent before it", Patch(PaxosLeader, "read", _read_by_old_heartbeat), faults=("deaf_leader",), options={"lease": 0, "sharing": 1, "clients": 6, "requests": 1000, "faults": 40}),
-    _bug("adopted-in-pieces", "a log is cut, then appended to, and a crash comes between", Patch(Journal, "_pack", _pack_in_pieces), without=("failing_read",), faults=("crash_at_adoption", "crash", "late_words"), options={"sharing": 1, "requests": 1000, "faults": 40}),
-    _bug("applied-unchosen", "a follower applies what it has accepted", Patch(Acceptor, "accept", _apply_unchosen)),
-    _bug("journal-not-synced", "the journal is written and not synced", Patch(journals, "Sync", _sync_folder), faults=("power", "blackout")),
-    _bug("snapshot-not-synced", "a snapshot gets its name before it is on disk", Patch(snapshots, "Sync", _sync_folder), faults=("power",), options={"snapshot_entries": 5, "kept_entries": 0}),
-    _bug("trimmed-early", "the log is trimmed before its snapshot is on disk", Patch(Group, "_maybe_snapshot", _trim_early), faults=("crash", "power"), options={"snapshot_entries": 5, "kept_entries": 0}),
-    _bug("answers-not-in-snapshot", "the answers that are kept for repeated commands are not in snapshots", Patch(services, "snapshot", _forgetful_snapshot), faults=("crash", "power"), options={"snapshot_entries": 5, "kept_entries": 0}),
-    _bug("done-twice", "a repeated command is done again", Patch(KvStateMachine, "_once", _twice), faults=("crash",)),
-    _bug("last-answer-kept", "of a session's commands only the last one's answer is kept", Patch(KvStateMachine, "_once", _only_the_last_answer), faults=("crash",), options={"sharing": 3, "clients": 6}),
-    _bug("ballots-shared", "two members may use one ballot", Patch(peers, "ballot_of", _anonymous_ballot), faults=("partition",)),
-    _bug("not-settled", "a member speaks before what it recovered is durable", Patch(Journal, "settle", _settled_at_once), faults=("word_lost", "crash")),
-    _bug("members-of-own-log", "a new leader counts its quorum by the members its own log names", Patch(PaxosLeader, "_members_with", _own_members), faults=("members", "partition", "crash")),
-    _bug("lease-kept-when-handed-over", "a leader that hands over goes on answering reads alone", Patch(PaxosLeader, "_hand_over", _hand_over_keeping_the_lease), faults=("hand_over", "oneway"), options=_LEASED),
-    _bug("learned-in-any-ballot", "a follower takes its own entries for decided that the leader's log does not have", Patch(PaxosPeer, "_heartbeat", _learn_in_any_ballot), faults=("partition", "oneway")),
-    _bug("leases-end-at-election", "a new leader ends the leases of which it does not know when they were renewed", Patch(ExpiryTracker, "begin", _end_at_election), faults=("crash",), options=_HELD),
-    _bug("leases-forgotten-at-election", "a new leader ends only the leases that were granted since", Patch(ExpiryTracker, "begin", _forget_at_election), options=_HELD),
-    _bug("renewed-without-asking", "a leader renews leases without asking whether it still leads", Patch(KvService, "keep_alive", _renew_at_once), faults=("stranded",), options={**_HELD, **_THREE}),
-    _bug("lock-delay-ignored", "a lock that was lost with its lease can be taken at once", Patch(KvStateMachine, "_free", _free_at_once), options=_HELD),
-    _bug("unreadable-is-empty", "a segment of the journal that cannot be read is taken for a new one", Patch(journals._Reader, "__init__", _unreadable_is_empty), faults=("failing_read",)),
-    _bug("lesser-waits", "of two members the lesser waits until the greater dials, who may know nothing of it", Patch(Links, "_redial", _lesser_waits), faults=("members", "hand_over"), options=_THREE),
-    _bug("numbers-believed", "a member believes whatever numbers another one sends", Patch(validation, "check", _believe), faults=("liar",), options=_THREE),
-)  # fmt: skip
+BUGS: Final = Catalog(
+    _bug(
+        "send-before-durable",
+        "Promises are sent before they are on disk.",
+        Patch(Outbox, "send_after", _send_at_once),
+        faults=("power", "blackout"),
+    ),
+    _bug(
+        "promise-in-memory",
+        "A promise is not written.",
+        Patch(Acceptor, "promise", _promise_in_memory),
+        faults=("crash", "blackout"),
+    ),
+    _bug(
+        "minority-accepts",
+        "An entry is chosen with one acceptance too few.",
+        Patch(PaxosSettings, "quorums", _minority_accepts),
+    ),
+    _bug(
+        "learners-count",
+        "A member that is catching up counts towards the quorum before it is added.",
+        Patch(PaxosLeader, "_choose", _choose_with_learners),
+        faults=("members",),
+    ),
+    _bug(
+        "minority-promises",
+        "A member leads with one promise too few.",
+        Patch(PaxosSettings, "quorums", _minority_promises),
+        faults=("partition",),
+    ),
+    _bug(
+        "own-log-preferred",
+        "A new leader ignores the entries that others accepted.",
+        Patch(Acceptor, "describe", _describe_nothing),
+        faults=("crash",),
+    ),
+    _bug(
+        "older-ballot-accepted",
+        "A member accepts entries of a ballot older than the promised one.",
+        Patch(Acceptor, "accept", _accept_older),
+        faults=("late_words",),
+        options={**_THREE, "clients": 6, "requests": 1000, "faults": 40, "disk_latency": 4 * MILLISECOND},
+    ),
+    _bug(
+        "promises-count-as-acceptances",
+        "Entries accepted in older ballots count as chosen (figure 8 of the Raft paper).",
+        Patch(PaxosLeader, "_synchronise", _count_promises),
+        issue="Raft, figure 8",
+        faults=("crash", "partition"),
+    ),
+    _bug(
+        "lease-not-kept",
+        "An acceptor promises another leader while it is bound by a lease.",
+        Patch(Acceptor, "may_promise", _may_always_promise),
+        faults=("oneway", "partition", "hand_over"),
+        options=_LEASED,
+    ),
+    _bug(
+        "lease-forgotten",
+        "A restarted member does not wait out a lease that may bind it.",
+        Patch(PaxosPeer, "__init__", _free_at_restart),
+        without=("failing_read",),
+        faults=("forgetful_voter",),
+        options={**_LEASED, **_THREE, "faults": 40},
+    ),
+    _bug(
+        "lease-by-last-event",
+        "A lease is checked against the time of the last event.",
+        Patch(Group, "drain", _drain_untimed),
+        issue="etcd #20418",
+        faults=("sleeping_leader",),
+        options=_LEASED,
+    ),
+    _bug(
+        "lease-from-the-answer",
+        "A lease starts when the followers' responses arrive.",
+        Patch(PaxosLeader, "_confirm", _lease_from_response),
+        faults=("late_answers",),
+        options={**_LEASED, **_THREE},
+    ),
+    _bug(
+        "read-at-once",
+        "A leader serves reads without confirming its leadership.",
+        Patch(PaxosLeader, "read", _read_at_once),
+        faults=("partition", "pause"),
+        options=_UNLEASED,
+    ),
+    _bug(
+        "read-by-old-heartbeat",
+        "A read is confirmed by a heartbeat that was sent before it.",
+        Patch(PaxosLeader, "read", _read_by_old_heartbeat),
+        faults=("deaf_leader",),
+        options={"lease": 0, "sharing": 1, "clients": 6, "requests": 1000, "faults": 40},
+    ),
+    _bug(
+        "adopted-in-pieces",
+        "Log adoption truncates and appends in separate writes, so a crash can fall between them.",
+        Patch(Journal, "_pack", _pack_in_pieces),
+        without=("failing_read",),
+        faults=("crash_at_adoption", "crash", "late_words"),
+        options={"sharing": 1, "requests": 1000, "faults": 40},
+    ),
+    _bug(
+        "applied-unchosen",
+        "A follower applies entries as soon as it accepts them.",
+        Patch(Acceptor, "accept", _apply_unchosen),
+    ),
+    _bug(
+        "journal-not-synced",
+        "The journal is not synced.",
+        Patch(journals, "Sync", _sync_folder),
+        faults=("power", "blackout"),
+    ),
+    _bug(
+        "snapshot-not-synced",
+        "A snapshot is renamed into place before it is durable.",
+        Patch(snapshots, "Sync", _sync_folder),
+        faults=("power",),
+        options={"snapshot_entries": 5, "kept_entries": 0},
+    ),
+    _bug(
+        "trimmed-early",
+        "The log is trimmed before its snapshot is durable.",
+        Patch(Group, "_maybe_snapshot", _trim_early),
+        faults=("crash", "power"),
+        options={"snapshot_entries": 5, "kept_entries": 0},
+    ),
+    _bug(
+        "answers-not-in-snapshot",
+        "Snapshots omit the responses that are cached for retried commands.",
+        Patch(services, "snapshot", _forgetful_snapshot),
+        faults=("crash", "power"),
+        options={"snapshot_entries": 5, "kept_entries": 0},
+    ),
+    _bug(
+        "done-twice", "A retried command is executed again.", Patch(KvStateMachine, "_once", _twice), faults=("crash",)
+    ),
+    _bug(
+        "last-answer-kept",
+        "Only the response to a session's last command is cached.",
+        Patch(KvStateMachine, "_once", _keep_last_response_only),
+        faults=("crash",),
+        options={"sharing": 3, "clients": 6},
+    ),
+    _bug(
+        "ballots-shared",
+        "Two members may use the same ballot.",
+        Patch(peers, "ballot_of", _anonymous_ballot),
+        faults=("partition",),
+    ),
+    _bug(
+        "not-settled",
+        "A member sends messages before its recovered state is durable.",
+        Patch(Journal, "settle", _settled_at_once),
+        faults=("word_lost", "crash"),
+    ),
+    _bug(
+        "members-of-own-log",
+        "A new leader computes its quorum from the configuration in its own log.",
+        Patch(PaxosLeader, "_members_with", _own_members),
+        faults=("members", "partition", "crash"),
+    ),
+    _bug(
+        "lease-kept-when-handed-over",
+        "A leader keeps serving lease reads after a handover.",
+        Patch(PaxosLeader, "_hand_over", _hand_over_keeping_the_lease),
+        faults=("hand_over", "oneway"),
+        options=_LEASED,
+    ),
+    _bug(
+        "learned-in-any-ballot",
+        "A follower treats its own entries as chosen although the leader's log lacks them.",
+        Patch(PaxosPeer, "_heartbeat", _learn_in_any_ballot),
+        faults=("partition", "oneway"),
+    ),
+    _bug(
+        "leases-end-at-election",
+        "A new leader expires the leases whose renewal time it does not know.",
+        Patch(ExpiryTracker, "begin", _end_at_election),
+        faults=("crash",),
+        options=_HELD,
+    ),
+    _bug(
+        "leases-forgotten-at-election",
+        "A new leader expires only the leases granted after its election.",
+        Patch(ExpiryTracker, "begin", _forget_at_election),
+        options=_HELD,
+    ),
+    _bug(
+        "renewed-without-asking",
+        "A leader renews leases without confirming its leadership.",
+        Patch(KvService, "keep_alive", _renew_at_once),
+        faults=("stranded",),
+        options={**_HELD, **_THREE},
+    ),
+    _bug(
+        "lock-delay-ignored",
+        "A lock whose lease expired can be acquired immediately.",
+        Patch(KvStateMachine, "_free", _free_at_once),
+        options=_HELD,
+    ),
+    _bug(
+        "unreadable-is-empty",
+        "An unreadable journal segment is treated as a new one.",
+        Patch(journals._Reader, "__init__", _unreadable_is_empty),
+        faults=("failing_read",),
+    ),
+    _bug(
+        "lesser-waits",
+        "The member with the lower ID waits for a connection from the other one, which may not know of it.",
+        Patch(Links, "_redial", _lesser_waits),
+        faults=("members", "hand_over"),
+        options=_THREE,
+    ),
+    _bug(
+        "numbers-believed",
+        "A member accepts any numbers that another member sends.",
+        Patch(validation, "check", _skip_validation),
+        faults=("liar",),
+        options=_THREE,
+    ),
+)
 
 __getattr__ = BUGS.attribute

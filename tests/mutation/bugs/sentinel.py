@@ -1,10 +1,10 @@
-"""Deliberate bugs in the monitor of Redis: each must be noticed, or what the simulation finds in good code means nothing."""
+"""Planted bugs in Sentinel."""
 
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from tests.mutation.bugs import Bug, Catalogue, Patch
+from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import persistence, replication_ids
@@ -28,7 +28,7 @@ _beat = Tilt.beat
 _count = Election.count
 
 
-def _told_before_saved(self: Persistence, done: Callable[[str], None]) -> None:
+def _reply_before_saved(self: Persistence, done: Callable[[str], None]) -> None:
     self._schedule_save()
     done("")
 
@@ -61,7 +61,7 @@ def _older_hellos_count(self: HelloHandler, payload: bytes) -> None:
         master.config_epoch = epoch
 
 
-def _whatever_its_name(self: HelloHandler, payload: bytes) -> None:
+def _ignore_master_name(self: HelloHandler, payload: bytes) -> None:
     fields = payload.split(b",")
     if len(fields) == 8:
         fields[4] = next(iter(self._topology.masters)).encode()
@@ -91,14 +91,14 @@ def _any_history(server: Instance, replid: str) -> int:
 
 
 def _without_the_absent(self: StrictSelection, reached: list[RedisReplica]) -> str:
-    """Only a replica that was connected to the master when we last saw it counts."""
+    """Count only the replicas that were connected to the master in its last INFO."""
     master = self._master
     absent = [one for one in master.replicas.values() if one not in reached and f"ip={one.address.ip}," in master.info]
     return ", ".join([str(replica.address) for replica in absent])
 
 
-def _not_told(self: Failover) -> None:
-    """The promoted replica is taken for a master before it says that it is one."""
+def _promote_without_waiting(self: Failover) -> None:
+    """Treat the promoted replica as a master before it reports that role."""
     master = self._master
     assert master.promoted is not None
     master.promoted.role_reported = MASTER
@@ -113,7 +113,7 @@ def _for_ever(self: Tilt) -> bool:
     return _beat(self)
 
 
-def _nobody_is_asked(self: Election) -> None:
+def _elect_without_votes(self: Election) -> None:
     if self._master.flags & (1 << 8):
         self._listener.elected()
     else:
@@ -145,29 +145,154 @@ _AMBUSH: Final = {
     "duration": 25 * SECOND,
     "down_after": 200 * MILLISECOND,
 }
-_SOON: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "faults": 15}
+_SHORT_TIMEOUTS: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "faults": 15}
 
-BUGS: Final = Catalogue(
-    _bug("told-before-saved", "votes and epochs are told before they are on disk", Patch(Persistence, "when_durable", _told_before_saved), faults=_CRASHES, options=_SOON),
-    _bug("votes-twice", "a sentinel votes for whoever asks, several times in an epoch", Patch(Election, "request", _votes_again), faults=("isolated",), options=_SOON),
-    _bug("votes-not-kept", "the epoch of the last vote is not in the file", Patch(persistence, "record", _without_votes), faults=_CRASHES, options=_SOON),
-    _bug("sentinels-not-kept", "the other sentinels are not in the file, so that one alone is a majority after a restart", Patch(persistence, "record", _without_sentinels), faults=_CRASHES, options={**_SOON, "quorum": 1}),
-    _bug("no-majority", "a candidate's own vote is enough", Patch(Election, "votes_needed", _one_vote_is_enough), faults=("isolated",), options=_SOON),
-    _bug("older-hellos", "a hello with an older configuration counts", Patch(HelloHandler, "process", _older_hellos_count), faults=("isolated",), options=_SOON),
-    _bug("hellos-of-others", "hellos about another master count for this one", Patch(HelloHandler, "process", _whatever_its_name), faults=("stranger",)),
-    _bug("nobody-waits", "sentinels do not leave a failover to the one that leads it", Patch(Election, "_blocked_until", _at_once), Patch(Election, "_is_bound", _never), Patch(Election, "_is_settling", _never), Patch(Election, "_rank", _at_once), issue="redis#2370", options={"again": True}),
-    _bug("old-master-stays", "an old master that comes back is not made a replica", Patch(InfoHandler, "_claims_to_be_master", _only_the_promoted), options={"again": True}),
-    _bug("replicas-stay", "a replica that follows another server is not given back", Patch(InfoHandler, "_follows", _never), faults=("misled",)),
-    _bug("strict-by-priority", "strict mode chooses by priority, and does not fence", Patch(StrictSelection, "begin", _by_priority), faults=("lagging",), options={**_STRICT, "priorities": True}),
-    _bug("strict-without-some", "strict mode promotes though a replica is missing that may have more", Patch(StrictSelection, "_missing", _all_are_there), faults=("lagging",), options={**_STRICT, "down_after": 200 * MILLISECOND}),
-    _bug("strict-without-the-absent", "strict mode promotes without a replica that has left the master, and may come back to it", Patch(StrictSelection, "_missing", _without_the_absent), options={**_STRICT, "enabled": ["reunion"], "think": 100 * MILLISECOND, "again": False}),
-    _bug("fences-undone", "a sentinel gives fenced replicas back without looking for a promoted server", Patch(FenceGuard, "may_follow", _always), options=_AMBUSH),
-    _bug("any-history", "strict mode compares offsets of different histories", Patch(replication_ids, "offset_in", _any_history), options={**_STRICT, "enabled": ["lagging"], "faults": 10, "sync_delay": 3 * SECOND, "sentinels": 3, "quorum": 2, "failover_timeout": 2 * SECOND, "again": True}),
-    _bug("promotion-not-awaited", "the new master is announced before it is one", Patch(Failover, "promote", _not_told), faults=("crash", "isolated"), options=_SOON),
-    _bug("tilt-for-ever", "TILT does not end", Patch(Tilt, "beat", _for_ever), faults=("clock", "pause"), options={"again": True, "sentinels": 3, "quorum": 3, "down_after": 3 * SECOND, "faults": 20}),
-    _bug("asked-for-at-once", "two failovers that are asked for at once share an epoch", Patch(Election, "count", _nobody_is_asked), faults=("switchover",), options={"faults": 40}),
-    _bug("no-pause", "the old master takes writes until the new one is ready", Patch(Switchover, "possible", _never), options={"enabled": ["switchover"], "again": False, "think": 20 * MILLISECOND}),
-    _bug("epochs-believed", "a sentinel believes any epoch", Patch(Epochs, "check", _always), faults=("liar",), options={"enabled": [], "faults": 30, "again": False}),
-)  # fmt: skip
+BUGS: Final = Catalog(
+    _bug(
+        "told-before-saved",
+        "Votes and epochs are sent before they are on disk.",
+        Patch(Persistence, "when_durable", _reply_before_saved),
+        faults=_CRASHES,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "votes-twice",
+        "A sentinel votes several times in one epoch.",
+        Patch(Election, "request", _votes_again),
+        faults=("isolated",),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "votes-not-kept",
+        "The epoch of the last vote is not saved.",
+        Patch(persistence, "record", _without_votes),
+        faults=_CRASHES,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "sentinels-not-kept",
+        "The other sentinels are not saved, so a restarted sentinel is a majority by itself.",
+        Patch(persistence, "record", _without_sentinels),
+        faults=_CRASHES,
+        options={**_SHORT_TIMEOUTS, "quorum": 1},
+    ),
+    _bug(
+        "no-majority",
+        "A candidate's own vote is enough.",
+        Patch(Election, "votes_needed", _one_vote_is_enough),
+        faults=("isolated",),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "older-hellos",
+        "A hello with an older configuration is accepted.",
+        Patch(HelloHandler, "process", _older_hellos_count),
+        faults=("isolated",),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "hellos-of-others",
+        "Hellos about another master are applied to this one.",
+        Patch(HelloHandler, "process", _ignore_master_name),
+        faults=("stranger",),
+    ),
+    _bug(
+        "nobody-waits",
+        "Sentinels do not leave a failover to its leader.",
+        Patch(Election, "_blocked_until", _at_once),
+        Patch(Election, "_is_bound", _never),
+        Patch(Election, "_is_settling", _never),
+        Patch(Election, "_rank", _at_once),
+        issue="redis#2370",
+        options={"again": True},
+    ),
+    _bug(
+        "old-master-stays",
+        "A returning old master is not demoted.",
+        Patch(InfoHandler, "_claims_to_be_master", _only_the_promoted),
+        options={"again": True},
+    ),
+    _bug(
+        "replicas-stay",
+        "A replica that follows another server is not reconfigured.",
+        Patch(InfoHandler, "_follows", _never),
+        faults=("misled",),
+    ),
+    _bug(
+        "strict-by-priority",
+        "Strict mode selects by priority and does not fence.",
+        Patch(StrictSelection, "begin", _by_priority),
+        faults=("lagging",),
+        options={**_STRICT, "priorities": True},
+    ),
+    _bug(
+        "strict-without-some",
+        "Strict mode promotes although a missing replica may have more data.",
+        Patch(StrictSelection, "_missing", _all_are_there),
+        faults=("lagging",),
+        options={**_STRICT, "down_after": 200 * MILLISECOND},
+    ),
+    _bug(
+        "strict-without-the-absent",
+        "Strict mode promotes without a replica that has disconnected from the master.",
+        Patch(StrictSelection, "_missing", _without_the_absent),
+        options={**_STRICT, "enabled": ["reunion"], "think": 100 * MILLISECOND, "again": False},
+    ),
+    _bug(
+        "fences-undone",
+        "Fences are removed although another server may have been promoted.",
+        Patch(FenceGuard, "may_follow", _always),
+        options=_AMBUSH,
+    ),
+    _bug(
+        "any-history",
+        "Strict mode compares the offsets of different replication histories.",
+        Patch(replication_ids, "offset_in", _any_history),
+        options={
+            **_STRICT,
+            "enabled": ["lagging"],
+            "faults": 10,
+            "sync_delay": 3 * SECOND,
+            "sentinels": 3,
+            "quorum": 2,
+            "failover_timeout": 2 * SECOND,
+            "again": True,
+        },
+    ),
+    _bug(
+        "promotion-not-awaited",
+        "The new master is announced before its promotion is complete.",
+        Patch(Failover, "promote", _promote_without_waiting),
+        faults=("crash", "isolated"),
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "tilt-for-ever",
+        "TILT mode never ends.",
+        Patch(Tilt, "beat", _for_ever),
+        faults=("clock", "pause"),
+        options={"again": True, "sentinels": 3, "quorum": 3, "down_after": 3 * SECOND, "faults": 20},
+    ),
+    _bug(
+        "asked-for-at-once",
+        "Two failovers that are requested at the same time share an epoch.",
+        Patch(Election, "count", _elect_without_votes),
+        faults=("switchover",),
+        options={"faults": 40},
+    ),
+    _bug(
+        "no-pause",
+        "The old master accepts writes until the new one is ready.",
+        Patch(Switchover, "possible", _never),
+        options={"enabled": ["switchover"], "again": False, "think": 20 * MILLISECOND},
+    ),
+    _bug(
+        "epochs-believed",
+        "A sentinel accepts any epoch.",
+        Patch(Epochs, "check", _always),
+        faults=("liar",),
+        options={"enabled": [], "faults": 30, "again": False},
+    ),
+)
 
 __getattr__ = BUGS.attribute

@@ -1,10 +1,10 @@
-"""Deliberate bugs in what carries transactions over shards: each must be noticed, or what the simulation finds in good code means nothing."""
+"""Planted bugs in cross-shard transactions."""
 
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from tests.mutation.bugs import Bug, Catalogue, Patch
+from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.kv.protocol import commands, decisions, intent_resolver
 from quorate.kv.protocol.intent_resolver import Work
@@ -83,7 +83,7 @@ def _prepare_on_no_conditions(self: KvStateMachine, body: bytes) -> bytes:
     return _prepare(self, commands.prepare_body(id_, decision, deadline_ms, commands.commit_body([], writes), at_once))
 
 
-def _quickly(self: KvStateMachine, put: commands.Put) -> bytes:
+def _put_ignoring_locks(self: KvStateMachine, put: commands.Put) -> bytes:
     locks, self.locks = self.locks, Locks()
     result = _commit_one(self, put)
     self.locks = locks
@@ -112,7 +112,7 @@ def _prepared_is_committed(place: decisions.DecisionKeys, deadline: float, by: s
 
 
 def _readers_drop_out(self: Kv, branch: Branch) -> Flow[Vote]:
-    """Where nothing is written, what was read is only looked at."""
+    """Validate the reads of a read-only shard without locking them."""
     work = yield from self._of(branch)
     assert work.shards is not None
     work.prepare_sent = True
@@ -152,20 +152,87 @@ _LATE: Final = {
 }
 _SNAPSHOTS: Final = {"snapshot_entries": 5, "kept_entries": 0}
 
-BUGS: Final = Catalogue(
-    _bug("intents-not-in-snapshots", "what is prepared is not in snapshots", Patch(services, "snapshot", _without_intents), faults=("crash", "power"), options={**_DYING, **_SNAPSHOTS}),
-    _bug("outcomes-not-in-snapshots", "what became of it is not in snapshots", Patch(services, "snapshot", _without_outcomes), faults=("crash", "power"), options={**_DYING, **_SNAPSHOTS}),
-    _bug("decided-is-not-in-force", "who meets an intent does not ask what was decided", Patch(intent_resolver, "settle_all", _settle_none), options={**_BUSY, "early": 1.0, "single": 0.5}),
-    _bug("reads-not-locked", "what was read is not locked after the prepare", Patch(Intent, "__init__", _lock_only_writes), options=_BUSY),
-    _bug("writes-not-locked", "what is written is not locked after the prepare", Patch(Locks, "changing", _lock_only_reads), options=_BUSY),
-    _bug("quick-way-unlocked", "the quick way of single puts sees no locks", Patch(KvStateMachine, "_commit_one", _quickly), options={**_BUSY, "single": 0.5}),
-    _bug("finished-twice", "what was finished is carried out again when it is asked for again", Patch(KvStateMachine, "_finish", _finish_twice), options={**_BUSY, "late_rate": 0.2}),
-    _bug("no-fence", "what was aborted can be prepared", Patch(KvStateMachine, "_prepare", _prepare_whatever_was), options=_LATE),
-    _bug("conditions-not-looked-at", "conditions are not looked at by the prepare", Patch(KvStateMachine, "_prepare", _prepare_on_no_conditions), options=_BUSY),
-    _bug("outcome-not-remembered", "what was committed is not remembered", Patch(KvStateMachine, "_finished", _not_remembered), options=_LATE),
-    _bug("aborted-without-decision", "who waits too long aborts without a decision", Patch(intent_resolver, "_decision", _abort_alone), options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND}),
-    _bug("prepared-is-committed", "what is prepared and not decided is taken for committed", Patch(intent_resolver, "_decision", _prepared_is_committed), options=_BUSY),
-    _bug("readers-drop-out", "a shard where nothing is written drops out at its vote", Patch(Kv, "prepare", _readers_drop_out), options=_BUSY),
-)  # fmt: skip
+BUGS: Final = Catalog(
+    _bug(
+        "intents-not-in-snapshots",
+        "Snapshots omit intents.",
+        Patch(services, "snapshot", _without_intents),
+        faults=("crash", "power"),
+        options={**_DYING, **_SNAPSHOTS},
+    ),
+    _bug(
+        "outcomes-not-in-snapshots",
+        "Snapshots omit the outcomes of intents.",
+        Patch(services, "snapshot", _without_outcomes),
+        faults=("crash", "power"),
+        options={**_DYING, **_SNAPSHOTS},
+    ),
+    _bug(
+        "decided-is-not-in-force",
+        "A request that meets an intent does not look up its decision.",
+        Patch(intent_resolver, "settle_all", _settle_none),
+        options={**_BUSY, "early": 1.0, "single": 0.5},
+    ),
+    _bug(
+        "reads-not-locked",
+        "Keys that were read are not locked after the prepare.",
+        Patch(Intent, "__init__", _lock_only_writes),
+        options=_BUSY,
+    ),
+    _bug(
+        "writes-not-locked",
+        "Keys that are written are not locked after the prepare.",
+        Patch(Locks, "changing", _lock_only_reads),
+        options=_BUSY,
+    ),
+    _bug(
+        "quick-way-unlocked",
+        "The fast path for single puts ignores locks.",
+        Patch(KvStateMachine, "_commit_one", _put_ignoring_locks),
+        options={**_BUSY, "single": 0.5},
+    ),
+    _bug(
+        "finished-twice",
+        "A finished intent is applied again when the request is repeated.",
+        Patch(KvStateMachine, "_finish", _finish_twice),
+        options={**_BUSY, "late_rate": 0.2},
+    ),
+    _bug(
+        "no-fence",
+        "An aborted transaction can still be prepared.",
+        Patch(KvStateMachine, "_prepare", _prepare_whatever_was),
+        options=_LATE,
+    ),
+    _bug(
+        "conditions-not-looked-at",
+        "The prepare does not check conditions.",
+        Patch(KvStateMachine, "_prepare", _prepare_on_no_conditions),
+        options=_BUSY,
+    ),
+    _bug(
+        "outcome-not-remembered",
+        "A shard does not remember that it committed an intent.",
+        Patch(KvStateMachine, "_finished", _not_remembered),
+        options=_LATE,
+    ),
+    _bug(
+        "aborted-without-decision",
+        "A request that waits too long aborts the intent without recording a decision.",
+        Patch(intent_resolver, "_decision", _abort_alone),
+        options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND},
+    ),
+    _bug(
+        "prepared-is-committed",
+        "An undecided intent counts as committed.",
+        Patch(intent_resolver, "_decision", _prepared_is_committed),
+        options=_BUSY,
+    ),
+    _bug(
+        "readers-drop-out",
+        "A shard without writes leaves the transaction when it votes.",
+        Patch(Kv, "prepare", _readers_drop_out),
+        options=_BUSY,
+    ),
+)
 
 __getattr__ = BUGS.attribute

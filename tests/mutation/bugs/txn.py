@@ -1,10 +1,10 @@
-"""Deliberate bugs in two-phase commit, its adapters, its log and its recovery: each must be noticed, or what the simulation finds in good code means nothing."""
+"""Planted bugs in two-phase commit, its participants, its decision log and its recovery."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from tests.mutation.bugs import Bug, Catalogue, Patch
+from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
@@ -61,7 +61,7 @@ def _decide_and_a_no_is_final(
         yield from sleep(0.02)
 
 
-def _decide_then_look_at_the_clock(
+def _check_deadline_after_decision(
     log: DecisionLog, record: DecisionRecord, attached_writes: Any, until: float
 ) -> Flow[DecisionRecord]:
     stands = yield from _decide(log, record, attached_writes, until)
@@ -78,7 +78,7 @@ def _decide_alone(log: DecisionLog, record: DecisionRecord, attached_writes: Any
 def _kv_decide_without_waiting(
     self: KvLog, record: DecisionRecord, attached_writes: KvWrites | None = None
 ) -> Flow[DecisionRecord]:
-    """The write is on its way, and its answer is not waited for."""
+    """Send the write without waiting for the response."""
     from quorate.kv.client.records import put, version_is
 
     conditions = [version_is(self.key(record.gtid), 0)]
@@ -91,7 +91,9 @@ def _kv_decide_without_waiting(
     return record
 
 
-def _ride_first(self: KvLog, record: DecisionRecord, attached_writes: KvWrites | None = None) -> Flow[DecisionRecord]:
+def _write_set_first(
+    self: KvLog, record: DecisionRecord, attached_writes: KvWrites | None = None
+) -> Flow[DecisionRecord]:
     if attached_writes is not None and record.decision is Decision.COMMIT:
         yield from self._call("commit", "commit", attached_writes.conditions, attached_writes.writes)
     return (yield from _kv_decide(self, record, None))
@@ -103,31 +105,31 @@ def _unknown_is_done(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
     try:
         yield from call_method(f"{part.name}: {verb}", part.participant, verb, part.branch)
     except UnknownBranchError:
-        """What is not there is done."""
+        """Treat an unknown branch as finished."""
     return Outcome.COMMITTED if committing else Outcome.ABORTED
 
 
-def _prepare_by_the_book(self: PostgresParticipant, branch: Branch) -> Flow[Vote]:
-    """As drivers do it: what raises no error is a yes."""
+def _prepare_ignoring_status(self: PostgresParticipant, branch: Branch) -> Flow[Vote]:
+    """Treat the absence of an error as a yes vote, as database drivers do."""
     session = self._begun[branch.gtid.text].session
     try:
         ((_, _, number),) = (yield from self._execute(session, _format_query(_VOTE_QUERY, branch), "number")).rows
         branch.token = str(number)
     except SqlError:
-        """A driver would not have asked."""
+        """A driver would not have run this query."""
     yield from self._execute(session, f"prepare transaction '{gid(branch)}'", "prepare transaction")
     return Vote.YES
 
 
 def _prepare_as_if_read_only(self: PostgresParticipant, branch: Branch) -> Flow[Vote]:
-    answer = yield from self._execute(self._begun[branch.gtid.text].session, "commit", "commit")
-    self._expect("COMMIT", answer)
+    response = yield from self._execute(self._begun[branch.gtid.text].session, "commit", "commit")
+    self._expect("COMMIT", response)
     self._release(branch)
     return Vote.READ_ONLY
 
 
 def _prepare_unless_it_has_no_number(self: PostgresParticipant, branch: Branch) -> Flow[Vote]:
-    """As ours did until somebody wrote to a foreign table."""
+    """Treat a branch without a transaction ID as read-only. Quorate once did, which broke foreign tables."""
     session = self._begun[branch.gtid.text].session
     ((_, wrote, number),) = (
         yield from self._run_prepare(self._begun[branch.gtid.text], _format_query(_VOTE_QUERY, branch))
@@ -141,7 +143,7 @@ def _prepare_unless_it_has_no_number(self: PostgresParticipant, branch: Branch) 
     return Vote.YES
 
 
-def _undo_and_ask_nothing(self: PostgresParticipant, branch: Branch, begun: PostgresBranch) -> Flow[str]:
+def _undo_without_outcome_check(self: PostgresParticipant, branch: Branch, begun: PostgresBranch) -> Flow[str]:
     yield from _undo(self, branch, begun)
     return ""
 
@@ -150,7 +152,7 @@ def _no_owner(self: MariaDBParticipant, branch: Branch) -> Flow[None]:
     yield from ()
 
 
-def _end_and_believe(self: MariaDBParticipant, branch: Branch, verb: str) -> Flow[None]:
+def _end_without_verification(self: MariaDBParticipant, branch: Branch, verb: str) -> Flow[None]:
     from quorate.transactions.participants.mariadb import xid
 
     yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
@@ -175,7 +177,7 @@ def _all_followed(
     listed: Mapping[str, set[Gtid]],
     report: recovery.SweepReport,
 ) -> Flow[None]:
-    """Nobody is asked."""
+    """Mark all decisions as done without querying the participants."""
     for record in known.values():
         record.done = True
     yield from call_method("sweep log: amend", log, "amend", list(known.values()))
@@ -187,7 +189,7 @@ def _outcome_guessed(part: EnlistedBranch, until: float) -> Flow[Outcome]:
 
 
 def _apply_or_abort(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: DecisionLog) -> Flow[None]:
-    """Whoever cannot be told to commit is told to roll back, as two databases under one SQLAlchemy session are."""
+    """Roll back the participants if one commit fails, as a SQLAlchemy session with two databases does."""
     for part in parts:
         try:
             yield from call_method(f"{part.name}: commit", part.participant, "commit", part.branch)
@@ -199,7 +201,7 @@ def _apply_or_abort(record: DecisionRecord, parts: Sequence[EnlistedBranch], log
 def _presumed_commit(
     log: DecisionLog, record: DecisionRecord, attached_writes: Any, until: float
 ) -> Flow[DecisionRecord]:
-    """What is prepared, and not decided, was surely to be committed."""
+    """Commit every prepared transaction that has no decision."""
     return (
         yield from _decide(
             log,
@@ -210,17 +212,17 @@ def _presumed_commit(
     )
 
 
-def _nothing_is_against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:
+def _no_heuristic_outcomes(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:
     yield from ()
     return {}
 
 
-def _all_is_against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:
+def _all_heuristic_outcomes(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[dict[str, str]]:
     yield from ()
     return others
 
 
-def _nobody_is_asked_after_an_abort(
+def _skip_abort_verification(
     record: DecisionRecord,
     participants: Mapping[str, Any],
     log: DecisionLog,
@@ -248,7 +250,7 @@ def _tidy_by_the_clock(
 
 
 def _crash_and_forget(self: SimDatabase) -> None:
-    """As MariaDB before 10.5 did, when a connection was lost."""
+    """Roll back prepared transactions, as MariaDB before 10.5 did when a connection was lost."""
     for txn in list(self.txns.values()):
         if txn.state == PREPARED:
             self.end(txn, False)
@@ -284,35 +286,226 @@ _bug = partial(Bug, SIMULATION)
 _SHORT: Final = {"timeout": 500 * MILLISECOND, "sweep_every": 500 * MILLISECOND, "faults": 30}
 _BOTH: Final = {"postgres": 1, "mariadb": 1, "read_only": 0.0}
 
-BUGS: Final = Catalogue(
-    _bug("told-before-durable", "participants are told before the decision is in the log", Patch(KvLog, "decide", _kv_decide_without_waiting)),
-    _bug("doubt-means-no", "a coordinator that does not know whether its decision was written rolls back", Patch(commits, "decide", _decide_and_doubt_means_no), faults=("store_away", "lost_answers"), options={**_SHORT, "loss_rate": 0.1}),
-    _bug("locked-means-no", "a decision that meets a lock is taken for not written, though it was asked for before", Patch(commits, "decide", _decide_and_a_no_is_final), faults=("locked", "lost_answers"), options={**_SHORT, "loss_rate": 0.1, "riding": 0.3, "no_rate": 0.5}),
-    _bug("deadline-after-decision", "the deadline is looked at after the decision", Patch(commits, "decide", _decide_then_look_at_the_clock), faults=("sleep", "store_away"), options=_SHORT),
-    _bug("recovery-decides-alone", "recovery rolls back what is undecided without a decision", Patch(recovery, "decide", _decide_alone), faults=("sleep",), options={**_SHORT, "think": MILLISECOND}),
-    _bug("unknown-is-done", "no such branch is taken for done", Patch(commits, "finish_once", _unknown_is_done), Patch(recovery, "finish_once", _unknown_is_done), Patch(MariaDBParticipant, "_owner_gone", _no_owner), issue="dtm, Narayana JBTM-2939", faults=("die", "reset")),
-    _bug("vote-not-read", "a prepare that raises no error is a yes", Patch(PostgresParticipant, "prepare", _prepare_by_the_book), issue="psycopg2 #1213", faults=("votes_no",), options={"postgres": 2, "read_only": 0.0}),
-    _bug("votes-by-committing", "a participant that voted has committed", Patch(PostgresParticipant, "prepare", _prepare_as_if_read_only), faults=("votes_no",), options=_BOTH),
-    _bug("owner-not-waited-for", "a branch is ended while its broken connection is just being let go of", Patch(MariaDBParticipant, "_owner_gone", _no_owner), Patch(MariaDBParticipant, "_end_elsewhere", _end_and_believe), issue="MariaDB, xa.cc", faults=("die", "reset"), options={"mariadb": 2, "reset_rate": 0.1}),
-    _bug("not-listed-is-committed", "MariaDB's outcome is told by its list alone", Patch(MariaDBParticipant, "outcome", _committed_if_not_listed), faults=("reset",), options={"postgres": 0, "mariadb": 1, "reset_rate": 0.1}),
-    _bug("forgotten-without-horizon", "decisions are forgotten, and can be taken again", Patch(KvLog, "forget", _forget_without_horizon), faults=("sleep", "late_writes", "lost_answers", "store_away"), options={**_SHORT, "keep": SECOND, "loss_rate": 0.1, "late_rate": 1.0}),
-    _bug("forgotten-means-aborted", "a coordinator that asks again, and finds its decision forgotten, takes it for aborted", Patch(commits, "TOO_LATE", "-"), issue="our own", faults=("sleep", "late_writes", "lost_answers", "store_away"), options={**_SHORT, "keep": SECOND, "loss_rate": 0.1, "late_rate": 1.0}),
-    _bug("nobody-is-asked", "decisions are forgotten whether all have followed or not", Patch(recovery, "_verify_decisions", _all_followed), faults=("die", "crash"), options={**_SHORT, **_BOTH, "keep": SECOND}),
-    _bug("one-phase-guessed", "a lost answer to a single commit is taken for an abort", Patch(commits, "_outcome_of", _outcome_guessed), faults=("reset",), options={"postgres": 0, "mariadb": 1, "reset_rate": 0.1}),
-    _bug("one-for-all", "when one commit fails the others are rolled back", Patch(commits, "apply", _apply_or_abort), issue="SQLAlchemy, transaction", faults=("reset", "crash"), options={**_BOTH, "reset_rate": 0.1, "early": 0.0}),
-    _bug("rides-alone", "what rides is written before the decision", Patch(KvLog, "decide", _ride_first), faults=("sleep", "die"), options={**_SHORT, "riding": 0.3}),
-    _bug("tokens-not-kept", "the record does not say how a participant's outcome can be asked for", Patch(DecisionRecord, "pack", _pack_without_tokens), faults=("die", "reset"), options={"postgres": 2}),
-    _bug("presumed-commit", "recovery commits what is prepared and undecided", Patch(recovery, "decide", _presumed_commit), faults=("die", "votes_no"), options={**_SHORT, **_BOTH}),
-    _bug("heuristics-dropped", "what somebody ended by hand, against the decision, is passed over", Patch(commits, "against", _nothing_is_against), Patch(recovery, "against", _nothing_is_against), faults=("by_hand", "die", "store_away"), options=_SHORT),
-    _bug("abort-not-asked-after", "an ABORT is closed without asking whether somebody has committed some of it", Patch(recovery, "_none_committed", _nobody_is_asked_after_an_abort), faults=("by_hand", "die", "store_away", "sleep"), options={**_SHORT, "mariadb": 2, "postgres": 1}),
-    _bug("tidied-by-the-clock", "witnesses of transactions that can be decided yet are deleted", Patch(recovery, "_forget", _tidy_by_the_clock), issue="our own", faults=("sleep", "skew"), options={**_SHORT, "keep": SECOND, "skew": 5 * SECOND}),
-    _bug("sleepers-see-heuristics", "who slept until all was forgotten takes it for ended otherwise", Patch(commits, "against", _all_is_against), Patch(recovery, "against", _all_is_against), issue="our own", faults=("sleep",), options={**_SHORT, **_BOTH, "keep": SECOND}),
-    _bug("prepared-not-kept", "a participant forgets what it has prepared when it goes down", Patch(SimDatabase, "crash", _crash_and_forget), issue="MariaDB before 10.5", faults=("crash", "die"), options=_BOTH),
-    _bug("one-phase-error-is-abort", "any error of a commit in one phase is taken for an abort", Patch(commits, "_one_phase", _error_is_abort), issue="our own", faults=("reset",), options={"postgres": 1, "mariadb": 0, "reset_rate": 0.1}),
-    _bug("waits-without-end", "a participant that is silent is waited for", Patch(commits, "with_timeout", _without_limit), issue="our own", faults=("silent",), options={**_SHORT, **_BOTH, "early": 0.0, "think": 200 * MILLISECOND, "strands": 3, "transactions": 100, "duration": 40 * SECOND}),
-    _bug("numbers-are-for-ever", "after a crash a transaction is asked after by a number that may be another's", Patch(PostgresParticipant, "_crashed", _never_crashed), issue="our own", faults=("crash",), options={**_SHORT, "postgres": 1, "mariadb": 0, "read_only": 0.0, "effects": 0.0, "ends_itself": 0.0}),
-    _bug("no-number-is-read-only", "a branch that has no transaction number is committed at its vote", Patch(PostgresParticipant, "prepare", _prepare_unless_it_has_no_number), issue="our own", faults=("votes_no",), options={**_BOTH, "effects": 0.5, "ends_itself": 0.0}),
-    _bug("own-commit-not-seen", "a commit behind the coordinator's back is taken for a rollback", Patch(PostgresParticipant, "_undo", _undo_and_ask_nothing), issue="our own", faults=(), options={**_BOTH, "ends_itself": 0.1}),
-)  # fmt: skip
+BUGS: Final = Catalog(
+    _bug(
+        "told-before-durable",
+        "Participants receive the decision before it is in the log.",
+        Patch(KvLog, "decide", _kv_decide_without_waiting),
+    ),
+    _bug(
+        "doubt-means-no",
+        "A coordinator rolls back if it does not know whether its decision was written.",
+        Patch(commits, "decide", _decide_and_doubt_means_no),
+        faults=("store_away", "lost_answers"),
+        options={**_SHORT, "loss_rate": 0.1},
+    ),
+    _bug(
+        "locked-means-no",
+        "A decision that meets a lock counts as not written, despite an earlier attempt to write it.",
+        Patch(commits, "decide", _decide_and_a_no_is_final),
+        faults=("locked", "lost_answers"),
+        options={**_SHORT, "loss_rate": 0.1, "riding": 0.3, "no_rate": 0.5},
+    ),
+    _bug(
+        "deadline-after-decision",
+        "The deadline is checked after the decision.",
+        Patch(commits, "decide", _check_deadline_after_decision),
+        faults=("sleep", "store_away"),
+        options=_SHORT,
+    ),
+    _bug(
+        "recovery-decides-alone",
+        "Recovery rolls back an undecided transaction without recording a decision.",
+        Patch(recovery, "decide", _decide_alone),
+        faults=("sleep",),
+        options={**_SHORT, "think": MILLISECOND},
+    ),
+    _bug(
+        "unknown-is-done",
+        'A "no such branch" error counts as success.',
+        Patch(commits, "finish_once", _unknown_is_done),
+        Patch(recovery, "finish_once", _unknown_is_done),
+        Patch(MariaDBParticipant, "_owner_gone", _no_owner),
+        issue="dtm, Narayana JBTM-2939",
+        faults=("die", "reset"),
+    ),
+    _bug(
+        "vote-not-read",
+        "A prepare that raises no error counts as a yes vote.",
+        Patch(PostgresParticipant, "prepare", _prepare_ignoring_status),
+        issue="psycopg2 #1213",
+        faults=("votes_no",),
+        options={"postgres": 2, "read_only": 0.0},
+    ),
+    _bug(
+        "votes-by-committing",
+        "A participant commits when it votes.",
+        Patch(PostgresParticipant, "prepare", _prepare_as_if_read_only),
+        faults=("votes_no",),
+        options=_BOTH,
+    ),
+    _bug(
+        "owner-not-waited-for",
+        "A branch is ended while the server is still releasing its broken connection.",
+        Patch(MariaDBParticipant, "_owner_gone", _no_owner),
+        Patch(MariaDBParticipant, "_end_elsewhere", _end_without_verification),
+        issue="MariaDB, xa.cc",
+        faults=("die", "reset"),
+        options={"mariadb": 2, "reset_rate": 0.1},
+    ),
+    _bug(
+        "not-listed-is-committed",
+        "MariaDB's outcome is inferred only from its list of prepared branches.",
+        Patch(MariaDBParticipant, "outcome", _committed_if_not_listed),
+        faults=("reset",),
+        options={"postgres": 0, "mariadb": 1, "reset_rate": 0.1},
+    ),
+    _bug(
+        "forgotten-without-horizon",
+        "Decisions are deleted without a horizon, so they can be made again.",
+        Patch(KvLog, "forget", _forget_without_horizon),
+        faults=("sleep", "late_writes", "lost_answers", "store_away"),
+        options={**_SHORT, "keep": SECOND, "loss_rate": 0.1, "late_rate": 1.0},
+    ),
+    _bug(
+        "forgotten-means-aborted",
+        "A coordinator that retries treats its deleted decision as an abort.",
+        Patch(commits, "TOO_LATE", "-"),
+        issue="a former Quorate bug",
+        faults=("sleep", "late_writes", "lost_answers", "store_away"),
+        options={**_SHORT, "keep": SECOND, "loss_rate": 0.1, "late_rate": 1.0},
+    ),
+    _bug(
+        "nobody-is-asked",
+        "Decisions are deleted without checking that all branches followed them.",
+        Patch(recovery, "_verify_decisions", _all_followed),
+        faults=("die", "crash"),
+        options={**_SHORT, **_BOTH, "keep": SECOND},
+    ),
+    _bug(
+        "one-phase-guessed",
+        "A lost response to a one-phase commit counts as an abort.",
+        Patch(commits, "_outcome_of", _outcome_guessed),
+        faults=("reset",),
+        options={"postgres": 0, "mariadb": 1, "reset_rate": 0.1},
+    ),
+    _bug(
+        "one-for-all",
+        "If one commit fails, the other branches are rolled back.",
+        Patch(commits, "apply", _apply_or_abort),
+        issue="SQLAlchemy, transaction",
+        faults=("reset", "crash"),
+        options={**_BOTH, "reset_rate": 0.1, "early": 0.0},
+    ),
+    _bug(
+        "rides-alone",
+        "The writes attached to a decision are applied before the decision.",
+        Patch(KvLog, "decide", _write_set_first),
+        faults=("sleep", "die"),
+        options={**_SHORT, "riding": 0.3},
+    ),
+    _bug(
+        "tokens-not-kept",
+        "The decision record omits the token that is needed to query a branch's outcome.",
+        Patch(DecisionRecord, "pack", _pack_without_tokens),
+        faults=("die", "reset"),
+        options={"postgres": 2},
+    ),
+    _bug(
+        "presumed-commit",
+        "Recovery commits prepared branches that have no decision.",
+        Patch(recovery, "decide", _presumed_commit),
+        faults=("die", "votes_no"),
+        options={**_SHORT, **_BOTH},
+    ),
+    _bug(
+        "heuristics-dropped",
+        "A branch that was ended manually against the decision is ignored.",
+        Patch(commits, "against", _no_heuristic_outcomes),
+        Patch(recovery, "against", _no_heuristic_outcomes),
+        faults=("by_hand", "die", "store_away"),
+        options=_SHORT,
+    ),
+    _bug(
+        "abort-not-asked-after",
+        "An ABORT record is closed without checking whether any branch was committed.",
+        Patch(recovery, "_none_committed", _skip_abort_verification),
+        faults=("by_hand", "die", "store_away", "sleep"),
+        options={**_SHORT, "mariadb": 2, "postgres": 1},
+    ),
+    _bug(
+        "tidied-by-the-clock",
+        "Witness rows are deleted while their transactions can still be decided.",
+        Patch(recovery, "_forget", _tidy_by_the_clock),
+        issue="a former Quorate bug",
+        faults=("sleep", "skew"),
+        options={**_SHORT, "keep": SECOND, "skew": 5 * SECOND},
+    ),
+    _bug(
+        "sleepers-see-heuristics",
+        "A coordinator that was suspended until its records were deleted reports a heuristic outcome.",
+        Patch(commits, "against", _all_heuristic_outcomes),
+        Patch(recovery, "against", _all_heuristic_outcomes),
+        issue="a former Quorate bug",
+        faults=("sleep",),
+        options={**_SHORT, **_BOTH, "keep": SECOND},
+    ),
+    _bug(
+        "prepared-not-kept",
+        "A participant loses its prepared branches when it crashes.",
+        Patch(SimDatabase, "crash", _crash_and_forget),
+        issue="MariaDB before 10.5",
+        faults=("crash", "die"),
+        options=_BOTH,
+    ),
+    _bug(
+        "one-phase-error-is-abort",
+        "Any error of a one-phase commit counts as an abort.",
+        Patch(commits, "_one_phase", _error_is_abort),
+        issue="a former Quorate bug",
+        faults=("reset",),
+        options={"postgres": 1, "mariadb": 0, "reset_rate": 0.1},
+    ),
+    _bug(
+        "waits-without-end",
+        "The coordinator waits indefinitely for an unresponsive participant.",
+        Patch(commits, "with_timeout", _without_limit),
+        issue="a former Quorate bug",
+        faults=("silent",),
+        options={
+            **_SHORT,
+            **_BOTH,
+            "early": 0.0,
+            "think": 200 * MILLISECOND,
+            "strands": 3,
+            "transactions": 100,
+            "duration": 40 * SECOND,
+        },
+    ),
+    _bug(
+        "numbers-are-for-ever",
+        "After a server crash, an outcome is queried by a transaction ID that may have been reused.",
+        Patch(PostgresParticipant, "_crashed", _never_crashed),
+        issue="a former Quorate bug",
+        faults=("crash",),
+        options={**_SHORT, "postgres": 1, "mariadb": 0, "read_only": 0.0, "effects": 0.0, "ends_itself": 0.0},
+    ),
+    _bug(
+        "no-number-is-read-only",
+        "A branch without a transaction ID is committed when it votes.",
+        Patch(PostgresParticipant, "prepare", _prepare_unless_it_has_no_number),
+        issue="a former Quorate bug",
+        faults=("votes_no",),
+        options={**_BOTH, "effects": 0.5, "ends_itself": 0.0},
+    ),
+    _bug(
+        "own-commit-not-seen",
+        "A commit outside the coordinator is mistaken for a rollback.",
+        Patch(PostgresParticipant, "_undo", _undo_without_outcome_check),
+        issue="a former Quorate bug",
+        faults=(),
+        options={**_BOTH, "ends_itself": 0.1},
+    ),
+)
 
 __getattr__ = BUGS.attribute

@@ -1,6 +1,6 @@
-"""Deliberate bugs of the cores, patched in at run time, that the explorer must find; numbers are those of Apache's issues.
+"""Planted bugs in the Zab core that the explorer must find. Issue numbers refer to Apache ZooKeeper.
 
-``MUTANTS`` says within which bounds each is reached, and by which invariant, at the end of a shortest trace.
+``MUTANTS`` gives each bug's patches, the bounds that reach it, and the invariant that a shortest trace violates.
 """
 
 from collections.abc import Callable, Iterator
@@ -85,11 +85,11 @@ _receive_info = Leader._receive_info
 
 
 def _count_any_epoch_ack(self: Leader, learner: LearnerState, ack: AckEpoch) -> None:
-    """An epoch that was accepted once before counts for a second leader."""
+    """Count an already accepted epoch for a second leader."""
     _receive_epoch_ack(self, learner, AckEpoch(ack.last_zxid, max(ack.current_epoch, 0)))
 
 
-def _spend_nobody(self: Leader, learner: LearnerState, info: FollowerInfo) -> None:
+def _forget_spent_voters(self: Leader, learner: LearnerState, info: FollowerInfo) -> None:
     _receive_info(self, learner, info)
     self.spent.clear()
 
@@ -160,7 +160,7 @@ _synchronise = Leader._synchronise
 
 
 def _history_without_its_tail(self: Leader, learner: LearnerState) -> None:
-    """Issue 1 of the protocol specification's list: who joins late gets no proposals under way."""
+    """Omit outstanding proposals for a late learner. This is issue 1 of Apache's Zab specification."""
     after = History.after
     committed = self._replica.history.committed if self.established else self._initial_last
 
@@ -195,7 +195,7 @@ MUTANTS: dict[str, tuple[tuple[Patch, ...], Bounds, str]] = {
     ),
     "leads on against a more recent history": (((Leader, "_receive_epoch_ack", _never_abdicate),), CRASH, "NoError"),
     "counts an ACKEPOCH of -1": (
-        ((Leader, "_receive_epoch_ack", _count_any_epoch_ack), (Leader, "_receive_info", _spend_nobody)),
+        ((Leader, "_receive_epoch_ack", _count_any_epoch_ack), (Leader, "_receive_info", _forget_spent_voters)),
         RIVALS,
         "Leadership1",
     ),

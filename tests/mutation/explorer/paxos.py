@@ -1,7 +1,7 @@
-"""Lamport's Paxos.tla as a space, action by action: what TLC counts of it, an explorer must count.
+"""Lamport's Paxos.tla as a state space, action by action. The explorer must count the same states as TLC.
 
-A state is (per acceptor: maxBal, maxVBal, maxVal; the set of messages as a bitset). Ballot and value -1 stand for none.
-Where the specification says "there is" within an action TLC makes one successor for each case, so this does as well.
+A state has maxBal, maxVBal and maxVal per acceptor, and the set of messages as a bitset. A ballot or value of -1 means
+none. Like TLC, an existential quantifier in an action yields one successor per witness.
 """
 
 from itertools import combinations
@@ -15,7 +15,7 @@ NONE = (-1, -1)
 
 class Paxos:
     def __init__(self, acceptors: int = 3, values: int = 2, ballots: int = 3, quorum: int | None = None) -> None:
-        """``quorum``: acceptors in a quorum, a majority unless given."""
+        """``quorum`` is the quorum size. The default is a majority."""
         self._count = acceptors
         self._values = range(values)
         self._ballots = range(ballots)
@@ -34,7 +34,7 @@ class Paxos:
             sum(self._bit("1b", a, ballot, *vote) for a in range(acceptors) for vote in self._votes)
             for ballot in self._ballots
         ]
-        """Per ballot, the bits of all its 1b messages."""
+        """The bits of all 1b messages, per ballot."""
         self._allowed: dict[tuple[int, int, int], int] = {}
         self._chosen: dict[int, str] = {}
         self._accepted = sum(bit for message, bit in self._bits.items() if message[0] == "2b")
@@ -75,7 +75,7 @@ class Paxos:
         return found
 
     def _ways(self, promises: int, ballot: int, value: int) -> int:
-        """In how many ways the ballot's promises allow to propose the value: by quorum, and by the vote that says so."""
+        """Count the pairs of quorum and reported vote that allow the value to be proposed in the ballot."""
         case = promises, ballot, value
         ways = self._allowed.get(case)
         if ways is None:
@@ -94,7 +94,7 @@ class Paxos:
         return reported.count((max(voted for voted, _ in reported), value))
 
     def violation(self, state: World) -> str:
-        """Agreement: at most one value is chosen."""
+        """Check agreement: at most one value is chosen."""
         accepted = state[1] & self._accepted
         verdict = self._chosen.get(accepted)
         if verdict is None:

@@ -1,4 +1,4 @@
-"""The drawing of a trace, and the command that makes it."""
+"""The rendering of counterexamples, and the ``quorate explore`` command."""
 
 import sys
 from html.parser import HTMLParser
@@ -15,15 +15,15 @@ from quorate.verification.explorer.zab_trace_format import format_trace
 
 
 def example() -> Counterexample:
-    ask, answer = Row(), Row()
-    ask.add_line(0, "asks <everyone> & waits")
-    ask.add_line(0, "-> 2: a question that is so long that it does not fit into one line of its lane")
-    answer.add_line(1, "<- 1: a question")
-    answer.arrows.append((0, 0, 1))
-    return Counterexample("Broken: as planned", ["one", "two", "three"], [ask, answer])
+    request, response = Row(), Row()
+    request.add_line(0, "asks <everyone> & waits")
+    request.add_line(0, "-> 2: a question that is so long that it does not fit into one line of its lane")
+    response.add_line(1, "<- 1: a question")
+    response.arrows.append((0, 0, 1))
+    return Counterexample("Broken: as planned", ["one", "two", "three"], [request, response])
 
 
-def test_lanes_stand_side_by_side_and_steps_are_numbered() -> None:
+def test_text_has_parallel_lanes_and_numbered_steps() -> None:
     assert example().text(width=86).splitlines() == [
         "Broken: as planned",
         "a shortest trace to it, of 2 steps:",
@@ -72,36 +72,42 @@ def parsed(page: str) -> Page:
     return parser
 
 
-def test_the_page_is_well_formed_and_escapes_what_it_quotes() -> None:
+def test_html_is_well_formed_and_escaped() -> None:
     page = parsed(example().html())
     assert page.arrows == 1
     assert "asks <everyone> & waits" in page.texts
     assert {"one", "two", "three", "Broken: as planned"} <= set(page.texts)
 
 
-def test_a_trace_of_zab_is_told_in_its_own_words() -> None:
+def test_zab_trace_uses_protocol_terms() -> None:
     patches, limits, _ = MUTANTS["forgets the accepted epoch over a restart"]
     with mutated(*patches):
         space = ZabSpace(Bounds(**limits))
         found = Explorer(space).run()
         assert found.trace is not None
-        story = format_trace(space, found.trace, found.violation)
-    text = story.text(width=150)
+        counterexample = format_trace(space, found.trace, found.violation)
+    text = counterexample.text(width=150)
     for words in (
-        "is elected by 2", "-> 1: FOLLOWERINFO accepted epoch 0", "on disk: accepted epoch 1", "-> 2: LEADERINFO epoch 1",
-        "-> 1: ACKEPOCH current epoch 0, last 0.0", "-> 3: NEWLEADER 1.0", "CRASHES", "restarts from its disk",
+        "is elected by 2",
+        "-> 1: FOLLOWERINFO accepted epoch 0",
+        "on disk: accepted epoch 1",
+        "-> 2: LEADERINFO epoch 1",
+        "-> 1: ACKEPOCH current epoch 0, last 0.0",
+        "-> 3: NEWLEADER 1.0",
+        "CRASHES",
+        "restarts from its disk",
         "Leadership1: members 1 and 2 both lead epoch 1",
-    ):  # fmt: skip
+    ):
         assert words in text
-    page = parsed(story.html())
+    page = parsed(counterexample.html())
     assert page.arrows == text.count("<- ")
     assert max(map(len, text.splitlines())) <= 150
 
 
-# ---- the command
+# ---- Command
 
 
-def test_the_command_says_what_was_visited(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_reports_visited_states(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explore", "zab", "--crashes", "0", "--epochs", "1"]) == 0
     out = capsys.readouterr().out
     assert "states generated" in out
@@ -111,12 +117,12 @@ def test_the_command_says_what_was_visited(capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(
     ("bound", "value"), [("--max-states", "100"), ("--depth", "9"), ("--time-budget", "0.000001s")]
 )
-def test_the_command_says_which_bound_ended_it(bound: str, value: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_reports_limiting_bound(bound: str, value: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explore", "zab", bound, value]) == 0
     assert f"no violation in the visited states; stopped by {bound}" in capsys.readouterr().out
 
 
-def test_the_command_draws_a_violation_and_fails(
+def test_command_renders_violation_and_fails(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "120")
@@ -140,16 +146,18 @@ def test_the_command_draws_a_violation_and_fails(
         (["raft"], "invalid choice: 'raft'"),
     ],
 )
-def test_the_command_refuses_in_one_sentence(
-    words: list[str], complaint: str, capsys: pytest.CaptureFixture[str]
+def test_command_rejects_bad_arguments_in_one_line(
+    words: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["explore", *words]) == 2
     err = capsys.readouterr().err
-    assert complaint in err
+    assert message in err
     assert err.count("\n") == 1
 
 
-def test_progress_is_for_terminals_alone(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_shown_only_on_terminal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     words = ["explore", "zab", "--crashes", "0", "--depth", "5"]
     main(words)
     assert capsys.readouterr().err == ""

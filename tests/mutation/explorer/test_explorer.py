@@ -1,4 +1,4 @@
-"""The explorer itself: against TLC's counts, and on spaces small enough to know."""
+"""The explorer, compared with TLC's state counts and run on small known state spaces."""
 
 from tests.mutation.explorer.paxos import Paxos
 
@@ -6,7 +6,7 @@ from quorate.verification.explorer.explorer import Explorer
 
 
 class Grid:
-    """Steps right and up from (0, 0); ``bad`` is the state that must not be."""
+    """A walk right and up from (0, 0). ``bad`` is the state that violates the invariant."""
 
     def __init__(self, size: int, bad: tuple[int, int] | None = None) -> None:
         self._size = size
@@ -28,7 +28,7 @@ class Grid:
 
 
 class Jugs:
-    """Of 3 and 5 litres: how to have 4."""
+    """The puzzle of measuring 4 litres with jugs of 3 and 5 litres."""
 
     def initial(self) -> list[tuple[int, int]]:
         return [(0, 0)]
@@ -52,30 +52,30 @@ class Jugs:
         return "NotFour" if state[1] == 4 else ""
 
 
-def test_lamports_paxos_has_the_states_that_tlc_counts() -> None:
-    """3 acceptors, 2 values, ballots 0 to 2; TLC 2.15 on the published Paxos.tla: 1361380, 185369, 25."""
+def test_paxos_state_counts_match_tlc() -> None:
+    """With 3 acceptors, 2 values and ballots 0 to 2, TLC 2.15 counts 1361380, 185369 and 25 for Paxos.tla."""
     found = Explorer(Paxos()).run()
     assert (found.end, found.generated, found.distinct, found.depth) == ("complete", 1_361_380, 185_369, 25)
 
 
-def test_quorums_that_do_not_meet_are_found_by_a_shortest_trace() -> None:
+def test_disjoint_quorums_yield_shortest_counterexample() -> None:
     found = Explorer(Paxos(quorum=1)).run()
     assert (found.end, found.violation) == ("violation", "Agreement: [0, 1] are chosen")
     assert found.trace is not None
-    # two ballots of four steps each: 1a, 1b, 2a, 2b
+    # The trace has two ballots of four steps each: 1a, 1b, 2a and 2b.
     assert sorted(str(action[0]) for action, _ in found.trace.steps) == sorted(
         ["Phase1a", "Phase1b", "Phase2a", "Phase2b"] * 2
     )
 
 
-def test_levels_are_the_distances_from_the_start() -> None:
+def test_levels_count_states_by_distance() -> None:
     found = Explorer(Grid(4)).run()
     assert found.levels == [1, 2, 3, 4, 3, 2, 1]
     assert (found.distinct, found.depth, found.generated) == (16, 7, 1 + 2 * 3 * 4)
     assert (found.end, found.violation, found.trace) == ("complete", "", None)
 
 
-def test_the_shortest_way_is_found_and_can_be_walked() -> None:
+def test_shortest_trace_is_found_and_replayable() -> None:
     found = Explorer(Jugs()).run()
     assert found.violation == "NotFour"
     assert found.trace is not None
@@ -87,7 +87,7 @@ def test_the_shortest_way_is_found_and_can_be_walked() -> None:
         state = reached
 
 
-def test_a_start_that_must_not_be_is_found_at_once() -> None:
+def test_violation_in_initial_state_has_empty_trace() -> None:
     found = Explorer(Grid(3, bad=(0, 0))).run()
     assert (found.violation, found.depth, found.distinct) == ("Bad", 1, 1)
     assert found.trace is not None
@@ -95,39 +95,39 @@ def test_a_start_that_must_not_be_is_found_at_once() -> None:
     assert found.trace.last == (0, 0)
 
 
-def test_nothing_beyond_the_depth_is_visited() -> None:
+def test_max_depth_stops_search() -> None:
     found = Explorer(Grid(4, bad=(3, 3)), max_depth=6).run()
     assert (found.end, found.levels) == ("depth", [1, 2, 3, 4, 3, 2])
     assert Explorer(Grid(4, bad=(3, 3)), max_depth=7).run().end == "violation"
 
 
-def test_the_number_of_states_is_bounded() -> None:
+def test_max_states_stops_search() -> None:
     found = Explorer(Grid(100), max_states=50).run()
     assert found.end == "states"
     assert 50 <= found.distinct <= 51
 
 
-def test_the_time_budget_ends_it() -> None:
+def test_time_budget_stops_search() -> None:
     clock = iter(range(1_000_000))
     found = Explorer(Grid(100), time_budget=20, clock=lambda: float(next(clock))).run()
     assert found.end == "time"
     assert 0 < found.distinct < 10_000
 
 
-def test_progress_is_told_after_each_level() -> None:
-    told: list[tuple[int, int, int]] = []
-    Explorer(Grid(3), progress=lambda *level: told.append(level)).run()
-    assert told == [(1, 1, 1), (2, 3, 2), (3, 6, 3), (4, 8, 2), (5, 9, 1)]
+def test_progress_is_reported_after_each_level() -> None:
+    reported: list[tuple[int, int, int]] = []
+    Explorer(Grid(3), progress=lambda *level: reported.append(level)).run()
+    assert reported == [(1, 1, 1), (2, 3, 2), (3, 6, 3), (4, 8, 2), (5, 9, 1)]
 
 
 class Twice(Grid):
-    """Several starts, one of them twice."""
+    """A grid with several initial states, including a duplicate."""
 
     def initial(self) -> list[tuple[int, int]]:
         return [(0, 0), (0, 0), (2, 0)]
 
 
-def test_several_starts() -> None:
+def test_multiple_initial_states() -> None:
     found = Explorer(Twice(3, bad=(2, 1))).run()
     assert found.trace is not None
     assert (found.trace.initial, found.trace.steps) == ((2, 0), [("up", (2, 1))])

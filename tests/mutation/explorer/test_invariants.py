@@ -1,4 +1,4 @@
-"""Each invariant of Zab on states made by hand: what breaks it, and what does not."""
+"""Each Zab invariant on hand-written states that violate or satisfy it."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from quorate.verification.explorer.zab_node import FOLLOWING, LEADING, LOOKING, 
 
 
 def entries(*names: str) -> Entries:
-    """``1.2`` is the second entry of epoch 1; ``1.2x`` another with the same zxid."""
+    """Build entries. ``1.2`` is the second entry of epoch 1, and ``1.2x`` is a different one with the same zxid."""
     made = []
     for name in names:
         epoch, counter = name.rstrip("x").split(".")
@@ -19,7 +19,7 @@ def entries(*names: str) -> Entries:
 
 
 def view(**fields: Any) -> NodeView:
-    """A member that looks, applied nothing and has nothing, but for ``fields``."""
+    """Return an empty member in the LOOKING state, with ``fields`` overridden."""
     made = NodeView.__new__(NodeView)
     nothing: dict[str, Any] = {
         "role": LOOKING, "following": -1, "established": False, "serving": False, "synced": False, "epoch": 0,
@@ -31,7 +31,7 @@ def view(**fields: Any) -> NodeView:
 
 
 def having(*names: str, **fields: Any) -> NodeView:
-    """Applied, in memory and on disk."""
+    """Return a member that has these entries applied, in memory and on disk."""
     all_of_it = entries(*names)
     return view(applied=all_of_it, durable=all_of_it, history=all_of_it, **fields)
 
@@ -57,47 +57,81 @@ BROKEN: list[tuple[str, list[NodeView], HistoryVariables, str]] = [
     ("PrefixConsistency", [having("1.1"), having("1.1x")], record("1.1"), "member 2 applied 1.1, others 1.1"),
     ("PrefixConsistency", [view(), having("1.2")], record("1.1", "1.2"), "member 2 applied 1.2, others 1.1, 1.2"),
     ("Integrity", [having("1.1")], record("1.1", proposers={"1.1x": 1}), "member 1 applied 1.1, which no leader"),
-    ("Agreement", [having("1.1", "2.1"), having("1.1", "3.1")], record(), "member 1 alone applied 2.1, member 2 alone 3.1"),
+    (
+        "Agreement",
+        [having("1.1", "2.1"), having("1.1", "3.1")],
+        record(),
+        "member 1 alone applied 2.1, member 2 alone 3.1",
+    ),
     ("TotalOrder", [having("1.1", "1.2"), having("1.2")], record(), "member 1 applied 1.1 before 1.2, which member 2"),
     ("LocalPrimaryOrder", [having("1.2")], record(proposers={"1.1": 2, "1.2": 2}), "not before it 0x100000001"),
     ("GlobalPrimaryOrder", [having("2.1", "1.1")], record(), "member 1 applied 2.1, 1.1"),
-    ("PrimaryIntegrity", [leading(2), following(1, 2, "1.1")], record(), "member 2 applied 1.1, its leader 1 of epoch 2 did"),
-    ("ProcessConsistency", [leading(2), following(1, 2, "1.1")], record(), "member 2 has 1.1, its leader 1 of epoch 2 has n"),
+    (
+        "PrimaryIntegrity",
+        [leading(2), following(1, 2, "1.1")],
+        record(),
+        "member 2 applied 1.1, its leader 1 of epoch 2 did",
+    ),
+    (
+        "ProcessConsistency",
+        [leading(2), following(1, 2, "1.1")],
+        record(),
+        "member 2 has 1.1, its leader 1 of epoch 2 has n",
+    ),
     ("LeaderLogCompleteness", [leading(2), view()], record("1.1"), "leader 1 of epoch 2 has nothing without 1.1"),
-    ("CommittedLogDurability", [having("1.1"), view(), view()], record("1.1"), "1.1 was applied and is on the disk of 1 only"),
-    ("LogOrder", [view(), view(log_gap="the log goes from 0x1 to 0x3")], record(), "on the disk of member 2 the log goes"),
-]  # fmt: skip
+    (
+        "CommittedLogDurability",
+        [having("1.1"), view(), view()],
+        record("1.1"),
+        "1.1 was applied and is on the disk of 1 only",
+    ),
+    (
+        "LogOrder",
+        [view(), view(log_gap="the log goes from 0x1 to 0x3")],
+        record(),
+        "on the disk of member 2 the log goes",
+    ),
+]
 
 
 @pytest.mark.parametrize(("name", "views", "past", "words"), BROKEN, ids=[f"{case[0]} {case[3]}" for case in BROKEN])
-def test_a_state_that_breaks_it(name: str, views: list[NodeView], past: HistoryVariables, words: str) -> None:
+def test_violating_state_is_detected(name: str, views: list[NodeView], past: HistoryVariables, words: str) -> None:
     assert words in INVARIANTS[name](views, past)
     assert first_violation(views, past)
 
 
-def test_every_invariant_has_a_state_that_breaks_it() -> None:
+def test_every_invariant_has_violating_state() -> None:
     assert {case[0] for case in BROKEN} == set(INVARIANTS)
 
 
 SOUND: list[tuple[list[NodeView], HistoryVariables]] = [
     ([leading(2, "1.1"), following(1, 2, "1.1"), leading(1, "1.1")], record("1.1", proposers={"1.1": 3})),
-    ([leading(2, "1.1", "2.1"), following(1, 2, "1.1"), view(durable=entries("1.1", "2.1"))], record("1.1", "2.1", proposers={"1.1": 3, "2.1": 1})),
-    # a proposal of an old leader that nobody applied stays in its log
-    ([view(durable=entries("1.1")), leading(2, "2.1"), following(2, 2, "2.1")], record("2.1", proposers={"1.1": 1, "2.1": 2})),
-    # an old leader that has not yet heard of the new epoch lacks what that applied
-    ([leading(1), leading(2, "2.1"), following(2, 2, "2.1")], record("2.1", proposers={"2.1": 2}, leaders=((1, 1), (2, 2)))),
-    # a leader not yet acknowledged by a quorum has no epoch
+    (
+        [leading(2, "1.1", "2.1"), following(1, 2, "1.1"), view(durable=entries("1.1", "2.1"))],
+        record("1.1", "2.1", proposers={"1.1": 3, "2.1": 1}),
+    ),
+    # An unapplied proposal of an old leader stays in its log.
+    (
+        [view(durable=entries("1.1")), leading(2, "2.1"), following(2, 2, "2.1")],
+        record("2.1", proposers={"1.1": 1, "2.1": 2}),
+    ),
+    # An old leader that does not know the new epoch lacks the entries applied in it.
+    (
+        [leading(1), leading(2, "2.1"), following(2, 2, "2.1")],
+        record("2.1", proposers={"2.1": 2}, leaders=((1, 1), (2, 2))),
+    ),
+    # A leader has no epoch until a quorum has acknowledged it.
     ([leading(0, established=False), leading(0, established=False)], record()),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize("case", range(len(SOUND)))
-def test_a_state_that_breaks_none(case: int) -> None:
+def test_valid_state_is_accepted(case: int) -> None:
     views, past = SOUND[case]
     assert first_violation(views, past) == ""
 
 
-def test_the_record_keeps_the_longest_history_and_every_leader() -> None:
+def test_history_variables_keep_longest_history_and_all_leaders() -> None:
     past = HistoryVariables().after(1, leading(2, "1.1")).after(3, leading(1, "1.1", "1.2")).after(2, having("1.1"))
     assert past.agreed == entries("1.1", "1.2")
     assert past.leaders == ((1, 3), (2, 1))

@@ -1,4 +1,4 @@
-"""The Zab ensemble as a space: no state of ours is wrong, the mutants' are, and what the explorer relies on holds."""
+"""The Zab state space: the real core is safe, the mutants are not, and the explorer's assumptions hold."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
     return Explorer(space, max_states=max_states).run()
 
 
-# ---- the cores as they are
+# ---- Unmodified core
 
 
 @pytest.mark.parametrize(
@@ -35,23 +35,23 @@ def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
     ],
     ids=["quiet", "crash", "two members", "snapshots", "elections"],
 )
-def test_no_invariant_is_broken_in_any_state_within_the_bounds(bounds: Bounds) -> None:
+def test_invariants_hold_within_bounds(bounds: Bounds) -> None:
     found = explore(ZabSpace(bounds))
     assert (found.end, found.violation) == ("complete", "")
 
 
-def test_the_space_reaches_what_it_is_to_reach() -> None:
-    """A space without recoveries would be without violations as well."""
+def test_state_space_covers_recovery() -> None:
+    """A state space without recoveries would pass vacuously."""
     space = ZabSpace(Bounds(3, transactions=1, crashes=1, epochs=2))
     assert explore(space).end == "complete"
     assert {Diff, Trunc} <= {type(message) for message in space.messages}
     assert any(view.established and view.epoch == 2 and view.applied for view in space.views)
     assert any(view.serving and view.epoch == 2 and view.applied for view in space.views)
-    # an entry of the first epoch that nobody applied, and that the second cut off
+    # The second epoch truncated an unapplied entry of the first.
     assert any(view.serving and view.epoch == 2 and not view.history for view in space.views)
 
 
-def test_a_leader_that_keeps_no_entries_sends_snapshots() -> None:
+def test_leader_without_commit_log_sends_snapshots() -> None:
     space = ZabSpace(Bounds(3, transactions=2, epochs=1, window=0))
     assert explore(space).end == "complete"
     assert any(isinstance(message, Snap) and message.snapshot for message in space.messages)
@@ -84,8 +84,8 @@ def test_counts_do_not_depend_on_hash_seeds() -> None:
 FORMS_MAX = 5
 
 
-class Doubting(ZabSpace):
-    """Runs every event from every form in which a member's state is met, not only from the first."""
+class ComparingSpace(ZabSpace):
+    """A state space that runs each event on several concrete forms of a member's state, not only the first."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.forms: dict[int, list[bytes]] = {}
@@ -104,7 +104,7 @@ class Doubting(ZabSpace):
                 first.sends,
                 first.closes,
                 first.error,
-            ), f"members in equal states differ in what {event} does"
+            ), f"members in equal states handle {event} differently"
         return first
 
     def intern(self, node: ZabNode) -> int:
@@ -119,8 +119,8 @@ class Doubting(ZabSpace):
 
 @pytest.mark.parametrize("elections", [False, True])
 def test_members_in_equal_states_behave_equally(elections: bool) -> None:
-    """What a core's ``state`` promises: here tokens, clocks and dead fields differ, and nothing that comes of them."""
-    space = Doubting(Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3, elections=elections))
+    """The forms differ in tokens, clocks and dead fields, which ``state`` omits. Their behaviour must not differ."""
+    space = ComparingSpace(Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3, elections=elections))
     assert explore(space, max_states=10_000).violation == ""
     assert len(space.compared) > 5_000
 
@@ -134,16 +134,16 @@ def test_members_in_equal_states_behave_equally(elections: bool) -> None:
         ({"transactions": 256}, "transactions must be from 0 to 255"),
     ],
 )
-def test_bounds_that_make_no_sense_are_refused(limits: dict[str, Any], words: str) -> None:
+def test_invalid_bounds_are_rejected(limits: dict[str, Any], words: str) -> None:
     with pytest.raises(UsageError, match=words):
         Bounds(**limits)
 
 
-# ---- the mutants
+# ---- Mutants
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_mutant_is_found_by_a_shortest_trace(name: str) -> None:
+def test_mutant_yields_shortest_counterexample(name: str) -> None:
     patches, limits, invariant = MUTANTS[name]
     with mutated(*patches):
         space = ZabSpace(Bounds(**limits))
@@ -157,12 +157,12 @@ def test_a_mutant_is_found_by_a_shortest_trace(name: str) -> None:
         for step in found.trace.steps:
             assert step in space.successors(state)
             state = step[1]
-        story = format_trace(space, found.trace, found.violation)
-    causes = Counter(lines[0].split()[0] for row in story.rows for lines in row.lines.values())
-    assert causes["<-"] == sum(len(row.arrows) for row in story.rows) > 5
-    assert len(story.rows) == len(found.trace.steps)
+        counterexample = format_trace(space, found.trace, found.violation)
+    causes = Counter(lines[0].split()[0] for row in counterexample.rows for lines in row.lines.values())
+    assert causes["<-"] == sum(len(row.arrows) for row in counterexample.rows) > 5
+    assert len(counterexample.rows) == len(found.trace.steps)
 
 
-def test_the_same_bounds_find_nothing_in_the_cores_themselves() -> None:
+def test_unmodified_core_passes_with_mutant_bounds() -> None:
     for limits in (QUIET, CRASH):
         assert explore(ZabSpace(Bounds(**limits))).violation == ""

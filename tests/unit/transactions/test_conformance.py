@@ -66,7 +66,7 @@ class FolderHarness(Harness):
         return len([path for path in self.root.glob(f"some/{key}*") if path.read_bytes() == key.encode()])
 
     def restart(self) -> None:
-        self.power.strike()
+        self.power.inject()
         getattr(self.kind("restarted", self.root), "restarted", lambda: None)()
 
     def leave(self, participant: Any, branch: Branch) -> None:

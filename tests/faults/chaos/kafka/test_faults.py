@@ -1,6 +1,8 @@
-"""Three nodes of Kafka, acks=all, two in-sync replicas at least: no acknowledged record is lost, none is there twice, and everybody sees one order, whatever happens to one node.
+"""Three Kafka nodes under faults, with acks=all and min.insync.replicas=2.
 
-``make test`` runs each fault once, ``make soak`` in any order for as long as it has. QUORATE_TEST_KIND=apache puts the original in our place, to test the tests.
+No acknowledged record may be lost or duplicated, and all consumers must see the same order. One test injects each fault
+once, and ``make soak`` injects them in random order for its time budget. QUORATE_TEST_KIND=apache runs Apache Kafka
+instead, to validate the tests.
 """
 
 import json
@@ -12,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.kafka.workload import PATIENCE, JavaLoad, Load
+from tests.faults.chaos.kafka.workload import TIMEOUT, JavaLoad, Load
 from tests.support import soaking
 from tests.support.kafka import OURS, Cluster, Node, Tools, why_no_apache
 from tests.support.namespaces import Network, network_or_skip
@@ -20,8 +22,8 @@ from tests.support.processes import wait_until
 
 NODES = 3
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "60"))
-QUICK = {
-    # a node that hangs counts as dead after four seconds, not nine; less would make a machine that is busy with other tests look dead
+SETTINGS = {
+    # A hung node is fenced after four seconds instead of nine. Less would fence healthy nodes on a busy machine.
     "broker.session.timeout.ms": "4000",
     "broker.heartbeat.interval.ms": "500",
     "replica.lag.time.max.ms": "5000",
@@ -30,7 +32,7 @@ QUICK = {
 }
 
 
-class Scene:
+class Environment:
     def __init__(self, cluster: Cluster, network: Network, load: Load) -> None:
         self.cluster = cluster
         self.network = network
@@ -39,146 +41,146 @@ class Scene:
     def leader(self) -> Node:
         return self.cluster.node(self.load.leader())
 
-    def back(self, node: Node) -> None:
-        """The node starts again and gets all its replicas in sync."""
+    def restart(self, node: Node) -> None:
+        """Restart the node, and wait until all replicas are in sync."""
         node.start()
-        self.load.whole()
+        self.load.wait_in_sync()
 
 
-def crash(scene: Scene) -> None:
-    node = scene.leader()
+def crash(env: Environment) -> None:
+    node = env.leader()
     node.kill()
-    scene.load.going()
-    scene.back(node)
+    env.load.wait_for_write()
+    env.restart(node)
 
 
-def pause(scene: Scene) -> None:
-    """It hangs for longer than its session lasts, and then goes on as if nothing had been."""
-    node = scene.leader()
+def pause(env: Environment) -> None:
+    """Pause the leader for longer than its session timeout, then resume it."""
+    node = env.leader()
     node.pause()
-    scene.load.going()
+    env.load.wait_for_write()
     node.resume()
-    scene.load.whole()
+    env.load.wait_in_sync()
 
 
-def cut(scene: Scene) -> None:
-    """The leader and its clients no longer hear the other nodes, which go on without it."""
-    index = scene.load.leader() - 1
-    scene.network.cut(index, [other for other in range(NODES) if other != index])
-    wait_until(lambda: scene.load.leader() != index + 1, PATIENCE, "another node leads")
-    scene.load.going()
-    scene.network.heal()
-    scene.load.whole()
+def cut(env: Environment) -> None:
+    """Partition the leader from the other nodes, which elect a new leader."""
+    index = env.load.leader() - 1
+    env.network.cut(index, [other for other in range(NODES) if other != index])
+    wait_until(lambda: env.load.leader() != index + 1, TIMEOUT, "another node leads")
+    env.load.wait_for_write()
+    env.network.heal()
+    env.load.wait_in_sync()
 
 
-def half_cut(scene: Scene) -> None:
-    """Two nodes do not hear one another; both hear the third."""
-    index = scene.load.leader() - 1
-    scene.network.cut(index, [(index + 1) % NODES])
-    scene.load.going()
-    scene.network.heal()
-    scene.load.whole()
+def half_cut(env: Environment) -> None:
+    """Cut the link between two nodes. Both still reach the third."""
+    index = env.load.leader() - 1
+    env.network.cut(index, [(index + 1) % NODES])
+    env.load.wait_for_write()
+    env.network.heal()
+    env.load.wait_in_sync()
 
 
-def wipe(scene: Scene) -> None:
-    node = scene.leader()
+def wipe(env: Environment) -> None:
+    node = env.leader()
     node.kill()
     node.wipe()
-    scene.load.going()
-    scene.back(node)
+    env.load.wait_for_write()
+    env.restart(node)
 
 
-def roll(scene: Scene) -> None:
-    """Each node is stopped in order, and started again."""
-    for node in scene.cluster.nodes:
+def roll(env: Environment) -> None:
+    """Restart each node gracefully, one at a time."""
+    for node in env.cluster.nodes:
         node.stop()
-        scene.load.going()
-        scene.back(node)
+        env.load.wait_for_write()
+        env.restart(node)
 
 
-def outage(scene: Scene) -> None:
-    """All nodes die at once, in the middle of their work."""
-    for node in scene.cluster.nodes:
+def outage(env: Environment) -> None:
+    """Kill all nodes at once under load."""
+    for node in env.cluster.nodes:
         node.process.signal(signal.SIGKILL)
-    for node in scene.cluster.nodes:
+    for node in env.cluster.nodes:
         node.kill()
-    scene.cluster.start()
-    scene.load.going()
-    scene.load.whole()
+    env.cluster.start()
+    env.load.wait_for_write()
+    env.load.wait_in_sync()
 
 
-def mute(scene: Scene) -> None:
-    """The leader hears nobody, clients neither, while another node dies; it comes back to a cluster of two that may have gone on."""
-    index = scene.load.leader() - 1
-    other = scene.cluster.nodes[(index + 1) % NODES]
-    scene.network.isolate(index)
-    scene.load.going()
+def isolate_and_crash(env: Environment) -> None:
+    """Isolate the leader from nodes and clients, and kill a second node before the leader returns."""
+    index = env.load.leader() - 1
+    other = env.cluster.nodes[(index + 1) % NODES]
+    env.network.isolate(index)
+    env.load.wait_for_write()
     other.kill()
-    scene.network.heal()
-    scene.load.going()
-    scene.back(other)
+    env.network.heal()
+    env.load.wait_for_write()
+    env.restart(other)
 
 
-FAULTS = (crash, pause, cut, half_cut, mute, wipe, outage, roll)
+FAULTS = (crash, pause, cut, half_cut, isolate_and_crash, wipe, outage, roll)
 
 
 @pytest.fixture
-def scene(tmp_path: Path) -> Iterator[Scene]:
+def env(tmp_path: Path) -> Iterator[Environment]:
     kind = os.environ.get("QUORATE_TEST_KIND", OURS)
     with network_or_skip(NODES) as network:
         hosts = [(network.host(index), network.prefix(index)) for index in range(NODES)]
-        with Cluster(kind, tmp_path, settings=QUICK, hosts=hosts) as cluster, Load(cluster) as load:
-            yield Scene(cluster, network, load)
+        with Cluster(kind, tmp_path, settings=SETTINGS, hosts=hosts) as cluster, Load(cluster) as load:
+            yield Environment(cluster, network, load)
 
 
 @pytest.mark.timeout(900)
-def test_each_fault(scene: Scene, tmp_path: Path, report: list[str]) -> None:
+def test_each_fault_loses_no_record(env: Environment, tmp_path: Path, report: list[str]) -> None:
     if reason := why_no_apache():
         pytest.skip(reason)
-    java = JavaLoad(scene.load, tmp_path)
+    java = JavaLoad(env.load, tmp_path)
     try:
         for fault in FAULTS:
             began = time.monotonic()
-            fault(scene)
+            fault(env)
             whole = time.monotonic() - began
             report.append(f"kafka, {fault.__name__}: {whole:.1f} s until all replicas were in sync again")
-        move(scene, tmp_path)
-        assert scene.load.judge() == []
-        assert java.judge() == []
+        move(env, tmp_path)
+        assert env.load.verify() == []
+        assert java.verify() == []
     finally:
         java.close()
 
 
-def move(scene: Scene, folder: Path) -> None:
-    """Under load, every partition loses a replica, and then gets it back as its leader: all its records are copied."""
+def move(env: Environment, folder: Path) -> None:
+    """Under load, remove a replica from each partition and add it back as leader, which copies all records."""
     plan = folder / "plan.json"
     command = ("reassign.ReassignPartitionsCommand", "--reassignment-json-file", str(plan))
-    with Tools(scene.cluster) as tools:
+    with Tools(env.cluster) as tools:
         for shifts in ((0, 1), (2, 0, 1)):
             partitions = [
                 {
-                    "topic": scene.load.topic,
+                    "topic": env.load.topic,
                     "partition": partition,
                     "replicas": [(partition + shift) % NODES + 1 for shift in shifts],
                 }
-                for partition in range(scene.load.partitions)
+                for partition in range(env.load.partitions)
             ]
             plan.write_text(json.dumps({"version": 1, "partitions": partitions}))
             tools.admin(*command, "--execute")
             wait_until(
-                lambda: tools.admin(*command, "--verify").count("is completed") == scene.load.partitions,
-                PATIENCE,
+                lambda: tools.admin(*command, "--verify").count("is completed") == env.load.partitions,
+                TIMEOUT,
                 "the reassignment is completed",
             )
-            scene.load.going()
+            env.load.wait_for_write()
         tools.admin("LeaderElectionCommand", "--election-type", "preferred", "--all-topic-partitions")
-    scene.load.going()
+    env.load.wait_for_write()
 
 
 @pytest.mark.soak
 @pytest.mark.chaos
 @pytest.mark.timeout(3600)
-def test_faults_in_any_order(scene: Scene, report: list[str]) -> None:
+def test_random_faults_lose_no_record(env: Environment, report: list[str]) -> None:
     seed = soaking.seed("QUORATE_CHAOS_SEED")
     stream = random.Random(seed)
     deadline = time.monotonic() + soaking.seconds(SECONDS)
@@ -186,7 +188,7 @@ def test_faults_in_any_order(scene: Scene, report: list[str]) -> None:
     while time.monotonic() < deadline:
         fault = stream.choice(FAULTS)
         done.append(fault.__name__)
-        fault(scene)
-    wrong = scene.load.judge()
-    report.append(f"kafka, seed {seed}: {len(done)} faults, {scene.load.history.acknowledged():,} operations succeeded")
+        fault(env)
+    wrong = env.load.verify()
+    report.append(f"kafka, seed {seed}: {len(done)} faults, {env.load.history.acknowledged():,} operations succeeded")
     assert wrong == [], f"after {' '.join(done)}"

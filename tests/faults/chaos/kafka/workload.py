@@ -1,4 +1,4 @@
-"""Clients that load a Kafka cluster while it is hurt, and write down what they saw for ``quorate.verification.checkers.kafka``."""
+"""Clients that load a Kafka cluster under faults, and record a history for the Kafka checker."""
 
 import contextlib
 import json
@@ -21,9 +21,9 @@ from tests.support.processes import wait_until
 from quorate.verification.checkers import kafka as checker
 from quorate.verification.history import History
 
-PATIENCE = 90
-EACH = 0.004
-"""Seconds between two records of a producer."""
+TIMEOUT = 90
+SEND_INTERVAL = 0.004
+"""The seconds between two records of a producer."""
 BATCH = 500
 GROUP = "chaos"
 
@@ -33,15 +33,15 @@ def partition_name(topic: str | None, partition: int | None) -> str:
 
 
 def make_topic(cluster: Cluster, name: str, partitions: int) -> None:
-    """With three replicas, of which two must be in sync."""
+    """Create a topic with three replicas and ``min.insync.replicas=2``."""
     new = NewTopic(name, partitions, 3, config={"min.insync.replicas": "2"})
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-    admin.create_topics([new], operation_timeout=PATIENCE)[name].result(PATIENCE)
+    admin.create_topics([new], operation_timeout=TIMEOUT)[name].result(TIMEOUT)
     cluster.wait_for_topic(name)
 
 
 class Client(threading.Thread):
-    """Runs until it is told to end; what it raises is raised by ``finish``."""
+    """A client thread that runs until ``ending`` is set. ``finish`` re-raises its exception."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name=name)
@@ -59,14 +59,14 @@ class Client(threading.Thread):
 
     def finish(self) -> None:
         self.ending.set()
-        self.join(PATIENCE)
+        self.join(TIMEOUT)
         assert not self.is_alive(), f"{self.name} does not end"
         if self._error is not None:
             raise self._error
 
 
 class Writer(Client):
-    """An idempotent producer of librdkafka: numbered messages to all partitions in turn."""
+    """An idempotent librdkafka producer that sends numbered messages to all partitions in turn."""
 
     def __init__(self, name: str, bootstrap: str, topic: str, partitions: int, history: History) -> None:
         super().__init__(name)
@@ -82,22 +82,22 @@ class Writer(Client):
         self._history = history
 
     def work(self) -> None:
-        number, life = 0, 0
+        number, incarnation = 0, 0
         while not self.ending.is_set():
-            # a fatal error ends a producer, and its messages' order with it: the next one has another name
-            life += 1
+            # A fatal error ends a producer and its ordering guarantee, so the next producer gets a new name.
+            incarnation += 1
             producer = confluent_kafka.Producer(self._settings)
             fatal = False
             while not fatal and not self.ending.is_set():
                 number += 1
                 try:
-                    self._send(producer, f"{self.name}.{life}", number)
+                    self._send(producer, f"{self.name}.{incarnation}", number)
                 except confluent_kafka.KafkaException as error:
                     if not error.args[0].fatal():
                         raise
                     fatal = True
-                producer.poll(EACH)
-            assert producer.flush(PATIENCE) == 0 or fatal
+                producer.poll(SEND_INTERVAL)
+            assert producer.flush(TIMEOUT) == 0 or fatal
 
     def _send(self, producer: confluent_kafka.Producer, process: str, number: int) -> None:
         partition = number % self._partitions
@@ -105,19 +105,19 @@ class Writer(Client):
         operation = self._history.invoke(process, "send", partition_name(self._topic, partition), value)
 
         def done(error: Any, message: Any) -> None:
-            # it may have been written though it was given up
+            # A failed send may still have been written.
             self._history.end(operation, "ok" if error is None else "unknown", None if error else message.offset())
 
         producer.produce(self._topic, value, partition=partition, on_delivery=done)
 
 
 class Reader(Client):
-    """Reads all partitions from the beginning, by itself."""
+    """A consumer that reads all partitions from the beginning, with manual assignment."""
 
     def __init__(self, name: str, bootstrap: str, topic: str, partitions: int, history: History) -> None:
         super().__init__(name)
         settings = {"bootstrap.servers": bootstrap, "group.id": name, "enable.auto.commit": False}
-        # an offset that is out of range is an error here, not a reason to begin elsewhere
+        # An out-of-range offset must be an error instead of a reset.
         self._consumer = confluent_kafka.Consumer({**settings, "auto.offset.reset": "error"})
         self._places = [TopicPartition(topic, partition, 0) for partition in range(partitions)]
         self._history = history
@@ -142,12 +142,12 @@ class Reader(Client):
         self._history.end(operation, "ok", found)
 
     def read_to_the_end(self) -> None:
-        """Instead of running: one poll that goes up to where the partitions end now."""
+        """Record one poll that reads up to the current end offsets. Call this instead of starting the thread."""
         self.assign()
         operation = self._history.invoke(self.name, "poll", None, "end")
         ends = {}
         for place in self._places:
-            _, end = self._consumer.get_watermark_offsets(place, PATIENCE)
+            _, end = self._consumer.get_watermark_offsets(place, TIMEOUT)
             ends[partition_name(place.topic, place.partition)] = end
         found: dict[str, list[list[Any]]] = {name: [] for name in ends}
 
@@ -155,7 +155,7 @@ class Reader(Client):
             self._take(found)
             return all(end == 0 or (found[name] and found[name][-1][0] >= end - 1) for name, end in ends.items())
 
-        wait_until(complete, PATIENCE, f"{self.name} reads up to {ends}")
+        wait_until(complete, TIMEOUT, f"{self.name} reads up to {ends}")
         self._history.end(operation, "ok", found)
         self._consumer.close()
 
@@ -170,7 +170,7 @@ class Reader(Client):
 
 
 class Member(Client):
-    """Of a group that commits what it has read: all that is acknowledged must reach the group, some of it perhaps twice."""
+    """A member of a consumer group that commits offsets. The group must get each acknowledged record at least once."""
 
     def __init__(self, name: str, bootstrap: str, topic: str, seen: set[str]) -> None:
         super().__init__(name)
@@ -193,7 +193,7 @@ class Member(Client):
 
 
 class Load:
-    """Writers, readers and a group on one topic with three replicas; ``judge`` ends them and says what is wrong."""
+    """Producers, a consumer and a consumer group on one topic with three replicas."""
 
     def __init__(self, cluster: Cluster, topic: str = "load", partitions: int = 3) -> None:
         self.cluster = cluster
@@ -212,7 +212,7 @@ class Load:
     def __enter__(self) -> "Load":
         for client in (*self._writers, *self._others):
             client.start()
-        self.going()
+        self.wait_for_write()
         return self
 
     def __exit__(
@@ -221,14 +221,14 @@ class Load:
         for client in (*self._writers, *self._others):
             client.ending.set()
         for client in (*self._writers, *self._others):
-            client.join(PATIENCE)
+            client.join(TIMEOUT)
 
-    def going(self) -> float:
-        """Wait for a write begun from now on; the seconds that it took."""
-        return self.history.wait_ok_after(time.monotonic_ns(), PATIENCE)
+    def wait_for_write(self) -> float:
+        """Wait until a write that starts after this call succeeds, and return the elapsed seconds."""
+        return self.history.wait_ok_after(time.monotonic_ns(), TIMEOUT)
 
     def states(self) -> list[Any]:
-        """Each partition as the node sees it that knows of the last leader: one that is cut off tells of old times."""
+        """Return each partition's state with the highest leader epoch. A partitioned node reports a stale state."""
         found: dict[int, Any] = {}
         for node in self.cluster.nodes:
             with contextlib.suppress(OSError), Wire(node.host, node.port, 1.0) as wire:
@@ -240,31 +240,31 @@ class Load:
         return [found[partition] for partition in sorted(found)]
 
     def leader(self) -> int:
-        """The broker that leads the first partition; waits for one."""
+        """Wait until the first partition has a leader, and return its broker ID."""
         seen: list[int] = []
 
         def led() -> bool:
             seen[:] = [state["leader_id"] for state in self.states()[:1]]
             return bool(seen) and seen[0] > 0
 
-        wait_until(led, PATIENCE, "a leader")
+        wait_until(led, TIMEOUT, "a leader")
         return seen[0]
 
-    def whole(self) -> None:
+    def wait_in_sync(self) -> None:
         """Wait until all replicas are in sync."""
 
         def in_sync() -> bool:
             states = self.states()
             return len(states) == self.partitions and all(len(state["isr_nodes"]) == 3 for state in states)
 
-        wait_until(in_sync, PATIENCE, "all replicas are in sync")
+        wait_until(in_sync, TIMEOUT, "all replicas are in sync")
 
-    def judge(self) -> list[str]:
-        """What is wrong, when all clients have ended and one more has read everything."""
+    def verify(self) -> list[str]:
+        """Stop all clients, read the whole topic once more, and return the violations."""
         for writer in self._writers:
             writer.finish()
         acknowledged = {operation.value for operation in self.history.ended("send", "ok")}
-        wait_until(lambda: self._seen >= acknowledged, PATIENCE, "the group has read what was acknowledged")
+        wait_until(lambda: self._seen >= acknowledged, TIMEOUT, "the group has read what was acknowledged")
         for client in self._others:
             client.finish()
         Reader("last", self.cluster.bootstrap, self.topic, self.partitions, self.history).read_to_the_end()
@@ -272,7 +272,7 @@ class Load:
 
 
 class JavaLoad:
-    """Kafka's VerifiableProducer on a topic of its own, whose acknowledgements are compared with what VerifiableConsumer reads in the end."""
+    """Kafka's VerifiableProducer on its own topic. VerifiableConsumer checks the acknowledged records at the end."""
 
     def __init__(self, load: Load, folder: Path) -> None:
         self._load = load
@@ -288,7 +288,7 @@ class JavaLoad:
         )
         with self._out.open("w") as out:
             self._process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
-        wait_until(lambda: self.acknowledged() > 0, PATIENCE, "the producer in Java is at work")
+        wait_until(lambda: self.acknowledged() > 0, TIMEOUT, "the Java producer has an acknowledgement")
 
     def acknowledged(self) -> int:
         return self._out.read_text().count("producer_send_success")
@@ -298,9 +298,9 @@ class JavaLoad:
             self._process.kill()
         self._process.wait()
 
-    def judge(self) -> list[str]:
+    def verify(self) -> list[str]:
         self._process.send_signal(signal.SIGTERM)
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         sent = [line for line in _json_lines(self._out.read_text()) if line["name"].startswith("producer_send")]
         ends = [self._end(partition) for partition in range(2)]
         command = java(
@@ -308,7 +308,7 @@ class JavaLoad:
             *("--bootstrap-server", self._load.cluster.bootstrap, "--topic", self._topic, "--group-id", "verifiable"),
             *("--reset-policy", "earliest", "--verbose", "--max-messages", str(sum(ends))),
         )
-        output = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False).stdout
+        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
         return checker.check(
             self._history(sent, [line for line in _json_lines(output) if line["name"] == "record_data"])
         )
@@ -316,28 +316,28 @@ class JavaLoad:
     def _end(self, partition: int) -> int:
         consumer = confluent_kafka.Consumer({"bootstrap.servers": self._load.cluster.bootstrap, "group.id": "ends"})
         try:
-            end: int = consumer.get_watermark_offsets(TopicPartition(self._topic, partition), PATIENCE)[1]
+            end: int = consumer.get_watermark_offsets(TopicPartition(self._topic, partition), TIMEOUT)[1]
             return end
         finally:
             consumer.close()
 
     def _history(self, sent: Sequence[dict[str, Any]], read: Sequence[dict[str, Any]]) -> History:
-        """The producer numbers its messages, and tells a partition only of those that are acknowledged; another may be in either."""
+        """Build the history. An unacknowledged message has no known partition, so it may be in either one."""
         history = History(model="kafka")
-        # who repeats a batch that is long in the log hears that it is a duplicate, and not where: it counts if it was read
+        # The retry of an old batch is acknowledged as a duplicate without an offset. It counts if it was read.
         places = {(line["partition"], line["value"]): line["offset"] for line in read}
         open_ones: list[tuple[Any, dict[str, Any]]] = []
         for line in sorted(sent, key=lambda line: int(line["value"])):
-            told = line["name"] == "producer_send_success"
-            for partition in [line["partition"]] if told else range(2):
+            succeeded = line["name"] == "producer_send_success"
+            for partition in [line["partition"]] if succeeded else range(2):
                 name = partition_name(self._topic, partition)
                 open_ones.append((history.invoke("java", "send", name, line["value"]), line))
         for operation, line in open_ones:
-            told = line["name"] == "producer_send_success"
-            offset = line["offset"] if told else None
+            succeeded = line["name"] == "producer_send_success"
+            offset = line["offset"] if succeeded else None
             if offset == -1:
                 offset = places.get((line["partition"], line["value"]), offset)
-            history.end(operation, "ok" if told else "unknown", offset)
+            history.end(operation, "ok" if succeeded else "unknown", offset)
         names = [partition_name(self._topic, partition) for partition in range(2)]
         history.end(history.invoke("verifiable", "assign", None, dict.fromkeys(names, 0)), "ok")
         poll = history.invoke("verifiable", "poll", None, "end")

@@ -1,7 +1,11 @@
-"""A program that appends to lists and reads them, in transactions over the shards of a store, in transactions of one shard and without any; until standard
-input ends. What it does and sees goes into a file, a line for each beginning and each end, with the machine's monotonic time.
+"""A worker that appends to lists and reads them until its standard input ends.
 
-    python -m tests.faults.chaos.kv.shard_worker '{"store": "127.0.0.1:7002,…", "name": "w1", "seed": 7, "file": "…", "tasks": 3}'
+It uses cross-shard transactions, single-shard transactions and plain range reads. It writes one line to a file for each
+invocation and each completion, with the machine's monotonic time::
+
+    python -m tests.faults.chaos.kv.shard_worker TASK
+
+``TASK`` is JSON: ``{"store": "127.0.0.1:7002,…", "name": "w1", "seed": 7, "file": "…", "tasks": 3}``.
 """
 
 import asyncio
@@ -18,7 +22,7 @@ from quorate.kv.client.transaction import AsyncTransaction as OneShard
 from quorate.transactions import AbortedError, Coordinator, InDoubtError, NotYetAppliedError
 
 SHARDS = ("a", "n", "quorate", "z")
-"""What the keys of each shard begin with; the decisions are in the third."""
+"""The key prefix of each shard. The third shard holds the decisions."""
 KEYS = [f"{shard}/{number}" for shard in SHARDS for number in range(2)]
 TIMEOUT = 1.5
 PACE = 0.01
@@ -26,7 +30,7 @@ Steps = list[list[Any]]
 
 
 class Lists:
-    """What a transaction has read so far, and what it makes of it."""
+    """The lists that a transaction has read, and the results of its steps."""
 
     def __init__(self) -> None:
         self.of: dict[str, list[str]] = {}
@@ -36,7 +40,7 @@ class Lists:
         self.of.setdefault(key, [] if value is None else json.loads(value))
 
     def step(self, kind: str, key: str, element: str | None) -> bytes | None:
-        """The list to be written, if one is."""
+        """Apply one step, and return the list to write, if any."""
         if kind == "r" or element is None:
             self.seen.append([kind, key, list(self.of[key])])
             return None
@@ -55,7 +59,7 @@ async def over_shards(coordinator: Coordinator, steps: Steps) -> Steps:
                 if written is not None:
                     tx.kv.put(key, written)
     except NotYetAppliedError:
-        """Committed for good."""
+        """The transaction is committed nevertheless."""
     return lists.seen
 
 
@@ -75,13 +79,15 @@ async def in_one_shard(client: Client, steps: Steps) -> Steps:
 
 
 async def lists_of(client: Client, steps: Steps) -> Steps:
-    """All keys of a shard at once."""
+    """Read all keys of a shard in one request."""
     prefix = steps[0][1].partition("/")[0] + "/"
     found = {item.key: json.loads(item.value) for item in await client.list(prefix, timeout=TIMEOUT)}
     return [[kind, key, found.get(key, [])] for kind, key, _ in steps]
 
 
-async def work(task: dict[str, Any], number: int, coordinator: Coordinator, client: Client, file: TextIO, ended: threading.Event) -> None:  # fmt: skip
+async def work(
+    task: dict[str, Any], number: int, coordinator: Coordinator, client: Client, file: TextIO, ended: threading.Event
+) -> None:
     name = f"{task['name']}.{number}"
     stream = random.Random(f"{task['seed']} {number}")
     count = 0
@@ -98,7 +104,7 @@ async def work(task: dict[str, Any], number: int, coordinator: Coordinator, clie
                 key = stream.choice(KEYS if way == "over" else mine)
                 reads = reads_only or stream.random() < 0.5
                 steps.append(["r", key, None] if reads else ["append", key, f"{name}.{count}"])
-        _tell(file, "invoke", name, steps)
+        _record(file, "invoke", name, steps)
         try:
             if way == "over":
                 seen = await over_shards(coordinator, steps)
@@ -106,20 +112,20 @@ async def work(task: dict[str, Any], number: int, coordinator: Coordinator, clie
                 seen = await in_one_shard(client, steps)
             else:
                 seen = await lists_of(client, steps)
-            _tell(file, "ok", name, seen)
+            _record(file, "ok", name, seen)
         except AbortedError:
-            _tell(file, "fail", name, None)
+            _record(file, "fail", name, None)
         except (InDoubtError, OutcomeUnknownError):
-            _tell(file, "unknown", name, None)
+            _record(file, "unknown", name, None)
         except DeadlineExceededError as error:
-            _tell(file, "unknown" if error.maybe_done else "fail", name, None)
+            _record(file, "unknown" if error.maybe_done else "fail", name, None)
         except KvError:
-            # of a read before the commit
-            _tell(file, "fail", name, None)
+            # A read before the commit failed.
+            _record(file, "fail", name, None)
         await asyncio.sleep(PACE * stream.random())
 
 
-def _tell(file: TextIO, what: str, name: str, steps: Steps | None) -> None:
+def _record(file: TextIO, what: str, name: str, steps: Steps | None) -> None:
     file.write(json.dumps([time.monotonic_ns(), what, name, steps]) + "\n")
     file.flush()
 

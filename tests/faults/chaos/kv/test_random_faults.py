@@ -1,7 +1,8 @@
-"""Three real members of the key-value store, clients, and one failure after another.
+"""Three real members of the key-value store suffer a random sequence of faults under load.
 
-QUORATE_CHAOS_ROUNDS and QUORATE_CHAOS_SEED are as for ZooKeeper's chaos. Afterwards the histories of single keys must be linearizable, those of
-transactions strictly serializable, counters must be what was acknowledged, watches without gap or repetition, and all members equal.
+Single-key histories must be linearizable, and transactions strictly serializable. Counters must match the acknowledged
+increments, watches must have no gaps or duplicates, and all members must hold the same data. QUORATE_CHAOS_ROUNDS and
+QUORATE_CHAOS_SEED work as in the ZooKeeper chaos test.
 """
 
 import asyncio
@@ -20,8 +21,8 @@ import pytest
 from tests.faults.chaos.kv.workload import (
     Increments,
     Load,
+    check_watches,
     incrementing,
-    judge_watches,
     single_keys,
     transactions,
     watching,
@@ -37,13 +38,13 @@ from quorate.verification.checkers import table
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
 ROUND_SECONDS = 5.0
-"""About as long as a failure takes."""
+"""The approximate duration of one fault."""
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
-PATIENCE = 60.0
-CALM = 200
-"""Writes to be acknowledged between one failure and the next, and while one lasts."""
+TIMEOUT = 60.0
+MIN_PROGRESS = 200
+"""The number of writes to be acknowledged between two faults, and during each fault."""
 SETTINGS = "heartbeat_ms = 30\nelection_timeout_ms = 1500\nhistory = 1000000\nsnapshot_mib = 1\n"
-"""A busy machine may hold a member up for a second; that is no reason for another leader."""
+"""A busy machine may stall a member for a second, which must not cause an election."""
 NEVER_LOGGED = ("Traceback (most recent call last)", "a bug of ours")
 WORKERS = [(single_keys, 4), (transactions, 4), (incrementing, 3), (watching, 2)]
 
@@ -55,34 +56,34 @@ class Chaos:
         self.network = network
         self.load = load
         self.members = list(range(1, cluster.size + 1))
-        """Of the group as it is now."""
+        """The current members of the group."""
         self.fresh = cluster.size
-        """The last number that was given to a member."""
+        """The highest member ID assigned so far."""
 
     def wait_acknowledged(self) -> None:
-        enough = self.load.acknowledged + CALM
-        wait_until(lambda: self.load.acknowledged >= enough, PATIENCE, "clients write")
+        enough = self.load.acknowledged + MIN_PROGRESS
+        wait_until(lambda: self.load.acknowledged >= enough, TIMEOUT, "clients write")
 
     def run(self, failure: Callable[["Chaos", int, int], None]) -> float:
-        """One failure, from calm to calm; the seconds from its beginning to the end of the first write sent after it."""
+        """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
         cluster = self.cluster
         self.wait_acknowledged()
-        # not before: a machine that is slow for a while may change the leader meanwhile, and the failure would strike another one
+        # Find the leader only now. On a slow machine it may change during the wait above.
         leader = cluster.steady()
         follower = self.random.choice([sid for sid in cluster.processes if sid != leader])
         before = cluster.status(leader)
         began = time.monotonic_ns()
         failure(self, leader, follower)
-        struck = time.monotonic_ns()
-        wait_until(lambda: self.load.last > struck, PATIENCE, "a write succeeds")
-        seconds = (struck - began) / 1e9 + self.load.first_after(struck)
+        injected = time.monotonic_ns()
+        wait_until(lambda: self.load.last > injected, TIMEOUT, "a write succeeds")
+        seconds = (injected - began) / 1e9 + self.load.first_after(injected)
         self.wait_acknowledged()
-        if failure in UNDISTURBING:
+        if failure in LEADER_PRESERVING:
             after = cluster.status(leader)
             assert before is not None
             assert after is not None
             assert after["leading"]
-            assert after["ballot"] == before["ballot"], f"{failure.__name__} made another leader"
+            assert after["ballot"] == before["ballot"], f"{failure.__name__} changed the leader"
         if self.network is not None:
             self.network.heal()
         for sid in self.members:
@@ -98,7 +99,7 @@ def kill_leader(chaos: Chaos, leader: int, follower: int) -> None:
 
 
 def kill_leader_and_successor(chaos: Chaos, leader: int, follower: int) -> None:
-    """The next leader dies as soon as it leads; the third member and the first one are left, who saw different ends."""
+    """Kill the next leader as soon as it leads. The two remaining members may have different log tails."""
     chaos.cluster.kill(leader)
     chaos.cluster.kill(chaos.cluster.steady())
     chaos.cluster.start(leader)
@@ -129,12 +130,12 @@ def restart_leader(chaos: Chaos, leader: int, follower: int) -> None:
 
 
 def hand_over(chaos: Chaos, leader: int, follower: int) -> None:
-    """As before a rolling restart."""
+    """Transfer the leadership, as before a rolling restart."""
     member(chaos, "lead", str(follower))
 
 
 def replace_follower(chaos: Chaos, leader: int, follower: int) -> None:
-    """It is dead for good; a new member under a new number takes its place."""
+    """Kill a follower permanently, and replace it with a member that has a new ID."""
     cluster = chaos.cluster
     cluster.kill(follower)
     chaos.fresh += 1
@@ -146,12 +147,12 @@ def replace_follower(chaos: Chaos, leader: int, follower: int) -> None:
 
 def member(chaos: Chaos, *arguments: str) -> None:
     command = [sys.executable, "-m", "quorate", "member", *arguments, "--data-dir", str(chaos.cluster.folder)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT)
     assert ended.returncode == 0, ended.stderr
 
 
 def cut_leader(chaos: Chaos, leader: int, follower: int) -> None:
-    """The others do not hear it any more; its clients do."""
+    """Partition the leader from the other members, but not from its clients."""
     assert chaos.network is not None
     chaos.network.cut(leader - 1, [sid - 1 for sid in chaos.members if sid != leader])
 
@@ -167,7 +168,7 @@ def cut_follower(chaos: Chaos, leader: int, follower: int) -> None:
 
 
 def cut_pair(chaos: Chaos, leader: int, follower: int) -> None:
-    """Leader and follower do not hear each other, the third member hears both: the leader must stay the leader."""
+    """Cut only the link between the leader and one follower. The leader must not change."""
     assert chaos.network is not None
     chaos.network.cut(leader - 1, [follower - 1])
 
@@ -183,13 +184,13 @@ PROCESS_FAILURES = [
     replace_follower,
     kill_everyone,
 ]
-UNDISTURBING = [kill_follower, pause_follower, cut_follower, cut_pair]
-"""Failures under which the leader goes on."""
+LEADER_PRESERVING = [kill_follower, pause_follower, cut_follower, cut_pair]
+"""The faults that must not change the leader."""
 NETWORK_FAILURES = [cut_leader, isolate_leader, cut_follower, cut_pair]
 
 
-def torture(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rounds: int) -> list[tuple[str, float]]:
-    """Run ``rounds`` failures under load and check everything that must hold; the seconds each stopped writes."""
+def run_faults(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rounds: int) -> list[tuple[str, float]]:
+    """Inject ``rounds`` faults under load, check all invariants, and return the write downtime of each fault."""
     times = []
     planned: list[Callable[[Chaos, int, int], None]] = []
     while len(planned) < rounds:
@@ -203,21 +204,21 @@ def torture(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rou
         chaos.wait_acknowledged()
     finally:
         load.end()
-    judge(chaos)
+    verify(chaos)
     return times
 
 
-def judge(chaos: Chaos) -> None:
+def verify(chaos: Chaos) -> None:
     cluster, load = chaos.cluster, chaos.load
     for history in (load.registers, load.transactions):
         report = table.check_history(history)
         assert report.outcome == "ok", f"{report.summary}\n{report.details}"
         active = {op.process for op in history.operations if op.outcome == "ok"}
         assert len(active) == 4
-    wrong = judge_watches(load) + asyncio.run(counters(load))
+    wrong = check_watches(load) + asyncio.run(counters(load))
     assert not wrong, "\n".join(wrong[:20])
     assert all(load.increments.counted.values())
-    same(cluster)
+    assert_same_contents(cluster)
     for sid in range(1, chaos.fresh + 1):
         complaints = [line for line in cluster.log(sid).splitlines() if any(mark in line for mark in NEVER_LOGGED)]
         assert not complaints, f"member {sid}: {complaints[:5]}"
@@ -225,12 +226,12 @@ def judge(chaos: Chaos) -> None:
 
 async def counters(load: Load) -> list[str]:
     async with load.client() as client:
-        return await load.increments.judge(client)
+        return await load.increments.verify(client)
 
 
-def same(cluster: KvCluster) -> None:
-    """All members hold the same, as each of them tells it."""
-    wait_until(lambda: len({applied(cluster, sid) for sid in cluster.processes}) == 1, PATIENCE, "all applied the same")
+def assert_same_contents(cluster: KvCluster) -> None:
+    """Assert that all members return the same contents from their local state."""
+    wait_until(lambda: len({applied(cluster, sid) for sid in cluster.processes}) == 1, TIMEOUT, "equal applied indexes")
     found = [contents(cluster, sid) for sid in cluster.processes]
     assert len(found) == 3
     assert found[0] == found[1] == found[2]
@@ -255,7 +256,7 @@ def contents(cluster: KvCluster, sid: int) -> list[tuple[str, bytes, int, int]]:
 @pytest.mark.parametrize(
     ("kind_of_failure", "share"), [("processes", 14), ("network", 6)], ids=["processes", "network"]
 )
-def test_nothing_acknowledged_is_lost(
+def test_no_acknowledged_write_is_lost(
     kind_of_failure: str, share: int, tmp_path: Path, report: list[str], build_folder: Path
 ) -> None:
     rounds = soaking.rounds(max(1, round(ROUNDS * share / 20)), ROUND_SECONDS)
@@ -266,9 +267,9 @@ def test_nothing_acknowledged_is_lost(
         cluster = stack.enter_context(KvCluster(tmp_path, spare=rounds, settings=SETTINGS, network=network))
         load = Load(cluster.addresses, SEED)
         try:
-            times = torture(Chaos(cluster, network, load), list(failures), rounds)
+            times = run_faults(Chaos(cluster, network, load), list(failures), rounds)
         finally:
-            # quorate check reads them
+            # Input for `quorate check`.
             load.registers.write(tmp_path / "registers.jsonl")
             load.transactions.write(tmp_path / "transactions.jsonl")
     grouped: dict[str, list[float]] = {}
@@ -282,16 +283,16 @@ def test_nothing_acknowledged_is_lost(
 
 
 @pytest.mark.timeout(300)
-def test_a_lost_reply_never_doubles_an_increment(tmp_path: Path, report: list[str]) -> None:
-    """Every twentieth piece of an answer is lost together with its connection; the clients must find out what came of each increment."""
+def test_lost_response_never_duplicates_increment(tmp_path: Path, report: list[str]) -> None:
+    """A proxy drops one response chunk in 20 with its connection. Clients must still learn each outcome."""
     with ExitStack() as stack:
-        cutters = {sid: stack.enter_context(FlakyProxy(0.05, SEED + sid)) for sid in (1, 2, 3)}
+        proxies = {sid: stack.enter_context(FlakyProxy(0.05, SEED + sid)) for sid in (1, 2, 3)}
         cluster = KvCluster(
-            tmp_path, settings=SETTINGS, fronts={sid: cutter.address for sid, cutter in cutters.items()}, started=False
+            tmp_path, settings=SETTINGS, fronts={sid: proxy.address for sid, proxy in proxies.items()}, started=False
         )
         stack.enter_context(cluster)
-        for sid, cutter in cutters.items():
-            cutter.target = cluster.client_address(sid)
+        for sid, proxy in proxies.items():
+            proxy.target = cluster.client_address(sid)
             cluster.start(sid)
         cluster.wait()
         load = Load(cluster.addresses, SEED)
@@ -299,19 +300,19 @@ def test_a_lost_reply_never_doubles_an_increment(tmp_path: Path, report: list[st
         try:
             for _ in range(3):
                 enough = sum(load.increments.counted.values()) + 300
-                wait_until(lambda: sum(load.increments.counted.values()) >= enough, PATIENCE, "increments")  # noqa: B023
+                wait_until(lambda: sum(load.increments.counted.values()) >= enough, TIMEOUT, "increments")  # noqa: B023
                 leader = cluster.steady()
                 cluster.kill(leader)
                 cluster.start(leader)
         finally:
-            for cutter in cutters.values():
-                cutter.chance = 0.0
+            for proxy in proxies.values():
+                proxy.chance = 0.0
             load.end()
-        cuts = sum(cutter.cuts for cutter in cutters.values())
+        cuts = sum(proxy.cuts for proxy in proxies.values())
         increments = load.increments
         assert cuts > 50
         assert increments.unknown == dict.fromkeys(Increments.KEYS, 0)
-        wrong = asyncio.run(counters(load)) + judge_watches(load)
+        wrong = asyncio.run(counters(load)) + check_watches(load)
         assert not wrong, "\n".join(wrong[:20])
         verdict = table.check_history(load.registers)
         assert verdict.outcome == "ok", f"{verdict.summary}\n{verdict.details}"

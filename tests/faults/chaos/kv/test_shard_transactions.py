@@ -1,7 +1,7 @@
-"""Transactions over the shards of a store by workers in several processes, while workers and members die and fall asleep at random.
+"""Worker processes run cross-shard transactions while workers and members are killed and paused at random.
 
-QUORATE_CHAOS_SECONDS is how long (15 if not set), QUORATE_CHAOS_SEED which failures. Afterwards everything that was done is strictly serializable, and
-nothing is prepared or locked.
+The history must be strictly serializable, and nothing may stay prepared or locked. QUORATE_CHAOS_SECONDS sets the
+duration (default 15), and QUORATE_CHAOS_SEED selects the faults.
 """
 
 import json
@@ -33,11 +33,11 @@ SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "15"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 3
 TASKS = 3
-PATIENCE = 240.0
-FEWEST = 5
-"""Failures, however busy the machine is."""
-CALM = 40
-"""Operations to succeed between one failure and the next."""
+TIMEOUT = 240.0
+MIN_FAULTS = 5
+"""The minimum number of faults, even on a busy machine."""
+MIN_PROGRESS = 40
+"""The number of operations that must succeed between two faults."""
 
 
 class Chaos:
@@ -67,7 +67,7 @@ class Chaos:
             assert worker.stdin is not None
             worker.stdin.close()
         try:
-            assert [worker.wait(PATIENCE) for worker in self.workers] == [0] * PROCESSES
+            assert [worker.wait(TIMEOUT) for worker in self.workers] == [0] * PROCESSES
         finally:
             for worker in self.workers:
                 worker.kill()
@@ -76,11 +76,11 @@ class Chaos:
     def done(self) -> int:
         return sum(file.read_bytes().count(b'"ok"') for file in self.files if file.exists())
 
-    def calm(self) -> None:
-        enough = self.done() + CALM
-        until(lambda: self.done() >= enough, "workers get on", PATIENCE)
+    def wait_for_progress(self) -> None:
+        enough = self.done() + MIN_PROGRESS
+        until(lambda: self.done() >= enough, "workers make progress", TIMEOUT)
 
-    # ---- failures
+    # ---- Faults
 
     def kill_worker(self) -> None:
         index = self.random.randrange(PROCESSES)
@@ -89,7 +89,7 @@ class Chaos:
         self.workers[index] = self._worker()
 
     def pause_worker(self) -> None:
-        """Past the deadline of what it is at: others abort that meanwhile."""
+        """Pause a worker beyond its transaction deadline, so that other workers abort its transactions."""
         worker = self.random.choice(self.workers)
         worker.send_signal(signal.SIGSTOP)
         time.sleep(4.5)
@@ -123,27 +123,27 @@ FAILURES: list[Callable[[Chaos], None]] = [
 
 
 def history_of(files: list[Path]) -> History:
-    """All of them together, in the order of the machine's time."""
+    """Merge the workers' files into one history, ordered by monotonic time."""
     events: list[tuple[int, str, str, Any]] = []
     for file in files:
         lines = file.read_text(encoding="utf-8").splitlines(keepends=True) if file.exists() else []
-        # the last line of one that was killed may be cut off
+        # The last line of a killed worker may be incomplete.
         events += [tuple(json.loads(line)) for line in lines if line.endswith("\n")]
     events.sort(key=lambda event: event[0])
     moment = 0
     history = History(lambda: moment, model="list-append")
     begun: dict[str, Operation] = {}
-    for moment, what, name, steps in events:  # noqa: B007  # it is the history's clock
+    for moment, what, name, steps in events:  # noqa: B007  # the history's clock reads it
         if what == "invoke":
             begun[name] = history.invoke(name, "txn", None, steps)
         else:
-            history.end(begun.pop(name), what, steps)  # type: ignore[arg-type]  # as it was written
+            history.end(begun.pop(name), what, steps)  # type: ignore[arg-type]  # a valid outcome from the file
     return history
 
 
 @pytest.mark.chaos
 @pytest.mark.timeout(int(SECONDS * 2 + 1200))
-def test_transactions_over_shards_stay_strictly_serializable(tmp_path: Path, report: list[str]) -> None:
+def test_cross_shard_transactions_stay_strictly_serializable(tmp_path: Path, report: list[str]) -> None:
     (tmp_path / "store").mkdir()
     with KvCluster(tmp_path / "store", settings=SHARDS) as store:
         store.steady()
@@ -151,14 +151,14 @@ def test_transactions_over_shards_stay_strictly_serializable(tmp_path: Path, rep
         try:
             end = time.monotonic() + soaking.seconds(SECONDS)
             remaining: list[Callable[[Chaos], None]] = []
-            while time.monotonic() < end or chaos.failures.total() < FEWEST:
-                chaos.calm()
-                # each once before any comes twice
+            while time.monotonic() < end or chaos.failures.total() < MIN_FAULTS:
+                chaos.wait_for_progress()
+                # Inject every fault once before any is repeated.
                 remaining = remaining or chaos.random.sample(FAILURES, len(FAILURES))
                 failure = remaining.pop()
                 chaos.failures[failure.__name__] += 1
                 failure(chaos)
-            chaos.calm()
+            chaos.wait_for_progress()
         finally:
             chaos.end()
         with Coordinator(",".join(store.addresses), space="chaos", sweep_every=None) as coordinator:
@@ -171,7 +171,7 @@ def test_transactions_over_shards_stay_strictly_serializable(tmp_path: Path, rep
                 assert not swept.heuristic
                 return not (swept.in_doubt or swept.unreachable or swept.unknown)
 
-            until(recovered, "recovery", PATIENCE)
+            until(recovered, "recovery", TIMEOUT)
         history = history_of(chaos.files)
         with store.client() as kv:
             assert [held for group in kv.groups() for held in kv.held(group)] == []
@@ -183,4 +183,4 @@ def test_transactions_over_shards_stay_strictly_serializable(tmp_path: Path, rep
         report.append(f"shards, seed {SEED}: {chaos.failures.total()} faults; {dict(outcomes)}")
         found = list_append.check(history)
         assert not found, "\n".join(found[:5])
-        assert outcomes["ok"] > FEWEST * CALM
+        assert outcomes["ok"] > MIN_FAULTS * MIN_PROGRESS

@@ -1,7 +1,7 @@
-"""Clients of the key-value store that read and write while members die: tasks on a loop of their own, recording into two histories.
+"""Clients that load the key-value store under faults. They run as tasks on their own event loop.
 
-Single keys go into a history of the model ``kv``, transactions over several into one of ``list-append``. Counters and watches are judged by what
-they must add up to.
+Single-key operations are recorded in a ``kv`` history, and multi-key transactions in a ``list-append`` history.
+Counters and watches are compared with the acknowledged writes.
 """
 
 import asyncio
@@ -19,17 +19,20 @@ from quorate.kv.client.records import Event, Item
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.verification.history import History, Operation
 
-PATIENCE = 4.0
-"""Seconds that an operation may take; after that its outcome is not known."""
+TIMEOUT = 4.0
+"""The timeout of an operation in seconds. After it, the outcome is unknown."""
 PACE = 0.003
 KEYS = [f"register/{n}" for n in range(6)]
 LISTS = 4
 LIST_LENGTH = 40
-"""Transactions on a list of elements; then another list takes its place, lest everything is about long values."""
+"""The number of transactions per list. A new list then replaces it, so that the values stay short."""
 
 
 class Load:
-    """All clients; ``acknowledged`` and ``last`` (when the latest of the acknowledged writes was asked for, in nanoseconds) may be read from any thread."""
+    """All clients of a run. Any thread may read ``acknowledged`` and ``last``.
+
+    ``last`` is the invocation time of the latest acknowledged write, in nanoseconds.
+    """
 
     def __init__(self, addresses: Sequence[str], seed: int) -> None:
         self.addresses = list(addresses)
@@ -49,7 +52,7 @@ class Load:
         self._thread = threading.Thread(target=self._loop.run_forever, name="load", daemon=True)
         self._thread.start()
 
-    # ---- for the test
+    # ---- Interface for tests
 
     def start(self, workers: Sequence[tuple[Callable[..., Coroutine[Any, Any, None]], int]]) -> None:
         for work, number in workers:
@@ -58,7 +61,7 @@ class Load:
                 self._run(self._begin(work(self, f"{work.__name__}-{index}", stream), work is watching))
 
     def end(self) -> None:
-        """Every client finishes what it is doing. Raises what a client raised."""
+        """Let each client finish its current operation, and re-raise the first client exception."""
         self._loop.call_soon_threadsafe(self.halted.set)
         try:
             self._run(self._finished())
@@ -70,10 +73,13 @@ class Load:
             raise self.failures[0]
 
     def first_after(self, moment: int) -> float:
-        """Seconds from ``moment`` to the end of the first acknowledged write that was asked for after it."""
+        """Return the seconds from ``moment`` to the end of the first acknowledged write invoked after it."""
         ended = [
-            op.ended for history in (self.registers, self.transactions) for op in history.operations if op.invoked > moment and op.outcome == "ok" and op.name != "get"
-        ]  # fmt: skip
+            op.ended
+            for history in (self.registers, self.transactions)
+            for op in history.operations
+            if op.invoked > moment and op.outcome == "ok" and op.name != "get"
+        ]
         return (min(ended) - moment) / 1e9
 
     def _run(self, work: Coroutine[Any, Any, Any]) -> Any:
@@ -83,7 +89,7 @@ class Load:
         (self._watching if watches else self._writing).append(asyncio.create_task(work))
 
     async def _finished(self) -> None:
-        """Watchers see the last event, which is written when all other clients have ended."""
+        """Wait for the writers, then write the final event and wait until the watchers have seen it."""
         await self._ended(self._writing)
         for watcher in self.watchers:
             await watcher.finish()
@@ -93,23 +99,23 @@ class Load:
         outcomes = await asyncio.gather(*tasks, return_exceptions=True)
         self.failures += [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
 
-    # ---- for workers
+    # ---- Interface for workers
 
     def client(self) -> Client:
-        return Client(self.addresses, timeout=PATIENCE)
+        return Client(self.addresses, timeout=TIMEOUT)
 
     def wrote(self, operation: Operation) -> None:
         self.acknowledged += 1
         self.last = max(self.last, operation.invoked)
 
     def end_by(self, history: History, operation: Operation, error: KvError) -> None:
-        """Record that it ended with ``error``."""
+        """Record that the operation ended with ``error``."""
         surely_not = isinstance(error, DeadlineExceededError) and not error.maybe_done
         history.end(operation, "fail" if surely_not else "unknown")
 
 
 async def single_keys(load: Load, name: str, stream: random.Random) -> None:
-    """Gets, puts, compare-and-sets and deletes of a few keys."""
+    """Run gets, puts, compare-and-sets and deletes on a few keys."""
     history = load.registers
     known: dict[str, int] = {}
     number = 0
@@ -150,7 +156,7 @@ async def _single(client: Client, kind: str, key: str, value: str, known: dict[s
 
 
 async def transactions(load: Load, name: str, stream: random.Random) -> None:
-    """One to four reads and appends, on lists that others read and append to as well."""
+    """Run transactions of one to four reads and appends on shared lists."""
     history = load.transactions
     number = 0
     async with load.client() as client:
@@ -192,11 +198,11 @@ def _on_lists(steps: list[list[Any]]) -> Callable[[AsyncTransaction], Awaitable[
     return function
 
 
-# ---- counters
+# ---- Counters
 
 
 class Increments:
-    """``counted``: increments that were acknowledged, by key. ``unknown``: those of which nobody knows."""
+    """Increments by key. ``counted`` has the acknowledged ones, and ``unknown`` those with an unknown outcome."""
 
     KEYS = ("counter/transact", "counter/swap")
 
@@ -204,7 +210,7 @@ class Increments:
         self.counted = dict.fromkeys(self.KEYS, 0)
         self.unknown = dict.fromkeys(self.KEYS, 0)
 
-    async def judge(self, client: Client) -> list[str]:
+    async def verify(self, client: Client) -> list[str]:
         wrong = []
         for key in self.KEYS:
             item = await client.get(key)
@@ -217,7 +223,7 @@ class Increments:
 
 
 async def incrementing(load: Load, name: str, stream: random.Random) -> None:
-    """By a transaction, and by compare-and-set of what was read. Each has a long time: it is to be known what came of it."""
+    """Increment by transaction or by compare-and-set. The timeout is long, so that the outcome is known."""
     increments = load.increments
     async with load.client() as client:
         while not load.halted.is_set():
@@ -250,11 +256,11 @@ def _plus_one(item: Item | None) -> bytes:
     return b"%d" % (1 + (0 if item is None else int(item.value)))
 
 
-# ---- watches
+# ---- Watches
 
 
 class Watcher:
-    """Every change of the registers since the store was empty, as a watch tells it."""
+    """A watch on all changes of the registers, from the first revision on."""
 
     END = "register/~end"
 
@@ -273,14 +279,14 @@ class Watcher:
         self.done.set()
 
     async def finish(self) -> None:
-        """Let it see the last event, which is written when all others are in."""
+        """Write the final event and wait for it. All other writes must have ended."""
         deadline = time.monotonic() + 60
         async with self._load.client() as client:
             await client.put(self.END, b"", timeout=60)
         await asyncio.wait_for(self.done.wait(), deadline - time.monotonic())
 
-    def judge(self, written: set[str], maybe: set[str]) -> list[str]:
-        """``written``: values that were acknowledged; ``maybe``: others that may be there."""
+    def verify(self, written: set[str], maybe: set[str]) -> list[str]:
+        """Return the violations. ``written`` has the acknowledged values, and ``maybe`` those with unknown outcome."""
         wrong = []
         versions: dict[str, int] = {}
         revision = 0
@@ -291,7 +297,7 @@ class Watcher:
             revision = event.revision
             if event.item is None:
                 if not versions.pop(event.key, 0):
-                    wrong.append(f"{self.name}: {event} deletes what was not there")
+                    wrong.append(f"{self.name}: {event} deletes a missing key")
                 continue
             expected = versions.get(event.key, 0) + 1
             if event.item.version != expected:
@@ -301,9 +307,9 @@ class Watcher:
         if len(set(seen)) != len(seen):
             wrong.append(f"{self.name}: {len(seen) - len(set(seen))} events came twice")
         if missing := written - set(seen):
-            wrong.append(f"{self.name}: never told of {sorted(missing)[:5]}, {len(missing)} in all")
+            wrong.append(f"{self.name}: no event for {sorted(missing)[:5]}, {len(missing)} in all")
         if strange := set(seen) - written - maybe:
-            wrong.append(f"{self.name}: told of {sorted(strange)[:5]}, which failed")
+            wrong.append(f"{self.name}: got an event for {sorted(strange)[:5]}, which failed")
         return wrong
 
 
@@ -313,7 +319,7 @@ async def watching(load: Load, name: str, stream: random.Random) -> None:
     await watcher.run()
 
 
-def judge_watches(load: Load) -> list[str]:
+def check_watches(load: Load) -> list[str]:
     written: set[str] = set()
     maybe: set[str] = set()
     for op in load.registers.operations:
@@ -324,4 +330,4 @@ def judge_watches(load: Load) -> list[str]:
             written.add(value)
         elif op.outcome == "unknown":
             maybe.add(value)
-    return [finding for watcher in load.watchers for finding in watcher.judge(written, maybe)]
+    return [finding for watcher in load.watchers for finding in watcher.verify(written, maybe)]

@@ -1,4 +1,4 @@
-"""10,000 clients wait at one member that gets little of the processor: it keeps its place in the ensemble, and answers all of them."""
+"""A CPU-starved member with 10,000 blocking queries keeps its ZooKeeper session and responds to all of them."""
 
 import asyncio
 import contextlib
@@ -15,15 +15,15 @@ from tests.support.registry_nodes import RegistryNodes
 
 CLIENTS = 10_000
 AT_ONCE = 200
-PATIENCE = 600
+TIMEOUT = 600
 SHARE = 0.1
-"""Of a processor, for the member."""
-ANSWER = b"HTTP/1.1 200 OK\r\n"
+"""The member's share of one CPU."""
+STATUS_OK = b"HTTP/1.1 200 OK\r\n"
 
 
 @contextlib.contextmanager
 def starved(process: ServerProcess) -> Iterator[None]:
-    """Let it run for a few milliseconds at a time, as on a machine with many others."""
+    """Let the process run for only a few milliseconds at a time, as on an overloaded machine."""
     over = threading.Event()
 
     def starve() -> None:
@@ -41,8 +41,8 @@ def starved(process: ServerProcess) -> Iterator[None]:
         thread.join()
 
 
-async def ask(address: str, method: str, target: str, body: bytes = b"") -> tuple[bytes, int]:
-    """The whole answer, and its index."""
+async def send_request(address: str, method: str, target: str, body: bytes = b"") -> tuple[bytes, int]:
+    """Return the whole response and its X-Consul-Index."""
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     try:
@@ -57,43 +57,43 @@ async def ask(address: str, method: str, target: str, body: bytes = b"") -> tupl
 
 
 async def wait_for_a_change(address: str) -> set[bytes]:
-    """The different answers of all clients, without their dates."""
-    _, index = await ask(address, "GET", "/v1/health/service/web")
+    """Return the distinct responses of all clients, as status line and body."""
+    _, index = await send_request(address, "GET", "/v1/health/service/web")
     opening = asyncio.Semaphore(AT_ONCE)
-    opened = asked = 0
+    opened = requested = 0
     all_open = asyncio.Event()
 
     async def client() -> bytes:
-        nonlocal opened, asked
+        nonlocal opened, requested
         host, _, port = address.rpartition(":")
         async with opening:
             reader, writer = await asyncio.open_connection(host, int(port))
         opened += 1
         if opened == CLIENTS:
             all_open.set()
-        # all ask in one moment, as after a change that they have waited for
+        # All clients send at the same moment, as they do after a change.
         await all_open.wait()
         writer.write(f"GET /v1/health/service/web?index={index}&wait=600s HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
-        asked += 1
+        requested += 1
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
-            return head[: len(ANSWER)] + await reader.readexactly(size)
+            return head[: len(STATUS_OK)] + await reader.readexactly(size)
         finally:
             writer.close()
 
     clients = [asyncio.create_task(client()) for _ in range(CLIENTS)]
-    while asked < CLIENTS:  # noqa: ASYNC110
+    while requested < CLIENTS:  # noqa: ASYNC110
         await asyncio.sleep(0.1)
-    # behind all of theirs
-    await ask(address, "GET", "/v1/health/service/web")
-    changed, _ = await ask(address, "PUT", "/v1/agent/service/register", b'{"Name": "web", "Port": 81}')
-    assert changed.startswith(ANSWER), changed
+    # This request is queued behind all the blocking queries.
+    await send_request(address, "GET", "/v1/health/service/web")
+    changed, _ = await send_request(address, "PUT", "/v1/agent/service/register", b'{"Name": "web", "Port": 81}')
+    assert changed.startswith(STATUS_OK), changed
     return set(await asyncio.gather(*clients))
 
 
 @pytest.mark.soak
-def test_all_of_them_are_answered(tmp_path: Path) -> None:
+def test_starved_member_completes_all_blocking_queries(tmp_path: Path) -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     if most < CLIENTS + 100:
         pytest.skip(f"a process may open {most} files, expected {CLIENTS + 100}")
@@ -102,9 +102,9 @@ def test_all_of_them_are_answered(tmp_path: Path) -> None:
         node = nodes.nodes[0]
         node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80})
         with starved(node.process):
-            answers = asyncio.run(asyncio.wait_for(wait_for_a_change(node.address), PATIENCE))
-        assert len(answers) == 1, [answer[:200] for answer in answers]
-        (answer,) = answers
-        assert answer.startswith(ANSWER), answer
-        assert [entry["Service"]["Port"] for entry in json.loads(answer[len(ANSWER) :])] == [81]
-        assert "lost" not in node.process.output(), "the member has kept its session"
+            responses = asyncio.run(asyncio.wait_for(wait_for_a_change(node.address), TIMEOUT))
+        assert len(responses) == 1, [response[:200] for response in responses]
+        (response,) = responses
+        assert response.startswith(STATUS_OK), response
+        assert [entry["Service"]["Port"] for entry in json.loads(response[len(STATUS_OK) :])] == [81]
+        assert "lost" not in node.process.output(), "the member must keep its session"

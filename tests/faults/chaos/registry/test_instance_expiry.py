@@ -1,6 +1,7 @@
-"""An instance dies, and so does the member that took its registration and its last heartbeat.
+"""An instance fails together with the member that received its registration and its last heartbeat.
 
-The test asserts that the instance stays for its TTL and then goes. It prints the seconds (``pytest -s``); the simulation judges their upper bound.
+The instance must stay for its TTL and then expire. ``pytest -s`` prints the times. The simulation checks their upper
+bound.
 """
 
 import contextlib
@@ -12,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.registry.test_member_failures import TTL, passing
+from tests.faults.chaos.registry.helpers import TTL, passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
@@ -20,7 +21,7 @@ from tests.support.registry_nodes import RegistryNode
 
 pytestmark = pytest.mark.soak
 
-PATIENCE = 120
+TIMEOUT = 120
 CHECK = {"ID": "consul", "Name": "web", "Port": 80, "Check": {"TTL": f"{TTL}s", "Status": "passing"}}
 LEASE = {
     "instanceId": "eureka",
@@ -35,7 +36,7 @@ HEARTBEATS = {"consul": "/v1/agent/check/pass/service:consul", "eureka": "/eurek
 
 
 def live(node: RegistryNode, sent: dict[str, float]) -> bool:
-    """Register both instances and keep them for longer than a TTL. ``sent`` gets the times of their last heartbeats."""
+    """Register both instances and renew them for longer than a TTL. ``sent`` gets the last heartbeat times."""
     with contextlib.suppress(OSError):
         node.request("PUT", "/v1/agent/service/register", CHECK)
         body, headers = json.dumps({"instance": LEASE}).encode(), {"Content-Type": "application/json"}
@@ -51,7 +52,7 @@ def live(node: RegistryNode, sent: dict[str, float]) -> bool:
 
 
 def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -> None:
-    """The first node takes the heartbeats. The fault comes at once after the last one."""
+    """Send heartbeats to the first node, inject the fault right after the last one, and time the expiry."""
     sent: dict[str, float] = {}
     gone: dict[str, float] = {}
 
@@ -62,15 +63,15 @@ def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -
                     gone.setdefault(id, time.monotonic() - sent[id])
         return gone.keys() == sent.keys()
 
-    wait_until(lambda: live(nodes[0], sent), PATIENCE, "the heartbeats are acknowledged")
+    wait_until(lambda: live(nodes[0], sent), TIMEOUT, "the heartbeats are acknowledged")
     fault()
-    wait_until(all_gone, PATIENCE, "the dead instances are gone")
+    wait_until(all_gone, TIMEOUT, "the dead instances are gone")
     print(f"{name}: TTL {TTL} s, gone after", ", ".join(f"{gone[id]:.2f} s ({id})" for id in sent))  # noqa: T201
     assert min(gone.values()) >= TTL
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_an_instance_that_dies_with_its_member_stays_for_its_ttl_and_goes(kind: str, tmp_path: Path) -> None:
+def test_instance_expires_after_ttl_when_its_member_fails(kind: str, tmp_path: Path) -> None:
     with network_or_skip(4) as network, contextlib.ExitStack() as stack:
         ensemble = Ensemble([kind] * 3, tmp_path / "zk", hosts=[network.host(3)] * 3, prefixes=[network.prefix(3)] * 3)
         stack.enter_context(ensemble)

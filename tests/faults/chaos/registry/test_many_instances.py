@@ -1,6 +1,7 @@
-"""A thousand instances and their watchers, while a machine is cut off and the ensemble's leader is killed.
+"""A thousand instances and their watchers, while a machine is partitioned and the ensemble's leader is killed.
 
-Each of three network namespaces has a server of the ensemble and a member of the registry. Clients reach all of them, also during the cut.
+Each of three network namespaces has an ensemble server and a registry member. Clients reach all of them, also during
+the partition.
 """
 
 import contextlib
@@ -13,7 +14,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.registry.test_member_failures import passing
+from tests.faults.chaos.registry.helpers import passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.soak
 INSTANCES = 1000
 CLIENTS = 50
 TTL = 20
-PATIENCE = 180
+TIMEOUT = 180
 FAILURES = (OSError, http.client.HTTPException)
 Machines = tuple[Network, Ensemble, list[RegistryNode]]
 
@@ -42,20 +43,20 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         yield network, ensemble, nodes
 
 
-class Crowd:
+class Clients:
     """The clients. Each runs in a thread until ``end`` is set."""
 
     def __init__(self, nodes: list[RegistryNode]) -> None:
         self.nodes = nodes
         self.end = threading.Event()
         self.alive = {f"w{number}" for number in range(INSTANCES)}
-        self.heard: dict[str, tuple[float, float]] = {}
-        """By id: since when the heartbeats have had no gap of a TTL, and when the last acknowledged one was sent."""
+        self.heartbeats: dict[str, tuple[float, float]] = {}
+        """By instance ID: the start of the current run of timely heartbeats, and the send time of the last one."""
         self.seen: dict[str, set[str]] = {}
         """The latest state of each watcher, by the address of its member."""
 
     def beat(self, client: int) -> None:
-        """Register a share of the instances and keep them alive. The client moves on when its member fails."""
+        """Register a share of the instances and renew them. Switch to the next member after a failure."""
         turn = client
         while not self.end.is_set():
             for id in [f"w{number}" for number in range(client, INSTANCES, CLIENTS)]:
@@ -66,7 +67,7 @@ class Crowd:
     def _send(self, node: RegistryNode, id: str) -> bool:
         sent = time.monotonic()
         try:
-            if id in self.heard:
+            if id in self.heartbeats:
                 node.request("PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 8)
             else:
                 body = {"ID": id, "Name": "web", "Port": 80, "Check": {"TTL": f"{TTL}s", "Status": "passing"}}
@@ -74,38 +75,38 @@ class Crowd:
         except FAILURES:
             return False
         now = time.monotonic()
-        since, last = self.heard.get(id, (now, sent))
-        self.heard[id] = since if now - last < TTL else now, sent
+        since, last = self.heartbeats.get(id, (now, sent))
+        self.heartbeats[id] = since if now - last < TTL else now, sent
         return True
 
     def read(self, node: RegistryNode) -> int:
-        """No consistent read may miss a healthy instance. Returns how many instances were checked."""
+        """Assert that no consistent read misses a healthy instance. Return the number of instances checked."""
         checked = 0
         while not self.end.wait(0.5):
             began = time.monotonic()
             with contextlib.suppress(*FAILURES):
                 found = passing(node)
-                heard, now = self.heard.copy(), time.monotonic()
-                healthy = {id for id, (since, last) in heard.items() if since < began and now - last < TTL}
+                heartbeats, now = self.heartbeats.copy(), time.monotonic()
+                healthy = {id for id, (since, last) in heartbeats.items() if since < began and now - last < TTL}
                 assert not healthy - found, node.address
                 checked += len(healthy)
         return checked
 
     def watch(self, node: RegistryNode) -> None:
-        """The wait is longer than the test's patience, so its end cannot hide a change that was missed."""
+        """Run blocking queries. Their wait exceeds the test's timeout, so a timeout cannot hide a missed change."""
         index = "0"
         while not self.end.wait(0.2):
             connection = http.client.HTTPConnection(node.address)
             with contextlib.closing(connection), contextlib.suppress(*FAILURES):
                 connection.request("GET", f"/v1/health/service/web?passing&wait=10m&index={index}")
-                answer = connection.getresponse()
-                if answer.status == 200:
-                    self.seen[node.address] = {entry["Service"]["ID"] for entry in json.load(answer)}
-                    assert int(answer.headers["X-Consul-Index"]) >= int(index)
-                    index = answer.headers["X-Consul-Index"]
+                response = connection.getresponse()
+                if response.status == 200:
+                    self.seen[node.address] = {entry["Service"]["ID"] for entry in json.load(response)}
+                    assert int(response.headers["X-Consul-Index"]) >= int(index)
+                    index = response.headers["X-Consul-Index"]
 
     def kill_some(self) -> None:
-        """Without a goodbye."""
+        """Stop the heartbeats of 20 instances without deregistering them."""
         self.alive = set(sorted(self.alive)[20:])
 
     def known_at(self, nodes: list[RegistryNode]) -> Callable[[], bool]:
@@ -114,33 +115,33 @@ class Crowd:
 
 def test_no_healthy_instance_is_missed_and_watchers_see_the_final_state(machines: Machines) -> None:
     network, ensemble, nodes = machines
-    crowd = Crowd(nodes)
+    clients = Clients(nodes)
     with ThreadPoolExecutor(CLIENTS + 2 * len(nodes)) as pool:
-        readers = [pool.submit(crowd.read, node) for node in nodes]
-        others: list[Future[None]] = [pool.submit(crowd.watch, node) for node in nodes]
-        others += [pool.submit(crowd.beat, client) for client in range(CLIENTS)]
+        readers = [pool.submit(clients.read, node) for node in nodes]
+        others: list[Future[None]] = [pool.submit(clients.watch, node) for node in nodes]
+        others += [pool.submit(clients.beat, client) for client in range(CLIENTS)]
         try:
-            wait_until(crowd.known_at(nodes), PATIENCE, "the watchers know all instances")
+            wait_until(clients.known_at(nodes), TIMEOUT, "the watchers know all instances")
 
             cut = ensemble.members.index(ensemble.leader())
             rest = [at for at in range(3) if at != cut]
             network.cut(cut, rest)
-            crowd.kill_some()
-            wait_until(crowd.known_at([nodes[at] for at in rest]), PATIENCE, "the majority's watchers see the deaths")
-            assert crowd.seen[nodes[cut].address] != crowd.alive, "the cut does not hold"
+            clients.kill_some()
+            wait_until(clients.known_at([nodes[at] for at in rest]), TIMEOUT, "the majority's watchers see the deaths")
+            assert clients.seen[nodes[cut].address] != clients.alive, "the partition has no effect"
             with pytest.raises(OSError, match=r"500|timed out"):
                 passing(nodes[cut])
             network.heal()
-            wait_until(crowd.known_at(nodes), PATIENCE, "the watcher behind the cut catches up")
+            wait_until(clients.known_at(nodes), TIMEOUT, "the partitioned watcher catches up")
 
             ensemble.members[cut].wait_serving()
-            crowd.kill_some()
+            clients.kill_some()
             ensemble.leader().kill()
-            wait_until(crowd.known_at(nodes), PATIENCE, "the watchers see the final state")
-            assert all(passing(node) == crowd.alive for node in nodes)
+            wait_until(clients.known_at(nodes), TIMEOUT, "the watchers see the final state")
+            assert all(passing(node) == clients.alive for node in nodes)
         finally:
-            crowd.end.set()
-            # that ends the watchers' requests
+            clients.end.set()
+            # Killing the nodes ends the blocking queries.
             for node in nodes:
                 node.process.kill()
     for other in others:

@@ -1,4 +1,4 @@
-"""Members of the service registry die: no healthy instance is missing from a consistent read, and a dead one is gone in the end."""
+"""When registry members fail, consistent reads miss no healthy instance, and dead instances are still removed."""
 
 import contextlib
 import signal
@@ -9,17 +9,17 @@ from pathlib import Path
 from types import TracebackType
 
 import pytest
+from tests.faults.chaos.registry.helpers import TTL, passing
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode
 
 INSTANCES = 12
-TTL = 3
 
 
 @pytest.fixture
 def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
-    """A mixed one: the registry must do with either kind of leader."""
+    """A mixed ensemble, because the registry must work with either kind of leader."""
     with Ensemble([OURS, THEIRS, OURS], tmp_path / "ensemble") as ensemble:
         yield ensemble
 
@@ -37,14 +37,14 @@ def nodes(ensemble: Ensemble, tmp_path: Path) -> Iterator[list[RegistryNode]]:
 
 
 class Instances:
-    """Healthy ones, each with a client that sends heartbeats, and one that sends none."""
+    """Healthy instances, each with a client that sends heartbeats, and one instance without heartbeats."""
 
     def __init__(self, nodes: list[RegistryNode]) -> None:
         self.ids = {f"w{number}" for number in range(INSTANCES)}
         self._nodes = nodes
         self._end = threading.Event()
-        self._heard = dict.fromkeys(self.ids, 0.0)
-        """When the latest heartbeat was sent that was acknowledged."""
+        self._heartbeats = dict.fromkeys(self.ids, 0.0)
+        """The send time of each instance's latest acknowledged heartbeat."""
         self._clients = [threading.Thread(target=self._beat, args=(id,)) for id in self.ids]
 
     def __enter__(self) -> "Instances":
@@ -52,7 +52,7 @@ class Instances:
             check = {"TTL": f"{TTL}s", "Status": "passing"}
             body = {"ID": id, "Name": "web", "Port": 80, "Check": check}
             self._nodes[0].request("PUT", "/v1/agent/service/register", body)
-            self._heard[id] = time.monotonic()
+            self._heartbeats[id] = time.monotonic()
         for client in self._clients:
             client.start()
         return self
@@ -65,7 +65,7 @@ class Instances:
             client.join()
 
     def _beat(self, id: str) -> None:
-        """At any node, and at the next one if that does not answer."""
+        """Send heartbeats to the nodes in turn, and try the next node after a failure."""
         turn = int(id[1:])
         while not self._end.wait(TTL / 6):
             for _ in self._nodes:
@@ -75,17 +75,17 @@ class Instances:
                     self._nodes[turn % len(self._nodes)].request(
                         "PUT", f"/v1/agent/check/pass/service:{id}", timeout=TTL / 6
                     )
-                    self._heard[id] = sent
+                    self._heartbeats[id] = sent
                     break
 
     def healthy(self) -> set[str]:
-        """All but those whose client got no heartbeat acknowledged within a whole time to live: this machine may be busy."""
+        """Return the instances with a heartbeat acknowledged within the TTL. On a busy machine, some may have none."""
         now = time.monotonic()
-        return {id for id in self.ids if now - self._heard[id] < TTL}
+        return {id for id in self.ids if now - self._heartbeats[id] < TTL}
 
     def watch(self, node: RegistryNode, seconds: float) -> int:
-        """Read all the time; a read that fails tells nothing. The number of those that did not."""
-        answers = 0
+        """Check consistent reads for ``seconds``, ignoring failed reads. Return the number of successful ones."""
+        responses = 0
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             before = self.healthy()
@@ -94,19 +94,12 @@ class Instances:
             except OSError:
                 continue
             missing = (before & self.healthy()) - found
-            assert not missing, {id: time.monotonic() - self._heard[id] for id in missing}
-            answers += 1
-        return answers
+            assert not missing, {id: time.monotonic() - self._heartbeats[id] for id in missing}
+            responses += 1
+        return responses
 
 
-def passing(node: RegistryNode, timeout: float = 30) -> set[str]:
-    return {
-        entry["Service"]["ID"]
-        for entry in node.request("GET", "/v1/health/service/web?passing&consistent", timeout=timeout)
-    }
-
-
-def test_a_member_dies_and_no_healthy_instance_is_missed(nodes: list[RegistryNode]) -> None:
+def test_member_crash_hides_no_healthy_instance(nodes: list[RegistryNode]) -> None:
     first, second, _ = nodes
     with Instances(nodes) as instances:
         first.process.kill()
@@ -117,7 +110,7 @@ def test_a_member_dies_and_no_healthy_instance_is_missed(nodes: list[RegistryNod
         instances.watch(first, 2 * TTL)
 
 
-def test_a_member_that_stood_still_lets_nothing_expire(nodes: list[RegistryNode]) -> None:
+def test_paused_member_expires_no_healthy_instance(nodes: list[RegistryNode]) -> None:
     first, second, _ = nodes
     with Instances(nodes) as instances:
         for seconds in (TTL + 1, 4 * TTL):
@@ -128,9 +121,7 @@ def test_a_member_that_stood_still_lets_nothing_expire(nodes: list[RegistryNode]
         assert "dead" not in passing(second)
 
 
-def test_the_ensemble_has_another_leader_and_no_healthy_instance_is_missed(
-    ensemble: Ensemble, nodes: list[RegistryNode]
-) -> None:
+def test_ensemble_failover_hides_no_healthy_instance(ensemble: Ensemble, nodes: list[RegistryNode]) -> None:
     with Instances(nodes) as instances:
         for _ in range(2):
             leader = ensemble.leader()

@@ -1,7 +1,8 @@
-"""Faults under real Redis with sentinels of any kind, each with clients that write throughout, and the count of acknowledged writes that were lost.
+"""Fault scenarios for real Redis servers and any kind of sentinel, which count lost acknowledged writes.
 
-Every server, every sentinel and the isolated client have a network namespace of their own. The sentinels are all of one kind; ``STRICT`` is ours with ``consistency strict``.
-A case starts its own fleet, hurts it, heals it, waits until everybody follows one master, and looks for every acknowledged key there.
+Each server, each sentinel and the isolated client runs in a network namespace. All sentinels are of one kind;
+``STRICT`` is Quorate with ``consistency strict``. A scenario starts its own fleet, injects a fault while clients write,
+and heals it. It then waits until all servers follow one master, and looks up every acknowledged key there.
 """
 
 import itertools
@@ -21,16 +22,16 @@ KINDS = (STRICT, OURS, REDIS, VALKEY)
 SERVERS, SENTINELS = 3, 3
 DOWN_AFTER_MS = 1000
 CUT_SECONDS = 8.0
-"""As long as a switch of a network may need; a fault of the network, not a condition to wait for."""
+"""The duration of a partition, about as long as a network switch may be down. No condition is awaited."""
 LAG_SECONDS = 1.5
-FLOWING = 300
-"""Writes before anything is hurt."""
+WARM_UP_WRITES = 300
+"""The number of acknowledged writes before the first fault."""
 PREFERRED = 10
-"""The priority of the replica that lags; the others have 100."""
+"""The priority of the lagging replica. The others have 100."""
 
 
 class Writer:
-    """One process of ``sentinel_writer``."""
+    """A process that runs the ``writer`` module."""
 
     def __init__(
         self,
@@ -42,7 +43,7 @@ class Writer:
         prefix: Sequence[str] = (),
         flowing: bool = True,
     ) -> None:
-        """``flowing``: wait until its writes are acknowledged."""
+        """Start the process. If ``flowing`` is set, wait until its writes are acknowledged."""
         self.name = name
         self._out = folder / f"writer-{name}"
         addresses = ",".join(f"{host}:{port}" for host, port in where)
@@ -59,18 +60,18 @@ class Writer:
         self.process = ServerProcess(command, folder / f"writer-{name}.output", list(prefix))
         self.process.start()
         if flowing:
-            wait_until(lambda: len(self.acknowledged()) >= FLOWING, TIMEOUT_S, f"client {name} writes")
+            wait_until(lambda: len(self.acknowledged()) >= WARM_UP_WRITES, TIMEOUT_S, f"client {name} writes")
 
     def acknowledged(self) -> list[tuple[int, float]]:
-        """Numbers and times."""
+        """Return the number and the time of each acknowledged write."""
         if not self._out.exists():
             return []
-        # the last line may be half written
+        # The last line may be incomplete.
         lines = self._out.read_text().split("\n")[:-1]
         return [(int(number), float(at)) for number, at in (line.split() for line in lines)]
 
     def _last(self) -> float:
-        """When the last write was acknowledged."""
+        """Return the time of the last acknowledged write."""
         if not self._out.exists():
             return 0.0
         with self._out.open("rb") as file:
@@ -78,7 +79,7 @@ class Writer:
             lines = file.read().split(b"\n")[:-1]
         return float(lines[-1].split()[1]) if lines else 0.0
 
-    def going(self, after: float = 0.0) -> None:
+    def wait_for_write(self, after: float = 0.0) -> None:
         """Wait for a write acknowledged later than ``after``."""
 
         def later() -> bool:
@@ -99,20 +100,21 @@ class Result:
     acknowledged: int = 0
     lost: int = 0
     stood_still: float = 0.0
-    """The longest time without an acknowledged write, as the client sees it that uses the sentinels."""
+    """The longest time without an acknowledged write, for the client that uses the sentinels."""
     masters: int = 0
-    """How often the sentinels switched, or the last epoch in which they did."""
+    """The number of master switches, or the epoch of the last one."""
     notes: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
         return (
-            f"{self.case}, {self.kind}, WAIT {self.wait}: {self.lost} of {self.acknowledged} acknowledged writes lost, {self.masters} switches,"
+            f"{self.case}, {self.kind}, WAIT {self.wait}: {self.lost} of {self.acknowledged} acknowledged writes "
+            f"lost, {self.masters} switches,"
             f" writes stood still for {self.stood_still:.2f} s{''.join(f'; {note}' for note in self.notes)}"
         )
 
 
 class Scene:
-    """What a case works with."""
+    """The fleet, network and clients of one scenario."""
 
     def __init__(self, folder: Path, network: Network, fleet: Fleet, result: Result) -> None:
         self.folder = folder
@@ -125,11 +127,11 @@ class Scene:
         return self.fleet.servers.index(server)
 
     def outside(self) -> Writer:
-        """A client that uses the sentinels, and is cut off from nobody."""
+        """Start a client that uses the sentinels and is never partitioned."""
         return self._add(Writer(self.folder, "outside:", self.result.wait, "sentinel", self.fleet.addresses))
 
     def beside(self, server: DataServer, flowing: bool = True) -> Writer:
-        """A client in the namespace of ``server``, that knows only this one."""
+        """Start a client in the namespace of ``server`` that connects only to that server."""
         index = self.index(server)
         prefix = self.network.prefix(index)
         name = f"beside {index}:"
@@ -145,48 +147,48 @@ class Scene:
 
 
 def crash(scene: Scene) -> None:
-    """kill -9 of the master, which comes back later."""
+    """Kill the master with SIGKILL, and restart it after the failover."""
     master, writer = scene.fleet.ready(), scene.outside()
     master.kill()
     scene.fleet.switched(master)
-    writer.going(time.monotonic())
+    writer.wait_for_write(time.monotonic())
     master.start()
 
 
 def isolated_master(scene: Scene) -> None:
-    """The master and one client are cut off from all others for some seconds. The client goes on writing there, also after the cut."""
+    """Isolate the master and one client for some seconds. The client keeps writing there, also after healing."""
     master, outside = scene.fleet.ready(), scene.outside()
     scene.beside(master)
     began = time.monotonic()
     scene.network.isolate(scene.index(master))
     scene.fleet.switched(master)
-    outside.going(time.monotonic())
+    outside.wait_for_write(time.monotonic())
     time.sleep(max(0.0, began + CUT_SECONDS - time.monotonic()))
     scene.network.heal()
 
 
 def isolated_sentinel(scene: Scene) -> None:
-    """One sentinel hears nobody for some seconds. Nothing may happen."""
+    """Isolate one sentinel for some seconds. This must not cause a failover."""
     scene.fleet.ready()
     outside = scene.outside()
     scene.network.isolate(SERVERS)
     time.sleep(CUT_SECONDS / 2)
     scene.network.heal()
-    outside.going(time.monotonic())
+    outside.wait_for_write(time.monotonic())
 
 
 def hung_master(scene: Scene) -> None:
-    """SIGSTOP: connections stay, answers stop. Later it goes on as if nothing had been."""
+    """Pause the master with SIGSTOP, which keeps its connections open, and resume it after the failover."""
     master, outside = scene.fleet.ready(), scene.outside()
     scene.beside(master)
     master.pause()
     scene.fleet.switched(master)
-    outside.going(time.monotonic())
+    outside.wait_for_write(time.monotonic())
     master.resume()
 
 
 def lagging_replica(scene: Scene) -> None:
-    """The replica with the best priority lags behind when the master is killed: only the other one has the last acknowledged writes."""
+    """Kill the master while the preferred replica lags. Only the other replica has the last acknowledged writes."""
     master = scene.fleet.ready()
     preferred = next(server for server in scene.fleet.servers if server is not master)
     preferred.execute("CONFIG", "SET", "replica-priority", PREFERRED)
@@ -202,12 +204,12 @@ def lagging_replica(scene: Scene) -> None:
     master.kill()
     scene.network.heal()
     scene.fleet.switched(master)
-    writer.going(time.monotonic())
+    writer.wait_for_write(time.monotonic())
     master.start()
 
 
 def returning_replica(scene: Scene) -> None:
-    """A replica is away. It comes back to the master when the two are cut off from all others, and acknowledges what a client writes there."""
+    """Restart a replica while it is isolated with the master, so that it acknowledges the writes made there."""
     master, outside = scene.fleet.ready(), scene.outside()
     beside = scene.beside(master)
     replica = next(server for server in scene.fleet.servers if server is not master)
@@ -223,21 +225,21 @@ def returning_replica(scene: Scene) -> None:
         scene.network.cut(index, [other for other in range(SERVERS + SENTINELS) if other not in pair])
     began = time.monotonic()
     replica.start(wait=False)
-    beside.going(began + CUT_SECONDS / 2)
+    beside.wait_for_write(began + CUT_SECONDS / 2)
     scene.network.heal()
-    outside.going(time.monotonic())
+    outside.wait_for_write(time.monotonic())
 
 
 def planned(scene: Scene) -> None:
-    """SENTINEL FAILOVER on a healthy master."""
+    """Run SENTINEL FAILOVER on a healthy master."""
     master, writer = scene.fleet.ready(), scene.outside()
     assert scene.fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
     scene.fleet.switched(master)
-    writer.going(time.monotonic())
+    writer.wait_for_write(time.monotonic())
 
 
 def lines(kind: str) -> list[str]:
-    """Of sentinel.conf, beyond those that all have."""
+    """Return the additional lines of sentinel.conf for this kind of sentinel."""
     return [f"sentinel consistency strict {MASTER_NAME}"] if kind == STRICT else []
 
 
@@ -254,7 +256,11 @@ CASES: dict[str, Case] = {
 
 
 def run(case: str, kind: str, wait: int, folder: Path, network: Network) -> Result:
-    """``wait``: as for WAIT; 0 for plain writes. ``network`` has SERVERS + SENTINELS namespaces, and is whole."""
+    """Run one scenario.
+
+    ``wait`` is the replica count for WAIT, or 0 for plain writes. ``network`` must have SERVERS + SENTINELS namespaces
+    and no partition.
+    """
     result = Result(case, kind, wait)
     sentinels = [OURS if kind == STRICT else kind] * SENTINELS
     fleet = Fleet(
@@ -283,7 +289,7 @@ def run(case: str, kind: str, wait: int, folder: Path, network: Network) -> Resu
 
 
 def settle(scene: Scene) -> None:
-    """Wait until all servers follow one master, and every client has written there or been refused since."""
+    """Wait until all servers follow one master, and the client that uses the sentinels has written there."""
     master = scene.fleet.master()
     for server in scene.fleet.servers:
         if server is not master:
@@ -294,7 +300,7 @@ def settle(scene: Scene) -> None:
             )
     for writer in scene.writers:
         if writer.name == "outside:":
-            writer.going(time.monotonic())
+            writer.wait_for_write(time.monotonic())
 
 
 def count(scene: Scene) -> None:

@@ -1,8 +1,11 @@
-"""Random faults on everything at once, under ``consistency strict``: what WAIT 1 acknowledged is there in the end, wherever the client wrote it.
+"""With ``consistency strict``, every write that WAIT 1 confirmed survives random faults.
 
-One client asks the sentinels for the master. One more sits beside each server, and writes there whenever that server takes it, also while it is cut off. Servers keep an
-append-only file, so that a killed one comes back with what it had. The seed is told; the same seed gives the same faults, though not the same moments.
-With QUORATE_TEST_SENTINEL=redis and QUORATE_CHAOS_SEED=11 the original loses thousands of these writes, so the test can find losses.
+One client finds the master through the sentinels. Another client runs beside each server and writes to it whenever it
+accepts writes, also during partitions. The servers use an append-only file, so they keep their data when killed. The
+seed is reported; it repeats the faults, but not their timing.
+
+With QUORATE_TEST_SENTINEL=redis and QUORATE_CHAOS_SEED=11 the original loses thousands of these writes, which shows
+that the test detects losses.
 """
 
 import os
@@ -36,7 +39,7 @@ Undo = Callable[[], None]
 
 
 class Faults:
-    """Hurts ``scene``; each fault returns what ends it."""
+    """The fault injector. Each fault returns a function that heals it."""
 
     def __init__(self, scene: Scene, chance: random.Random) -> None:
         self._scene = scene
@@ -45,11 +48,11 @@ class Faults:
 
     def one(self) -> Undo:
         often = (self._kill, self._isolate, self._split)
-        fault = self._chance.choice([*often, *often, self._freeze, self._cut, self._ask, self._sentinel])
+        fault = self._chance.choice([*often, *often, self._freeze, self._cut, self._request_failover, self._sentinel])
         return fault()
 
     def _server(self) -> Node:
-        """The master half of the time."""
+        """Choose a server: a master with probability 0.5, and otherwise any server."""
         servers = self._scene.fleet.servers
         masters = [server for server in servers if server.info().get("role") == "master"]
         return self._chance.choice(masters if masters and self._chance.random() < 0.5 else servers)
@@ -77,7 +80,7 @@ class Faults:
         return self._scene.network.heal
 
     def _cut(self) -> Undo:
-        """One server and one to three other processes do not hear each other."""
+        """Partition one server from one to three other processes."""
         one = self._chance.randrange(SERVERS)
         others = [index for index in range(SERVERS + SENTINELS) if index != one]
         chosen = self._chance.sample(others, self._chance.randint(1, 3))
@@ -86,7 +89,7 @@ class Faults:
         return self._scene.network.heal
 
     def _split(self) -> Undo:
-        """Two sides, each with a server at least; a master and a replica may keep each other company on the smaller one."""
+        """Split the network in two. The smaller side has a server, and may have both a master and a replica."""
         everybody = list(range(SERVERS + SENTINELS))
         side = {self._chance.randrange(SERVERS), *self._chance.sample(everybody, self._chance.randint(1, 2))}
         self._note(f"cut {sorted(side)} from all others")
@@ -94,10 +97,10 @@ class Faults:
             self._scene.network.cut(index, [other for other in everybody if other not in side])
         return self._scene.network.heal
 
-    def _ask(self) -> Undo:
+    def _request_failover(self) -> Undo:
         sentinel = self._chance.choice(self._scene.fleet.sentinels)
         if sentinel.responds():
-            self._note("ask for a failover at", sentinel)
+            self._note("request a failover at", sentinel)
             sentinel.try_execute("SENTINEL", "FAILOVER", MASTER_NAME)
         return lambda: None
 
@@ -110,7 +113,7 @@ class Faults:
 
 @pytest.mark.chaos
 @pytest.mark.timeout(SECONDS + 300)
-def test_random_faults(tmp_path: Path, report: list[str]) -> None:
+def test_random_faults_lose_no_confirmed_write(tmp_path: Path, report: list[str]) -> None:
     if reason := why_no(REDIS):
         pytest.skip(reason)
     chance = random.Random(SEED)
@@ -125,7 +128,7 @@ def test_random_faults(tmp_path: Path, report: list[str]) -> None:
             lines=lambda _: lines(KIND),
             place=lambda index: (network.host(index), network.prefix(index)),
         )
-        # so that the better place in the order is no sign of more data
+        # Prefer one replica, so that the selection order does not correlate with the amount of data.
         with fleet.servers[-1].config.open("a") as config:
             config.write(f"replica-priority {PREFERRED}\n")
         scene = Scene(tmp_path / "fleet", network, fleet, result)
@@ -144,7 +147,7 @@ def test_random_faults(tmp_path: Path, report: list[str]) -> None:
                         each()
                     time.sleep(chance.uniform(0, 3))
                 settle(scene)
-                # every switch has an epoch of its own, some epochs have none
+                # Each switch has its own epoch, but some epochs have no switch.
                 result.masters = int(fleet.sentinels[0].master()["config-epoch"])
                 scene.stop()
                 count(scene)

@@ -1,7 +1,8 @@
-"""No write is lost that was promised to stay: real Redis under our sentinels, through crashes and cuts.
+"""Real Redis servers under Quorate's sentinels lose no guaranteed write in crashes and partitions.
 
-``make test`` runs each case once with ``consistency strict`` and WAIT 1, and a planned switchover with plain writes. ``make soak`` runs all cases for all kinds of sentinels, the original
-too, and reports what each lost; ``python -m benchmarks.sentinel losses`` makes the table of docs/benchmarks/sentinel.md from the same cases.
+Each scenario runs once with ``consistency strict`` and WAIT 1, and a planned switchover runs with plain writes.
+``make soak`` runs all scenarios for all kinds of sentinel, including the original, and reports the losses.
+``python -m benchmarks.sentinel losses`` builds the table in docs/benchmarks/sentinel.md from the same scenarios.
 """
 
 from pathlib import Path
@@ -12,11 +13,11 @@ from tests.support.namespaces import network_or_skip
 from tests.support.redis import OURS, REDIS, VALKEY, why_no
 
 LOSES_NOTHING = ("one sentinel isolated", "planned switchover")
-"""Cases in which ours loses no write at all, whether clients use WAIT or not."""
+"""The scenarios in which Quorate loses no write, with or without WAIT."""
 NO_FAILOVER = ("one sentinel isolated", "replica returns to an isolated master")
 
 
-def one(case: str, kind: str, wait: int, folder: Path, report: list[str]) -> Result:
+def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str]) -> Result:
     if reason := why_no(REDIS) or (why_no(VALKEY) if kind == VALKEY else ""):
         pytest.skip(reason)
     with network_or_skip(SERVERS + SENTINELS) as network:
@@ -26,16 +27,16 @@ def one(case: str, kind: str, wait: int, folder: Path, report: list[str]) -> Res
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_strict_keeps_what_wait_promised(case: str, tmp_path: Path, report: list[str]) -> None:
-    result = one(case, STRICT, 1, tmp_path, report)
+def test_strict_mode_keeps_writes_confirmed_by_wait(case: str, tmp_path: Path, report: list[str]) -> None:
+    result = run_scenario(case, STRICT, 1, tmp_path, report)
     assert result.acknowledged
     assert result.lost == 0, result
     assert result.masters == (0 if case in NO_FAILOVER else 1), result
 
 
-def test_a_planned_switchover_loses_nothing(tmp_path: Path, report: list[str]) -> None:
-    """Without any setting, and without WAIT."""
-    result = one("planned switchover", OURS, 0, tmp_path, report)
+def test_planned_switchover_loses_no_write(tmp_path: Path, report: list[str]) -> None:
+    """This holds with the default settings and without WAIT."""
+    result = run_scenario("planned switchover", OURS, 0, tmp_path, report)
     assert result.acknowledged
     assert result.lost == 0, result
 
@@ -44,8 +45,8 @@ def test_a_planned_switchover_loses_nothing(tmp_path: Path, report: list[str]) -
 @pytest.mark.parametrize("wait", [0, 1])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("case", CASES)
-def test_all(case: str, kind: str, wait: int, tmp_path: Path, report: list[str]) -> None:
-    result = one(case, kind, wait, tmp_path, report)
+def test_write_losses_by_sentinel_kind(case: str, kind: str, wait: int, tmp_path: Path, report: list[str]) -> None:
+    result = run_scenario(case, kind, wait, tmp_path, report)
     assert result.acknowledged
     if (kind == STRICT and wait) or (kind in (STRICT, OURS) and case in LOSES_NOTHING):
         assert result.lost == 0, result

@@ -1,10 +1,13 @@
-"""A client that writes one new key after the other, and notes which writes were acknowledged. A process, so that it can live in a network namespace.
+"""A client that writes new keys and records the acknowledged ones.
+
+It is a separate process, so that it can run in a network namespace::
 
     python -m tests.faults.chaos.sentinel.writer OUT PREFIX WAIT sentinel 10.0.0.4:26379,10.0.0.5:26379
     python -m tests.faults.chaos.sentinel.writer OUT PREFIX WAIT direct 10.0.0.1:6379
 
-``OUT`` gets a line for each acknowledged write: its number and time.monotonic(). With ``WAIT`` over 0 a write counts once WAIT says that so many replicas have it. What
-ended with an error counts as unknown, and the next key follows. Through sentinels the client is redis-py's own ``Sentinel``. Ends with SIGTERM.
+``OUT`` gets one line per acknowledged write, with its number and ``time.monotonic()``. If ``WAIT`` is positive, a write
+counts once WAIT reports that many replicas. After an error the outcome is unknown, and the next key follows. The
+``sentinel`` mode uses redis-py's ``Sentinel``. SIGTERM stops the process.
 """
 
 import os
@@ -22,7 +25,7 @@ from tests.support.redis import MASTER_NAME
 
 WAIT_MS = 500
 PAUSE = 0.004
-"""After an error."""
+"""The seconds to sleep after an error."""
 SETTINGS: dict[str, Any] = {"socket_timeout": 2.0, "socket_connect_timeout": 0.5, "protocol": 2}
 
 
@@ -47,17 +50,17 @@ def write(client: "redis.Redis", key: str, replicas: int) -> bool:
 
 
 def main(out: str, prefix: str, wait: str, how: str, where: str) -> None:
-    going = True
+    wait_for_write = True
 
     def stop(*_: object) -> None:
-        nonlocal going
-        going = False
+        nonlocal wait_for_write
+        wait_for_write = False
 
     signal.signal(signal.SIGTERM, stop)
     client = connect(how, where)
     acknowledged = os.open(out, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     for number in count():
-        if not going:
+        if not wait_for_write:
             break
         try:
             if write(client, f"{prefix}{number}", int(wait)):

@@ -1,8 +1,10 @@
-"""Processes that die, one for each point of a commit. They are forked from one that has imported everything: that takes longer than what each does.
+"""Run processes that each crash at one point of a commit.
 
-    python -m tests.faults.chaos.transactions.crash_runner tests.faults.chaos.transactions.transfer_worker 6 < tasks.json
+They are forked from one parent that has imported everything, because the imports take longer than the work::
 
-``die(task)`` of that module must not return.
+    python -m tests.faults.chaos.transactions.crash_runner MODULE 6 < tasks.json
+
+``MODULE`` defines ``die(task)``, which must not return.
 """
 
 import importlib
@@ -19,8 +21,8 @@ from tests.support.processes import ROOT
 SECONDS = 180.0
 
 
-def die_each(module: str, tasks: Sequence[dict[str, Any]], at_once: int) -> None:
-    """Have a process die of every task, so many side by side."""
+def crash_each(module: str, tasks: Sequence[dict[str, Any]], at_once: int) -> None:
+    """Run one crashing process per task, ``at_once`` at a time."""
     command = [sys.executable, "-m", __name__, module, str(at_once)]
     done = subprocess.run(
         command, cwd=ROOT, input=json.dumps(tasks), capture_output=True, text=True, timeout=SECONDS, check=False
@@ -52,7 +54,7 @@ def main() -> int:
             if os.waitstatus_to_exitcode(status) != -signal.SIGKILL:
                 survived.append(task["strike"])
     if survived:
-        sys.stdout.write(f"not reached, or lived on: {survived}\n")
+        sys.stdout.write(f"the process was not killed at these points: {survived}\n")
     return 1 if survived else 0
 
 

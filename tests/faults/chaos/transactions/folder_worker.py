@@ -1,6 +1,8 @@
-"""Writes a file and a row in one transaction, and dies at one point of the commit. See ``dying``.
+"""A worker for ``crash_runner`` that writes files and a row in one transaction, and crashes during the commit.
 
-{"postgres": …, "folder": …, "decisions": …, "key": "7", "strike": ["before", "log: decide"]}
+A task has this form::
+
+    {"postgres": …, "folder": …, "decisions": …, "key": "7", "strike": ["before", "log: decide"]}
 """
 
 import os

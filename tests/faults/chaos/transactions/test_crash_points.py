@@ -1,8 +1,8 @@
-"""The bank transfer, struck at every point of the commit: before and after each message to a participant and each write of the decision log.
+"""Bank transfers with a fault before and after each participant message and each decision log write.
 
-The points are those that the coordinator itself tells of in an undisturbed run; none is chosen by hand. At each of them a transfer of its own account
-is under way, so that one failure strikes all of them at once. Afterwards every account has its money on one side or the other, as the user was told,
-nothing is prepared, and nothing is locked.
+The coordinator reports these points in a fault-free run; none is chosen by hand. Each point has a transfer on its own
+account, so one fault hits all points at once. Afterwards each transfer is atomic and matches its reported outcome, and
+nothing is prepared or locked.
 """
 
 import threading
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
@@ -22,7 +22,7 @@ from quorate.transactions.protocol.recovery import SweepReport
 
 TIMEOUT = 2.0
 AT_ONCE = 6
-"""Transactions that are begun; they have little time."""
+"""The number of transactions started in parallel. It is small because their timeout is short."""
 Point = tuple[str, str]
 
 
@@ -56,8 +56,8 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
         yield ensemble
 
 
-class Stage:
-    """Where the decisions lie, and how a coordinator of them is made."""
+class Setup:
+    """The bank and the coordinator settings for one kind of decision log."""
 
     def __init__(self, bank: Bank, decisions: str) -> None:
         self.bank = bank
@@ -70,12 +70,12 @@ class Stage:
         bank.open()
 
     def points(self) -> list[Point]:
-        """Of one transfer, in order; those of its beginning are left out, for there is nothing to be finished yet."""
+        """Return the points of one transfer in order, except those of its start, where there is nothing to recover."""
         seen: list[Point] = []
-        # nothing strikes here: however busy the machine is, it commits
+        # No fault is injected here, so the transfer must commit even on a busy machine.
         calm = self.task | {"timeout": 60.0}
         coordinator = coordinator_of(calm, lambda when, point: seen.append((when, point)))
-        # the first one looks at the servers' settings besides
+        # The first transfer also checks the servers' settings.
         for _ in range(2):
             seen.clear()
             if "zope" in self.task:
@@ -90,7 +90,7 @@ class Stage:
         return found
 
     def recover(self) -> SweepReport:
-        """As somebody else would, until there is nothing left in doubt."""
+        """Run recovery in a new coordinator until no transaction is in doubt."""
         coordinator = coordinator_of(self.task)
         reports: list[SweepReport] = []
 
@@ -114,67 +114,69 @@ class Stage:
         assert whole.heuristic == []
         return whole
 
-    def judge(self, points: list[Point], told: dict[int, str]) -> None:
+    def verify(self, points: list[Point], reported: dict[int, str]) -> None:
         self.bank.check()
         balances = self.bank.balances()
         for number, point in enumerate(points):
             pg, my = balances[number]
             assert (pg, my) in ((START, START), (START - AMOUNT, START + AMOUNT)), f"{point}: {pg} and {my}"
             moved = pg != START
-            outcome = told.get(number, "doubt")
-            assert outcome == "doubt" or (outcome == "committed") == moved, f"{point}: told {outcome}, {pg} and {my}"
+            outcome = reported.get(number, "doubt")
+            assert outcome == "doubt" or (outcome == "committed") == moved, (
+                f"{point}: reported {outcome}, {pg} and {my}"
+            )
 
 
 @pytest.fixture(params=["local", "replicated", "ours", "theirs"])
-def stage(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Stage:
-    """``ours`` and ``theirs``: in a ZooKeeper ensemble."""
+def stage(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Setup:
+    """The parameters ``ours`` and ``theirs`` keep the decision log in a ZooKeeper ensemble."""
     if request.param == "local":
-        return Stage(bank, str(tmp_path / "decisions"))
+        return Setup(bank, str(tmp_path / "decisions"))
     if request.param == "replicated":
         cluster: KvCluster = request.getfixturevalue("store")
-        return Stage(bank, ",".join(cluster.addresses))
+        return Setup(bank, ",".join(cluster.addresses))
     ensemble: Ensemble = request.getfixturevalue(request.param)
-    made = Stage(bank, f"zookeeper://{ensemble.addresses}")
-    # each coordinator opens a session, all at once
+    made = Setup(bank, f"zookeeper://{ensemble.addresses}")
+    # All coordinators open their sessions at the same time.
     made.task["timeout"] = 5.0
     return made
 
 
 @pytest.mark.parametrize(
     "stage",
-    # test_transaction_znodes has the same points with both ensembles
+    # test_znodes covers the same points with both ensembles.
     ["local", "replicated", *[pytest.param(kind, marks=pytest.mark.soak) for kind in ("ours", "theirs")]],
     indirect=True,
 )
-def test_the_coordinator_dies_at_every_point(stage: Stage) -> None:
-    dies_everywhere(stage)
+def test_coordinator_crash_at_every_point(stage: Setup) -> None:
+    crash_at_every_point(stage)
 
 
-def test_the_process_dies_at_every_point_of_a_commit_of_zopes(bank: Bank, tmp_path: Path) -> None:
-    """Prepared in its ``commit``, decided in the last vote, carried out in ``tpc_finish``."""
-    stage = Stage(bank, str(tmp_path / "decisions"))
+def test_crash_at_every_point_of_zope_commit(bank: Bank, tmp_path: Path) -> None:
+    """Zope's ``commit`` prepares, the last vote decides, and ``tpc_finish`` applies the decision."""
+    stage = Setup(bank, str(tmp_path / "decisions"))
     stage.task["zope"] = True
-    dies_everywhere(stage)
+    crash_at_every_point(stage)
 
 
-def dies_everywhere(stage: Stage) -> None:
+def crash_at_every_point(stage: Setup) -> None:
     points = stage.points()
     tasks = [stage.task | {"account": number, "strike": list(point)} for number, point in enumerate(points, 1)]
-    die_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
+    crash_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
     stage.recover()
-    stage.judge(points, {})
-    # whatever was decided is decided before anybody is told
+    stage.verify(points, {})
+    # The write of the decision is the commit point.
     decided = [point for point in points if point == ("after", "log: decide")]
     balances = stage.bank.balances()
     assert balances[points.index(decided[0])][0] == START - AMOUNT
     assert balances[points.index(("before", "log: decide"))][0] == START
 
 
-class Parked:
-    """Transfers in this process, each held at its point until it is let go."""
+class BlockedTransfers:
+    """Transfers in this process, each blocked at its point until it is released."""
 
-    def __init__(self, stage: Stage, points: list[Point]) -> None:
-        self.told: dict[int, str] = {}
+    def __init__(self, stage: Setup, points: list[Point]) -> None:
+        self.reported: dict[int, str] = {}
         self.arrived = [threading.Event() for _ in points]
         self.go = threading.Event()
         self._threads = [
@@ -187,7 +189,7 @@ class Parked:
         for number, event in enumerate(self.arrived):
             assert event.wait(60), f"{points[number]} was not reached"
 
-    def _one(self, stage: Stage, number: int, point: Point) -> None:
+    def _one(self, stage: Setup, number: int, point: Point) -> None:
         armed = False
 
         def watch(when: str, where: str) -> None:
@@ -199,9 +201,9 @@ class Parked:
         try:
             warm_up(coordinator)
             armed = True
-            # a busy machine may use up the time of a transaction before it is at its point: then the next one is struck
+            # On a busy machine a transaction may time out before its point. The next one then takes the fault.
             while not self.arrived[number].is_set():
-                self.told[number] = move(coordinator, number + 1, AMOUNT)
+                self.reported[number] = move(coordinator, number + 1, AMOUNT)
         finally:
             coordinator.close()
 
@@ -212,65 +214,65 @@ class Parked:
             assert not thread.is_alive()
 
 
-# what a death of the coordinator shows of each log, the death of a database need not show again
-FEWER = pytest.mark.parametrize("stage", ["local", "replicated"], indirect=True)
+# The coordinator crash tests cover every decision log, so these tests use only two.
+TWO_DECISION_LOGS = pytest.mark.parametrize("stage", ["local", "replicated"], indirect=True)
 
 
-@FEWER
+@TWO_DECISION_LOGS
 @pytest.mark.parametrize("victim", ["postgres", "mariadb"])
-def test_a_database_dies_at_every_point(stage: Stage, victim: str) -> None:
+def test_database_crash_at_every_point(stage: Setup, victim: str) -> None:
     stage.task["timeout"] = 20.0
     points = stage.points()
-    parked = Parked(stage, points)
+    blocked = BlockedTransfers(stage, points)
     server: Postgres | MariaDB = getattr(stage.bank, victim)
     server.kill()
-    parked.go.set()
+    blocked.go.set()
     server.start()
-    parked.end()
+    blocked.end()
     stage.recover()
-    stage.judge(points, parked.told)
-    assert {"committed", "aborted"} <= set(parked.told.values())
+    stage.verify(points, blocked.reported)
+    assert {"committed", "aborted"} <= set(blocked.reported.values())
 
 
-def test_the_stores_leader_dies_at_every_point(bank: Bank, store: KvCluster) -> None:
-    stage = Stage(bank, ",".join(store.addresses))
+def test_store_leader_crash_at_every_point(bank: Bank, store: KvCluster) -> None:
+    stage = Setup(bank, ",".join(store.addresses))
     stage.task["timeout"] = 20.0
     points = stage.points()
-    parked = Parked(stage, points)
+    blocked = BlockedTransfers(stage, points)
     leader = store.leader()
     store.kill(leader)
-    parked.end()
+    blocked.end()
     store.start(leader)
     store.steady()
     stage.recover()
-    stage.judge(points, parked.told)
-    assert set(parked.told.values()) == {"committed"}
+    stage.verify(points, blocked.reported)
+    assert set(blocked.reported.values()) == {"committed"}
 
 
 @pytest.mark.parametrize("kind", ["ours", "theirs"])
-def test_the_ensembles_leader_dies_at_every_point(request: pytest.FixtureRequest, bank: Bank, kind: str) -> None:
+def test_ensemble_leader_crash_at_every_point(request: pytest.FixtureRequest, bank: Bank, kind: str) -> None:
     ensemble: Ensemble = request.getfixturevalue(kind)
-    stage = Stage(bank, f"zookeeper://{ensemble.addresses}")
+    stage = Setup(bank, f"zookeeper://{ensemble.addresses}")
     stage.task["timeout"] = 20.0
     points = stage.points()
-    parked = Parked(stage, points)
+    blocked = BlockedTransfers(stage, points)
     leader = ensemble.leader()
     leader.kill()
-    parked.end()
+    blocked.end()
     ensemble.start()
     stage.recover()
-    stage.judge(points, parked.told)
-    assert set(parked.told.values()) == {"committed"}
+    stage.verify(points, blocked.reported)
+    assert set(blocked.reported.values()) == {"committed"}
 
 
-@FEWER
-def test_a_coordinator_sleeps_at_every_point_until_others_have_recovered(stage: Stage) -> None:
-    """It wakes up with a decision to write that has been written otherwise, or with a branch to commit that is committed."""
+@TWO_DECISION_LOGS
+def test_coordinator_paused_at_every_point_until_after_recovery(stage: Setup) -> None:
+    """The coordinator resumes to find a different decision in the log, or its branch already committed."""
     points = stage.points()
-    parked = Parked(stage, points)
+    blocked = BlockedTransfers(stage, points)
     report = stage.recover()
     assert report.aborted
-    parked.end()
+    blocked.end()
     stage.recover()
-    stage.judge(points, parked.told)
-    assert {"committed", "aborted"} <= set(parked.told.values())
+    stage.verify(points, blocked.reported)
+    assert {"committed", "aborted"} <= set(blocked.reported.values())

@@ -1,5 +1,7 @@
-"""The example of a participant of one's own (``examples/folder.py``) in one transaction with PostgreSQL: whatever point of the commit the coordinator dies at,
-files and row are there together or not at all, and nothing stays prepared."""
+"""The custom participant in ``examples/folder.py``, in one transaction with PostgreSQL.
+
+Wherever the coordinator crashes during the commit, files and row are written atomically and nothing stays prepared.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 from examples.folder import Folder
-from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.folder_worker import coordinator_of, write
 from tests.support.bank import until
 from tests.support.databases import Postgres, why_no_postgres
@@ -38,13 +40,13 @@ def task(postgres: Postgres, tmp_path: Path) -> dict[str, Any]:
 
 
 def points(task: dict[str, Any]) -> list[list[str]]:
-    """Of a commit, as its shell calls them."""
+    """Return the crash points of a commit, as the executor names them."""
     found: list[list[str]] = []
     with coordinator_of(task, lambda when, point: found.append([when, point])) as coordinator:
         write(coordinator, "counted")
     first = next(number for number, (_, point) in enumerate(found) if point.endswith(": prepare"))
-    # what is noted afterwards is no part of it
-    return [strike for strike in found[first:] if "amend" not in strike[1]]
+    # Later amendments of the decision record are not part of the commit.
+    return [crash_point for crash_point in found[first:] if "amend" not in crash_point[1]]
 
 
 def there(task: dict[str, Any], key: str) -> set[bool]:
@@ -59,22 +61,22 @@ def nothing_prepared(coordinator: Any) -> bool:
     return not report.in_doubt and not report.unreachable and not report.foreign
 
 
-def test_both_or_neither_wherever_the_coordinator_dies(task: dict[str, Any]) -> None:
-    """All points in one process each, at the same time; then one recovery."""
-    strikes = points(task)
-    assert len(strikes) > 12
-    tasks = [task | {"key": f"k{number}", "strike": strike} for number, strike in enumerate(strikes)]
-    die_each("tests.faults.chaos.transactions.folder_worker", tasks, len(tasks))
+def test_commit_is_atomic_at_every_crash_point(task: dict[str, Any]) -> None:
+    """One process per point crashes, all in parallel. A single recovery follows."""
+    crash_points = points(task)
+    assert len(crash_points) > 12
+    tasks = [task | {"key": f"k{number}", "strike": crash_point} for number, crash_point in enumerate(crash_points)]
+    crash_each("tests.faults.chaos.transactions.folder_worker", tasks, len(tasks))
     with coordinator_of(task) as coordinator:
         until(lambda: nothing_prepared(coordinator), "recovery")
-    outcomes = [there(task, f"k{number}") for number in range(len(strikes))]
+    outcomes = [there(task, f"k{number}") for number in range(len(crash_points))]
     assert all(len(outcome) == 1 for outcome in outcomes), outcomes
     ends = [outcome == {True} for outcome in outcomes]
-    decided = strikes.index(["after", "log: decide"])
-    assert ends == [number >= decided for number in range(len(strikes))]
+    decided = crash_points.index(["after", "log: decide"])
+    assert ends == [number >= decided for number in range(len(crash_points))]
 
 
-def test_what_one_refuses_is_not_written(task: dict[str, Any]) -> None:
+def test_no_vote_aborts_transaction(task: dict[str, Any]) -> None:
     (Path(task["folder"]) / "no" / "one").mkdir(parents=True)
     with coordinator_of(task) as coordinator:
         with pytest.raises(AbortedError, match="no/one cannot be a file"):

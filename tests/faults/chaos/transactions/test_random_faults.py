@@ -1,7 +1,8 @@
-"""The bank transfer by sixteen workers in four processes, while coordinators, databases and members of the store die at random.
+"""Sixteen workers in four processes transfer money while coordinators, databases and store members crash.
 
-QUORATE_CHAOS_SECONDS is how long (12 if not set), QUORATE_CHAOS_SEED which failures. Afterwards the money is all there, every account moved as often as
-workers were told (those that died, or could not be told, count as either), nothing is prepared and nothing is locked.
+Afterwards the total is unchanged, nothing is prepared or locked, and each account's balance matches the outcomes that
+the workers reported. A transfer whose outcome is unknown may count either way. QUORATE_CHAOS_SECONDS sets the duration
+(default 12), and QUORATE_CHAOS_SEED selects the faults.
 """
 
 import json
@@ -32,20 +33,20 @@ SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "12"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 4
 THREADS = 4
-PATIENCE = 240.0
-CALM = 40
-"""Transactions to be committed between one failure and the next."""
+TIMEOUT = 240.0
+MIN_PROGRESS = 40
+"""The number of transactions that must commit between two faults."""
 
 
 class Worker:
-    """One process of several workers; what it tells is added up, and survives it."""
+    """A process with several worker threads. Its reported outcomes are counted here, so they survive its crash."""
 
-    def __init__(self, task: dict[str, object], told: Counter[tuple[str, int]]) -> None:
+    def __init__(self, task: dict[str, object], reported: Counter[tuple[str, int]]) -> None:
         self.process = subprocess.Popen(
             [sys.executable, "-m", "tests.faults.chaos.transactions.transfer_worker", json.dumps(task)],
             cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
-        self._told = told
+        self._reported = reported
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
 
@@ -54,7 +55,7 @@ class Worker:
         for line in self.process.stdout:
             words = line.split()
             if len(words) == 2 and line.endswith("\n"):
-                self._told[words[0], int(words[1])] += 1
+                self._reported[words[0], int(words[1])] += 1
 
     def end(self, kill: bool) -> None:
         if kill:
@@ -63,7 +64,7 @@ class Worker:
             assert self.process.stdin is not None
             self.process.stdin.close()
         try:
-            self.process.wait(PATIENCE)
+            self.process.wait(TIMEOUT)
         finally:
             self.process.kill()
             self._reader.join()
@@ -75,7 +76,7 @@ class Chaos:
         self.bank = bank
         self.store = store
         self.random = random.Random(SEED)
-        self.told: Counter[tuple[str, int]] = Counter()
+        self.reported: Counter[tuple[str, int]] = Counter()
         self.deaths = 0
         self.failures: Counter[str] = Counter()
         self.task: dict[str, object] = {
@@ -90,16 +91,16 @@ class Chaos:
         self.workers = [self._worker() for _ in range(PROCESSES)]
 
     def _worker(self) -> Worker:
-        return Worker(self.task | {"seed": self.random.randrange(1 << 30)}, self.told)
+        return Worker(self.task | {"seed": self.random.randrange(1 << 30)}, self.reported)
 
     def committed(self) -> int:
-        return sum(count for (outcome, _), count in list(self.told.items()) if outcome == "committed")
+        return sum(count for (outcome, _), count in list(self.reported.items()) if outcome == "committed")
 
-    def calm(self) -> None:
-        enough = self.committed() + CALM
-        until(lambda: self.committed() >= enough, "workers commit", PATIENCE)
+    def wait_for_progress(self) -> None:
+        enough = self.committed() + MIN_PROGRESS
+        until(lambda: self.committed() >= enough, "workers commit", TIMEOUT)
 
-    # ---- failures
+    # ---- Faults
 
     def kill_worker(self) -> None:
         index = self.random.randrange(PROCESSES)
@@ -108,7 +109,7 @@ class Chaos:
         self.workers[index] = self._worker()
 
     def pause_worker(self) -> None:
-        """Past the deadline of what it is at: others abort that meanwhile."""
+        """Pause a worker beyond its transaction deadline, so that other workers abort its transactions."""
         process = self.random.choice(self.workers).process
         process.send_signal(signal.SIGSTOP)
         time.sleep(5.0)
@@ -164,7 +165,7 @@ def bank(tmp_path: Path) -> Iterator[Bank]:
 
 @pytest.mark.chaos
 @pytest.mark.timeout(int(SECONDS * 2 + 1200))
-def test_money_is_neither_made_nor_lost(bank: Bank, tmp_path: Path, report: list[str]) -> None:
+def test_total_balance_is_preserved(bank: Bank, tmp_path: Path, report: list[str]) -> None:
     (tmp_path / "store").mkdir()
     with KvCluster(tmp_path / "store") as store:
         store.steady()
@@ -173,13 +174,13 @@ def test_money_is_neither_made_nor_lost(bank: Bank, tmp_path: Path, report: list
             end = time.monotonic() + soaking.seconds(SECONDS)
             remaining: list[Callable[[Chaos], None]] = []
             while time.monotonic() < end:
-                chaos.calm()
-                # each once before any comes twice
+                chaos.wait_for_progress()
+                # Inject every fault once before any is repeated.
                 remaining = remaining or chaos.random.sample(FAILURES, len(FAILURES))
                 failure = remaining.pop()
                 chaos.failures[failure.__name__] += 1
                 failure(chaos)
-            chaos.calm()
+            chaos.wait_for_progress()
         finally:
             with ExitStack() as ending:
                 for worker in chaos.workers:
@@ -195,18 +196,18 @@ def test_money_is_neither_made_nor_lost(bank: Bank, tmp_path: Path, report: list
             found = reports[-1]
             return not found.in_doubt and not found.unreachable and not found.unknown
 
-        until(swept, "recovery", PATIENCE)
+        until(swept, "recovery", TIMEOUT)
         coordinator.close()
-        told = Counter[str]()
-        for (outcome, _), count in chaos.told.items():
-            told[outcome] += count
-        report.append(f"transactions, seed {SEED}: {chaos.failures.total()} faults; told {dict(told)}")
+        reported = Counter[str]()
+        for (outcome, _), count in chaos.reported.items():
+            reported[outcome] += count
+        report.append(f"transactions, seed {SEED}: {chaos.failures.total()} faults; outcomes {dict(reported)}")
         assert all(not report.heuristic for report in reports)
         bank.check()
         for account, (pg, my) in enumerate(bank.balances(), start=1):
             assert pg + my == 2 * START, f"account {account}"
             moved = my - START
-            least = chaos.told["committed", account]
-            # of each thread that died, the transaction that it was at, and the one before if its line was not read
-            most = least + chaos.told["doubt", account] + 2 * chaos.deaths * THREADS
-            assert least <= moved <= most, f"account {account}: moved {moved}, told {least} to {most}"
+            least = chaos.reported["committed", account]
+            # Each killed thread may have committed its current transaction, and a previous one whose line was not read.
+            most = least + chaos.reported["doubt", account] + 2 * chaos.deaths * THREADS
+            assert least <= moved <= most, f"account {account}: moved {moved}, expected {least} to {most}"

@@ -1,6 +1,6 @@
-"""Money moves from PostgreSQL to a znode, and the coordinator dies at every point of it; another one ends what it began.
+"""The coordinator crashes at every point of a transfer from PostgreSQL to a znode, and another one recovers.
 
-The znode's part is done by the decision itself, so once there is one, only PostgreSQL has to follow.
+The znode is written atomically with the decision, so only PostgreSQL needs recovery afterwards.
 """
 
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
-from tests.faults.chaos.transactions.crash_runner import die_each
+from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move_to_znode
 from tests.support.bank import START, until
 from tests.support.databases import Postgres, why_no_postgres
@@ -20,7 +20,7 @@ ACCOUNTS = 64
 TIMEOUT = 5.0
 BANK = "/bank"
 AT_ONCE = 6
-"""Transactions that are begun; they have little time."""
+"""The number of transactions started in parallel. It is small because their timeout is short."""
 Point = tuple[str, str]
 
 
@@ -56,7 +56,9 @@ def run(postgres: Postgres, statement: str) -> list[tuple[Any, ...]]:
         return cursor.fetchall() if cursor.description else []
 
 
-def test_the_coordinator_dies_at_every_point(postgres: Postgres, ensemble: Ensemble, client: KazooClient) -> None:
+def test_coordinator_crash_at_every_point_of_znode_transfer(
+    postgres: Postgres, ensemble: Ensemble, client: KazooClient
+) -> None:
     run(postgres, "drop table if exists accounts")
     run(
         postgres,
@@ -72,11 +74,11 @@ def test_the_coordinator_dies_at_every_point(postgres: Postgres, ensemble: Ensem
         "znodes": BANK,
     }
     seen: list[Point] = []
-    # no fault strikes here, so the transactions must commit however busy the machine is
+    # No fault is injected here, so the transactions must commit even on a busy machine.
     with closing(
         coordinator_of(task | {"timeout": 60.0}, lambda when, point: seen.append((when, point)))
     ) as coordinator:
-        # the first one looks at the server's settings besides
+        # The first transfer also checks the server's settings.
         for _ in range(2):
             seen.clear()
             move_to_znode(coordinator, BANK, ACCOUNTS, AMOUNT)
@@ -86,7 +88,7 @@ def test_the_coordinator_dies_at_every_point(postgres: Postgres, ensemble: Ensem
     assert len(points) < ACCOUNTS
 
     tasks = [task | {"account": number, "strike": list(point)} for number, point in enumerate(points, 1)]
-    die_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
+    crash_each("tests.faults.chaos.transactions.transfer_worker", tasks, AT_ONCE)
 
     with closing(coordinator_of(task)) as other:
         heuristic: list[tuple[str, str, str]] = []

@@ -1,8 +1,12 @@
-"""A program that moves money between the two halves of the bank, and dies at one point of the commit.
+"""A worker that transfers money between the bank's two databases, and can crash at one point of the commit.
 
-    python -m tests.faults.chaos.transactions.transfer_worker '{"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}'
+Its only argument is a task in JSON::
 
-With ``znodes``, the path of a znode, the money goes from PostgreSQL to a child of it; with ``zope`` the transaction is one of Zope's. Without ``strike`` it moves 1 between random accounts, on and on, and tells of each on a line: ``<outcome> <account>``.
+    {"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}
+
+``crash_point`` is the crash point. With ``znodes``, a path, the money goes from PostgreSQL to a child of that znode.
+With ``zope``, Zope's transaction manager is used. Without ``crash_point`` the worker keeps transferring 1 on random
+accounts, and prints ``<outcome> <account>`` for each transfer.
 """
 
 import json
@@ -37,7 +41,7 @@ def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lam
 
 
 def move(coordinator: Coordinator, account: int, amount: int, early: bool = False) -> str:
-    """The outcome, as the user is told."""
+    """Transfer the amount, and return the outcome that the application sees."""
     try:
         with coordinator.transaction(acknowledge="decided" if early else None) as tx:
             pg = tx.enlist("orders")
@@ -56,7 +60,7 @@ def move(coordinator: Coordinator, account: int, amount: int, early: bool = Fals
 
 
 class Bystander:
-    """Another data manager of a transaction of Zope's, so that ours has somebody to wait for."""
+    """A second data manager in the Zope transaction, so that Quorate's is not the only one."""
 
     transaction_manager = None
 
@@ -65,7 +69,7 @@ class Bystander:
 
     abort = tpc_begin = commit = tpc_vote = tpc_finish = tpc_abort = _nothing
 
-    def sortKey(self) -> str:  # noqa: N802  # as IDataManager has it
+    def sortKey(self) -> str:  # noqa: N802  # IDataManager's name
         return "bystander"
 
 
@@ -83,7 +87,7 @@ def move_by_zope(coordinator: Coordinator, account: int, amount: int) -> None:
 
 
 def move_to_znode(coordinator: Coordinator, znodes: str, account: int, amount: int) -> None:
-    """From PostgreSQL to the account's znode below ``znodes``."""
+    """Transfer the amount from PostgreSQL to the account's znode below ``znodes``."""
     path = f"{znodes}/{account}"
     with coordinator.transaction() as tx:
         pg = tx.enlist("orders")
@@ -93,7 +97,7 @@ def move_to_znode(coordinator: Coordinator, znodes: str, account: int, amount: i
 
 
 def warm_up(coordinator: Coordinator, *names: str) -> None:
-    """Connections are opened and looked at, for that takes its time, and the time of a transaction that is to be struck is short."""
+    """Open and check the connections in advance, because the transaction under test has a short timeout."""
     first = coordinator.transaction(timeout=60.0)
     for name in names or ("orders", "stock"):
         first.enlist(name)
@@ -116,14 +120,14 @@ def die(task: dict[str, Any]) -> None:
     elif "zope" in task:
         move_by_zope(coordinator, task["account"], AMOUNT)
     else:
-        # a busy machine may use up the time of a transaction before it is at its point: then the next one is struck
+        # On a busy machine a transaction may time out before its point. The next one then takes the fault.
         while move(coordinator, task["account"], AMOUNT) == "aborted":
             pass
     sys.stdout.write("survived\n")
 
 
 def work(task: dict[str, Any]) -> None:
-    """``threads`` at once, on one coordinator, until standard input ends."""
+    """Run ``threads`` threads on one coordinator until standard input ends."""
     coordinator = coordinator_of(task)
     coordinator.start()
     ended = threading.Event()

@@ -1,4 +1,4 @@
-"""What must hold of the clients' history, judged by the log that the members have on disk, and of the tree they are left with."""
+"""Checks of the client history and the final tree against the transaction log on the members' disks."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,7 +16,7 @@ from quorate.zookeeper.protocol.txns import unpack_txn
 
 
 class _Folder:
-    """A member's data folder, to be read."""
+    """Read-only access to a member's data folder."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -44,33 +44,35 @@ class _Folder:
             file.seek(offset)
             return file.read(length)
 
-    # last, because its name is that of the type
+    # Defined last, because it shadows the built-in ``list``.
     def list(self, folder: str) -> list[str]:
         return sorted(path.name for path in (self.root / folder).iterdir())
 
 
 def read_log(folder: Path) -> zookeeper.Log:
-    """Every transaction in the log files of a folder, in order."""
+    """Return all transactions in the folder's log files, in order."""
     disk = _Folder(folder)
     entries = [entry for _, path in log_files(disk) for entry in LogReader(disk, path)]
     return [(entry.zxid, unpack_txn(entry.payload)) for entry in entries]
 
 
 def committed_log(ensemble: Ensemble) -> zookeeper.Log | None:
-    """The log of a member that has all of it, because it was never emptied or sent a snapshot; None if there is none. Nobody may be
-    writing: all that is logged is committed then."""
+    """Return the log of a member that was never wiped or sent a snapshot, or None if there is no such member.
+
+    No client may be writing, so that every logged transaction is committed.
+    """
     for member in ensemble.members:
         snapshots = {int(path.name.split(".")[1], 16) for path in (member.folder / "version-2").glob("snapshot.*")}
         if 0 in snapshots:
             log = read_log(member.folder)
-            # a snapshot that a leader sent is of a transaction that the log lacks
+            # A snapshot from a leader has a zxid that is not in the log.
             if snapshots <= {0, *[zxid for zxid, _ in log]}:
                 return log
     return None
 
 
 def findings(history: History, log: zookeeper.Log | None, tree: Tree) -> list[str]:
-    """What is wrong, a sentence each: with what clients saw, and with the tree that is left (without /zookeeper)."""
+    """Return the violations in the client history and in the final tree, excluding /zookeeper."""
     left_behind = [f"ephemerals: {path} is left behind" for path, node in tree.items() if node.owner]
     if log is None:
         return [*zookeeper.check(history), *left_behind]

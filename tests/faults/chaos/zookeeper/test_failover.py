@@ -1,8 +1,8 @@
-"""How long writes stand still when the leader goes away, with the settings people use, as one client sees it.
+"""The write downtime that one client sees when the leader fails, with typical settings.
 
-The client keeps one session. It reconnects at once to the next member, without the pauses of a client library, so that the
-time is the ensemble's own. The times are reported, not judged: only that writes go on, that the session and its ephemeral
-survive the move, and that nothing acknowledged is missing. QUORATE_TEST_KIND=apache measures Apache ZooKeeper.
+The client keeps one session and reconnects to the next member without backoff, so that the time is the ensemble's
+alone. The times are only reported. The tests assert that writes resume, that the session and its ephemeral node
+survive, and that no acknowledged write is lost. QUORATE_TEST_KIND=apache measures Apache ZooKeeper.
 """
 
 import os
@@ -13,7 +13,7 @@ from itertools import count, cycle
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.zookeeper.test_random_faults import KIND, KINDS
+from tests.faults.chaos.zookeeper.kinds import KIND, KINDS
 from tests.support.ensembles import Ensemble, Member
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import TimedOut, wait_until
@@ -24,13 +24,13 @@ from quorate.zookeeper.protocol.constants import Code, Op
 
 KILLS = int(os.environ.get("QUORATE_FAILOVER_KILLS", "5"))
 CUTS = int(os.environ.get("QUORATE_FAILOVER_CUTS", "3"))
-PATIENCE = 60.0
+TIMEOUT = 60.0
 SESSION_MS = 20_000
 EPHEMERAL = "/mine"
 
 
 class Probe:
-    """One session that writes a node of its own each time. ``acknowledged`` are the paths it was told are written."""
+    """One session that creates a new node per write. ``acknowledged`` has the paths of the acknowledged writes."""
 
     def __init__(self, member: Member) -> None:
         self.acknowledged: list[str] = []
@@ -46,7 +46,7 @@ class Probe:
             timeout_ms=SESSION_MS,
             session=self._id,
             password=self._password,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         shake = client.handshake
         if self._id and shake.session != self._id:
@@ -60,7 +60,7 @@ class Probe:
         self._client = self._connect(member)
 
     def write(self) -> None:
-        """Raises Closed if the outcome is unknown."""
+        """Create a node. Raises ServerClosedError if the outcome is unknown."""
         path = f"/probe-{next(self._numbers):06}"
         error = self._client.call(Op.CREATE, create_body(path))[-1].err
         if error in (Code.CONNECTION_LOSS, Code.SESSION_MOVED):
@@ -69,8 +69,8 @@ class Probe:
         self.acknowledged.append(path)
 
     def write_at_one_of(self, members: Sequence[Member]) -> None:
-        """Write until it is acknowledged, moving on at once whenever a member hangs up."""
-        deadline = time.monotonic() + PATIENCE
+        """Write until a write is acknowledged, and reconnect immediately whenever a member closes the connection."""
+        deadline = time.monotonic() + TIMEOUT
         others = cycle(members)
         while True:
             try:
@@ -78,14 +78,14 @@ class Probe:
                 return
             except ServerClosedError as error:
                 if time.monotonic() > deadline:
-                    raise TimedOut(f"no write for {PATIENCE:g} s: {error}") from None
+                    raise TimedOut(f"no write for {TIMEOUT:g} s: {error}") from None
             while True:
                 try:
                     self.move(next(others))
                     break
                 except (ServerClosedError, OSError) as error:
                     if time.monotonic() > deadline:
-                        raise TimedOut(f"no member takes the session for {PATIENCE:g} s: {error}") from None
+                        raise TimedOut(f"no member takes the session for {TIMEOUT:g} s: {error}") from None
 
     def close(self) -> None:
         assert self._client.call(Op.CLOSE_SESSION)[-1].err == 0
@@ -93,10 +93,10 @@ class Probe:
 
 
 def steady(ensemble: Ensemble) -> Member:
-    """Wait until one member leads and both others follow it; that one."""
+    """Wait until one member leads and both others follow, and return the leader."""
     wait_until(
         lambda: sorted(member.mode for member in ensemble.members) == ["follower", "follower", "leader"],
-        PATIENCE,
+        TIMEOUT,
         "one leader and two followers",
     )
     return ensemble.leader()
@@ -106,7 +106,7 @@ def check(ensemble: Ensemble, probe: Probe) -> None:
     tree = assert_equal_trees(ensemble)
     missing = [path for path in probe.acknowledged if path not in tree]
     assert not missing, f"acknowledged and lost: {missing}"
-    assert EPHEMERAL in tree, "the session lives, its ephemeral is gone"
+    assert EPHEMERAL in tree, "the ephemeral node of a live session is gone"
     probe.close()
     assert EPHEMERAL not in assert_equal_trees(ensemble)
     for member in ensemble.members:
@@ -119,8 +119,8 @@ def summary(what: str, times: list[float]) -> str:
 
 
 @pytest.mark.timeout(600)
-def test_the_leader_is_killed(tmp_path: Path, report: list[str]) -> None:
-    """The client is on the leader that dies: it has to find another member, too."""
+def test_writes_resume_after_leader_is_killed(tmp_path: Path, report: list[str]) -> None:
+    """The client is connected to the killed leader, so it must also find another member."""
     times = []
     with Ensemble(KINDS, tmp_path) as ensemble:
         probe = Probe(steady(ensemble))
@@ -140,8 +140,8 @@ def test_the_leader_is_killed(tmp_path: Path, report: list[str]) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_the_leader_is_cut_off_silently(tmp_path: Path, report: list[str]) -> None:
-    """No reset, no end of stream: followers must give the leader up by its silence. The client is on a follower."""
+def test_writes_resume_after_leader_is_partitioned(tmp_path: Path, report: list[str]) -> None:
+    """No connection is reset or closed, so the followers must time out. The client is connected to a follower."""
     times = []
     with (
         network_or_skip(3) as network,

@@ -1,4 +1,4 @@
-"""What the workers record of a real server is right, and each wrong that is planted in it is found, with the log and without."""
+"""The checks accept a real history and detect planted errors in it, with and without the transaction log."""
 
 import copy
 from collections.abc import Callable
@@ -25,12 +25,12 @@ from quorate.verification.checkers import zookeeper
 from quorate.verification.history import History, Operation
 from quorate.zookeeper.protocol.constants import Op
 
-Told = tuple[History, zookeeper.Log, Tree]
+Recording = tuple[History, zookeeper.Log, Tree]
 
 
 @pytest.fixture(scope="module")
-def told(tmp_path_factory: pytest.TempPathFactory) -> Told:
-    """A history of a single real member, its log and its tree."""
+def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
+    """The history, log and tree of a single real member."""
     record = Record()
     with Ensemble([OURS], tmp_path_factory.mktemp("member")) as ensemble:
         member = ensemble.members[0]
@@ -53,10 +53,10 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> Told:
 
 
 def planted(
-    told: Told, change: Callable[[Operation], None], name: str, process: str
+    recording: Recording, change: Callable[[Operation], None], name: str, process: str
 ) -> tuple[History, zookeeper.Log, Tree]:
     history = History()
-    history.operations = copy.deepcopy(told[0].operations)
+    history.operations = copy.deepcopy(recording[0].operations)
     change(
         next(
             op
@@ -64,11 +64,11 @@ def planted(
             if op.name == name and op.outcome == "ok" and process in op.process
         )
     )
-    return history, told[1], told[2]
+    return history, recording[1], recording[2]
 
 
-def test_what_happened_is_right(told: Told) -> None:
-    history, log, tree = told
+def test_real_history_is_accepted(recording: Recording) -> None:
+    history, log, tree = recording
     assert findings(history, log, tree) == []
     assert findings(history, None, tree) == []
     assert {op.name for op in history.operations} >= {"connect", "set", "get", "create", "event", "close"}
@@ -101,17 +101,21 @@ def other_path(op: Operation) -> None:
         (other_path, "create", "Sequencer"),
     ],
 )
-def test_a_planted_wrong_is_found(told: Told, change: Callable[[Operation], None], name: str, process: str) -> None:
-    assert findings(*planted(told, change, name, process)) != []
+def test_planted_error_is_detected(
+    recording: Recording, change: Callable[[Operation], None], name: str, process: str
+) -> None:
+    assert findings(*planted(recording, change, name, process)) != []
 
 
 @pytest.mark.parametrize(("change", "name"), [(other_data, "get"), (older, "get"), (older, "set")])
-def test_without_the_log_too(told: Told, change: Callable[[Operation], None], name: str) -> None:
-    history, _, tree = planted(told, change, name, "Swapper")
+def test_planted_error_is_detected_without_log(
+    recording: Recording, change: Callable[[Operation], None], name: str
+) -> None:
+    history, _, tree = planted(recording, change, name, "Swapper")
     assert findings(history, None, tree) != []
 
 
-def test_a_tree_that_lacks_a_node(told: Told) -> None:
-    history, log, tree = told
+def test_missing_node_is_detected(recording: Recording) -> None:
+    history, log, tree = recording
     lacking = {path: node for path, node in tree.items() if path != REGISTER}
     assert any(REGISTER in finding for finding in findings(history, log, lacking))

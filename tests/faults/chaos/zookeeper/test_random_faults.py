@@ -1,10 +1,13 @@
-"""Three real processes on a network of their own, clients that write, and one failure after another.
+"""Three real ZooKeeper members suffer a random sequence of faults while clients write.
 
-QUORATE_CHAOS_ROUNDS sets how many (10); QUORATE_TEST_KIND=apache lets Apache ZooKeeper stand the same, and
-QUORATE_TEST_KIND=apache,quorate,quorate a mixed ensemble. Afterwards no acknowledged write may be missing, no version given
-twice, no order turned round, no ephemeral left, and all members hold the same tree. How long writes stood still after each
-failure goes into build/chaos-*.json. QUORATE_CHAOS_SEED repeats the order of failures and the choice of followers, not the
-timing. Apache's own digests are not judged: after kill -9 an ensemble of Apache's alone counts mismatches too.
+Afterwards no acknowledged write may be missing, no version may be assigned twice, no operations may be reordered, and
+no ephemeral node may be left. All members must hold the same tree. The write downtime after each fault is saved in
+build/chaos-*.json.
+
+QUORATE_CHAOS_ROUNDS sets the number of faults (default 10). QUORATE_CHAOS_SEED repeats the order of faults and the
+choice of followers, but not the timing. QUORATE_TEST_KIND=apache tests Apache ZooKeeper, and
+QUORATE_TEST_KIND=apache,quorate,quorate a mixed ensemble. Apache's digests are not checked, because a pure Apache
+ensemble also counts mismatches after kill -9.
 """
 
 import json
@@ -16,18 +19,19 @@ from pathlib import Path
 
 import pytest
 from tests.faults.chaos.zookeeper.invariants import committed_log, findings
+from tests.faults.chaos.zookeeper.kinds import KIND, KINDS
 from tests.faults.chaos.zookeeper.workers import (
     EPHEMERAL,
     REGISTER,
     SEQUENCE,
     SWAPPED,
     KazooWriter,
-    Keeper,
-    Mortal,
+    LongSessionClient,
     Observer,
     Record,
     RegisterWriter,
     Sequencer,
+    ShortSessionClient,
     Swapper,
     Worker,
 )
@@ -43,29 +47,28 @@ from quorate.zookeeper.protocol.constants import Op
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
 ROUND_SECONDS = 5.0
-"""About as long as a failure takes."""
-KIND = os.environ.get("QUORATE_TEST_KIND", OURS)
-KINDS = (KIND.split(",") * 3)[:3]
+"""The approximate duration of one fault."""
+
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 SETTINGS = {"tickTime": "200", "initLimit": "50", "syncLimit": "5"}
-PATIENCE = 60.0
+TIMEOUT = 60.0
 NEVER_LOGGED = ("Traceback (most recent call last)", "a bug of ours", "Digests are not matching")
-CALM = 100
-"""Operations to be acknowledged between one failure and the next, and while one lasts."""
+MIN_PROGRESS = 100
+"""The number of writes to be acknowledged between two faults, and during each fault."""
 
 WORKERS: list[tuple[type[Worker], int]] = [
     (RegisterWriter, 2),
     (Swapper, 2),
     (Sequencer, 2),
-    (Mortal, 1),
-    (Keeper, 1),
+    (ShortSessionClient, 1),
+    (LongSessionClient, 1),
     (Observer, 2),
     (KazooWriter, 1),
 ]
 
 
 class Chaos:
-    """The ensemble, its network and what clients saw of it."""
+    """The ensemble, its network and the client history."""
 
     def __init__(self, ensemble: Ensemble, network: Network | None, record: Record) -> None:
         self.random = random.Random(SEED)
@@ -74,31 +77,31 @@ class Chaos:
         self.record = record
 
     def steady(self) -> Member:
-        """Wait until one member leads and all others follow it; that one."""
+        """Wait until one member leads and all others follow, and return the leader."""
 
-        def look() -> bool:
+        def has_leader() -> bool:
             modes = sorted(member.mode for member in self.ensemble.members)
             return modes == ["follower", "follower", "leader"]
 
-        wait_until(look, PATIENCE, "one leader and two followers")
+        wait_until(has_leader, TIMEOUT, "one leader and two followers")
         return self.ensemble.leader()
 
     def wait_acknowledged(self) -> None:
-        enough = self.record.acknowledged + CALM
-        wait_until(lambda: self.record.acknowledged >= enough, PATIENCE, "clients write")
+        enough = self.record.acknowledged + MIN_PROGRESS
+        wait_until(lambda: self.record.acknowledged >= enough, TIMEOUT, "clients write")
 
     def run(self, failure: Callable[["Chaos", Member, Member], None]) -> float:
-        """One failure, from calm to calm; the seconds from its beginning to the end of the first write sent after it."""
+        """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
         leader = self.steady()
         follower = self.random.choice([member for member in self.ensemble.members if member is not leader])
         self.wait_acknowledged()
         began = time.monotonic_ns()
         failure(self, leader, follower)
-        struck = time.monotonic_ns()
-        wait_until(lambda: self.record.last > struck, PATIENCE, "a write succeeds")
-        seconds = (struck - began) / 1e9 + self.record.first_after(struck)
+        injected = time.monotonic_ns()
+        wait_until(lambda: self.record.last > injected, TIMEOUT, "a write succeeds")
+        seconds = (injected - began) / 1e9 + self.record.first_after(injected)
         if failure in (pause_follower, cut_follower, cut_pair):
-            wait_until(lambda: metrics(leader).get("synced_followers") == "1", PATIENCE, "the leader misses a follower")
+            wait_until(lambda: metrics(leader).get("synced_followers") == "1", TIMEOUT, "the leader misses a follower")
         self.wait_acknowledged()
         if self.network is not None:
             self.network.heal()
@@ -119,7 +122,7 @@ def kill_leader(chaos: Chaos, leader: Member, follower: Member) -> None:
 
 
 def kill_leader_and_successor(chaos: Chaos, leader: Member, follower: Member) -> None:
-    """The next leader dies as soon as it leads; the third member and the first one are left, who saw different ends."""
+    """Kill the next leader as soon as it leads. The two remaining members may have different log tails."""
     leader.kill()
     chaos.ensemble.leader().kill()
     leader.start()
@@ -150,7 +153,7 @@ def restart_leader(chaos: Chaos, leader: Member, follower: Member) -> None:
 
 
 def wipe_follower(chaos: Chaos, leader: Member, follower: Member) -> None:
-    """Never the first member: its log is what the history is judged by."""
+    """Wipe a follower other than the first member, whose log is used to check the history."""
     first = chaos.ensemble.members[0]
     victim = next(member for member in (follower, *chaos.ensemble.members) if member not in (leader, first))
     victim.kill()
@@ -159,7 +162,7 @@ def wipe_follower(chaos: Chaos, leader: Member, follower: Member) -> None:
 
 
 def cut_leader(chaos: Chaos, leader: Member, follower: Member) -> None:
-    """The others do not hear it any more; its clients do."""
+    """Partition the leader from the other members, but not from its clients."""
     assert chaos.network is not None
     chaos.network.cut(chaos.index(leader), chaos.others(leader))
 
@@ -175,7 +178,7 @@ def cut_follower(chaos: Chaos, leader: Member, follower: Member) -> None:
 
 
 def cut_pair(chaos: Chaos, leader: Member, follower: Member) -> None:
-    """Leader and follower do not hear each other, the third member hears both: it must go on following the leader."""
+    """Cut only the link between the leader and one follower. The third member must keep following the leader."""
     assert chaos.network is not None
     chaos.network.cut(chaos.index(leader), [chaos.index(follower)])
 
@@ -193,10 +196,10 @@ PROCESS_FAILURES = [
 NETWORK_FAILURES = [cut_leader, isolate_leader, cut_follower, cut_pair]
 
 
-def torture(
+def run_faults(
     chaos: Chaos, failures: list[Callable[[Chaos, Member, Member], None]], rounds: int
 ) -> list[tuple[str, float]]:
-    """Run ``rounds`` failures under load and check everything that must hold; the seconds each stopped writes."""
+    """Inject ``rounds`` faults under load, check all invariants, and return the write downtime of each fault."""
     ensemble, record = chaos.ensemble, chaos.record
     first = ensemble.members[0]
     with RawClient(first.host, first.client_port) as client:
@@ -224,10 +227,10 @@ def torture(
     violations = [violation for worker in workers for violation in worker.violations]
     assert not violations, "\n".join(violations[:20])
 
-    wait_until(lambda: not ephemerals(first), PATIENCE, "the last sessions expire")
+    wait_until(lambda: not ephemerals(first), TIMEOUT, "the last sessions expire")
     tree = assert_equal_trees(ensemble)
     log = committed_log(ensemble)
-    record.judged_by = "what clients knew" if log is None else f"a log of {len(log)} transactions"
+    record.checked_against = "the client history alone" if log is None else f"a log of {len(log)} transactions"
     wrong = findings(record.history, log, tree)
     assert not wrong, "\n".join(wrong[:20])
     for member in (member for member in ensemble.members if member.kind == OURS):
@@ -254,7 +257,7 @@ def ephemerals(member: Member) -> list[str]:
 @pytest.mark.parametrize(
     ("kind_of_failure", "share"), [("processes", 14), ("network", 6)], ids=["processes", "network"]
 )
-def test_nothing_acknowledged_is_lost(
+def test_no_acknowledged_write_is_lost(
     kind_of_failure: str, share: int, tmp_path: Path, report: list[str], build_folder: Path
 ) -> None:
     rounds = soaking.rounds(max(1, round(ROUNDS * share / 20)), ROUND_SECONDS)
@@ -263,7 +266,7 @@ def test_nothing_acknowledged_is_lost(
     try:
         if kind_of_failure == "processes":
             with Ensemble(KINDS, tmp_path / "members", settings=SETTINGS) as ensemble:
-                times = torture(Chaos(ensemble, None, record), list(PROCESS_FAILURES), rounds)
+                times = run_faults(Chaos(ensemble, None, record), list(PROCESS_FAILURES), rounds)
         else:
             with (
                 network_or_skip(3) as network,
@@ -275,9 +278,9 @@ def test_nothing_acknowledged_is_lost(
                     prefixes=[network.prefix(i) for i in range(3)],
                 ) as ensemble,
             ):
-                times = torture(Chaos(ensemble, network, record), list(NETWORK_FAILURES), rounds)
+                times = run_faults(Chaos(ensemble, network, record), list(NETWORK_FAILURES), rounds)
     finally:
-        # quorate check reads it
+        # Input for `quorate check`.
         record.history.write(tmp_path / "history.jsonl")
     grouped: dict[str, list[float]] = {}
     for name, seconds in times:
@@ -285,7 +288,7 @@ def test_nothing_acknowledged_is_lost(
     acknowledged = record.acknowledged
     operations = len(record.history.operations)
     report.append(f"{KIND}, {len(times)} rounds, {acknowledged} writes acknowledged, {operations} operations")
-    report.append(f"  judged by {record.judged_by}")
+    report.append(f"  checked against {record.checked_against}")
     report += [f"  {name}: next write acknowledged after {seconds} s" for name, seconds in grouped.items()]
     file = build_folder / f"chaos-{kind_of_failure}-{KIND.replace(',', '-')}.json"
     file.write_text(

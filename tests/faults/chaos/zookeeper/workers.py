@@ -1,8 +1,8 @@
-"""Clients that read and write while servers die: each in its own thread, with its own sessions, recording into one history.
+"""Clients that read and write under faults. Each has its own thread and sessions, and all share one history.
 
-The history is in the words of ``quorate.verification.checkers.zookeeper``: one process a session, every request and every change of the
-connection. A connection that breaks or says nothing for PATIENCE seconds leaves the outcome of what was asked unknown; the
-session then goes on at another member, as a client library's would.
+The history has the format of ``quorate.verification.checkers.zookeeper``: one process per session, with every request
+and every connection event. If a connection breaks or is silent for TIMEOUT seconds, the request's outcome is unknown.
+The session then moves to another member, as it would in a client library.
 """
 
 import threading
@@ -28,13 +28,13 @@ from quorate.zookeeper.client.requests import HEADER, read_event
 from quorate.zookeeper.client.watches import ClientWatchManager
 from quorate.zookeeper.protocol.constants import SET_WATCHES_XID, Code
 
-PATIENCE = 2.0
-HANDSHAKE_PATIENCE = 0.25
-"""A member that does not take a client this soon is passed over for the next."""
+TIMEOUT = 2.0
+HANDSHAKE_TIMEOUT = 0.25
+"""A member that does not complete the handshake within this time is skipped."""
 SESSION_MS = 3000
 PACE = 0.005
-REFUSALS = (Code.SESSION_EXPIRED, Code.SESSION_MOVED)
-"""Errors that say that the operation was not carried out and the connection is of no more use."""
+SESSION_ERRORS = (Code.SESSION_EXPIRED, Code.SESSION_MOVED)
+"""The errors that mean that the operation was not executed and the connection is unusable."""
 
 REGISTER = "/register"
 SWAPPED = "/swapped"
@@ -42,23 +42,23 @@ SEQUENCE = "/sequence"
 EPHEMERAL = "/ephemeral"
 
 
-class Stopped(Exception):
+class StoppedError(Exception):
     """The run is over."""
 
 
-class Lost(Exception):
-    """The connection is gone, or the session is."""
+class DisconnectedError(Exception):
+    """The connection or the session was lost."""
 
 
 class Record:
-    """The history of all clients, and how many writes were acknowledged."""
+    """The history of all clients, and the number of acknowledged writes."""
 
     def __init__(self) -> None:
         self.history = History(model="zookeeper")
         self.acknowledged = 0
-        self.judged_by = "nothing"
+        self.checked_against = "nothing"
         self.last = 0
-        """When the latest of the writes that were acknowledged was asked for, in the history's nanoseconds."""
+        """The invocation time of the latest acknowledged write, in the history's nanoseconds."""
         self._guard = threading.Lock()
 
     def end(self, operation: Operation, outcome: Any, result: object = None) -> None:
@@ -69,11 +69,11 @@ class Record:
                 self.last = max(self.last, operation.invoked)
 
     def note(self, process: str, name: str, key: str | None, value: object, result: object = None) -> None:
-        """Something that happened to a session at once."""
+        """Record an instantaneous session event."""
         self.history.end(self.history.invoke(process, name, key, value), "ok", result)
 
     def first_after(self, moment: int) -> float:
-        """Seconds from ``moment`` to the end of the first acknowledged write that was asked for after it."""
+        """Return the seconds from ``moment`` to the end of the first acknowledged write invoked after it."""
         ended = [
             op.ended
             for op in reversed(self.history.operations)
@@ -83,7 +83,7 @@ class Record:
 
 
 class Session:
-    """A session that moves between members. ``number`` counts the sessions had: a new one after each expiry."""
+    """A session that moves between members. ``number`` increases with each new session after an expiry."""
 
     def __init__(self, name: str, members: Sequence[Member], first: int, stop: threading.Event, record: Record) -> None:
         self._name = name
@@ -101,7 +101,12 @@ class Session:
         return f"{self._name}.{self.number}"
 
     def call(self, name: str, key: str | None, value: Mapping[str, Any]) -> Operation:
-        """One recorded operation. Raises Lost (the outcome is unknown), or Stopped before anything was sent."""
+        """Run and record one operation.
+
+        Raises:
+            DisconnectedError: The outcome is unknown.
+            StoppedError: The run ended before anything was sent.
+        """
         client = self.connected()
         record = self._record
         operation = record.history.invoke(self.process, name, key, value)
@@ -110,26 +115,26 @@ class Session:
             *before, reply = client.call(request.op, request.body)
         except (ServerClosedError, TimeoutError) as error:
             record.end(operation, "unknown")
-            self.hang_up()
-            raise Lost(str(error)) from None
+            self.disconnect()
+            raise DisconnectedError(str(error)) from None
         self._events(before)
         self._zxid = max(self._zxid, reply.zxid)
-        record.end(operation, *requests.completion(name, value, request.reply(_whole(reply))))
+        record.end(operation, *requests.completion(name, value, request.reply(_frame_bytes(reply))))
         if operation.outcome == "ok" and request.watch:
             self._watches.add(request, reply.err == 0)
-        if reply.err in REFUSALS:
-            self.hang_up()
+        if reply.err in SESSION_ERRORS:
+            self.disconnect()
         return operation
 
     def _events(self, frames: Sequence[Frame]) -> None:
         for frame in frames:
-            event = read_event(_whole(frame))
+            event = read_event(_frame_bytes(frame))
             self._watches.fired(event.type, event.path)
             kind = requests.EVENTS[event.type]
             self._record.note(self.process, "event", event.path, {"type": kind, "zxid": self._zxid})
 
-    def _watch_again(self, client: RawClient) -> bool:
-        """Set the session's watches anew, as client libraries do when they come back."""
+    def _restore_watches(self, client: RawClient) -> bool:
+        """Restore the session's watches, as client libraries do after a reconnect."""
         try:
             for op, body in self._watches.pack(self._zxid):
                 self._events(client.call(op, body, SET_WATCHES_XID)[:-1])
@@ -138,10 +143,10 @@ class Session:
         return True
 
     def connected(self) -> RawClient:
-        """Waits for a member that takes the session, or for Stopped."""
+        """Return a connection once a member accepts the session. Raises StoppedError if the run ends first."""
         while self._client is None:
             if self._stop.is_set():
-                raise Stopped
+                raise StoppedError
             member = next(self._addresses)
             try:
                 client = RawClient(
@@ -151,7 +156,7 @@ class Session:
                     session=self._id,
                     password=self._password,
                     last_zxid=self._zxid,
-                    timeout=HANDSHAKE_PATIENCE,
+                    timeout=HANDSHAKE_TIMEOUT,
                 )
             except (ServerClosedError, OSError):
                 self._stop.wait(PACE)
@@ -168,45 +173,45 @@ class Session:
             self._record.note(
                 self.process, "connect", None, {"timeout": shake.timeout}, {"session": self._id, "zxid": self._zxid}
             )
-            client.set_timeout(PATIENCE)
+            client.set_timeout(TIMEOUT)
             self._client = client
-            if not self._watch_again(client):
-                self.hang_up()
+            if not self._restore_watches(client):
+                self.disconnect()
         return self._client
 
-    def hang_up(self) -> None:
-        """Leave without a word; the session lives on."""
+    def disconnect(self) -> None:
+        """Close the connection without closing the session."""
         if self._client is not None:
             self._client.close()
             self._client = None
             self._record.note(self.process, "disconnected", None, {})
 
     def forget(self) -> None:
-        """Hang up, and have a new session next time."""
-        self.hang_up()
+        """Close the connection and abandon the session."""
+        self.disconnect()
         self._id, self._password = 0, NO_PASSWORD
         self._zxid = 0
         self._watches = ClientWatchManager()
 
     def close(self) -> bool:
-        """Close the session; whether that was acknowledged."""
+        """Close the session, and return whether the server acknowledged that."""
         if self._client is None:
             return False
         try:
             return self.call("close", None, {}).outcome == "ok"
-        except Lost:
+        except DisconnectedError:
             return False
         finally:
             self.forget()
 
 
-def _whole(frame: Frame) -> bytes:
-    """The bytes of a frame, header included."""
+def _frame_bytes(frame: Frame) -> bytes:
+    """Return the bytes of a frame, including its header."""
     return HEADER.pack(frame.xid, frame.zxid, frame.err) + bytes(frame.body)
 
 
 class Worker(threading.Thread):
-    """Runs ``step`` until stopped. What it saw that must never be is in ``violations``."""
+    """A thread that runs ``step`` until it is stopped, and collects invariant violations in ``violations``."""
 
     def __init__(self, name: str, members: Sequence[Member], index: int, record: Record) -> None:
         super().__init__(name=name, daemon=True)
@@ -223,9 +228,9 @@ class Worker(threading.Thread):
             while not self.halt.wait(PACE):
                 try:
                     self.step()
-                except Lost:
+                except DisconnectedError:
                     continue
-        except Stopped:
+        except StoppedError:
             return
         except BaseException as error:
             self.violations.append(f"{self.name}: {type(error).__name__}: {error}")
@@ -240,19 +245,19 @@ class Worker(threading.Thread):
         self.session.close()
 
     def data(self) -> str:
-        """No two are alike."""
+        """Return a unique value."""
         return f"{self.name}:{next(self.numbers)}"
 
 
 class RegisterWriter(Worker):
-    """Sets the one register, whatever its version."""
+    """Sets the register unconditionally."""
 
     def step(self) -> None:
         self.session.call("set", REGISTER, {"data": self.data(), "version": -1})
 
 
 class Swapper(Worker):
-    """Sets a node on the condition of the version it read: of all that try the same version one may win."""
+    """Runs compare-and-set on a node. At most one writer may succeed per version."""
 
     def step(self) -> None:
         read = self.session.call("get", SWAPPED, {"watch": False})
@@ -262,15 +267,15 @@ class Swapper(Worker):
 
 
 class Sequencer(Worker):
-    """Makes sequential nodes, each with data of its own."""
+    """Creates sequential nodes with unique data."""
 
     def step(self) -> None:
         self.session.call("create", f"{SEQUENCE}/n-", {"data": self.data(), "sequential": True})
         self.halt.wait(4 * PACE)
 
 
-class Mortal(Worker):
-    """Has short sessions with an ephemeral each; closes some, and leaves others to expire."""
+class ShortSessionClient(Worker):
+    """Opens short sessions with one ephemeral node each. It closes some and lets the others expire."""
 
     def __init__(self, name: str, members: Sequence[Member], index: int, record: Record) -> None:
         super().__init__(name, members, index, record)
@@ -281,17 +286,17 @@ class Mortal(Worker):
         path = f"{EPHEMERAL}/{self.name}-{number}"
         try:
             self.session.call("create", path, {"data": "", "ephemeral": True})
-        except Lost:
+        except DisconnectedError:
             self.session.forget()
             raise
         if number % 3 == 0:
             self.session.forget()
         elif self.session.close():
-            # whoever asks after a sync must see that it is gone
+            # After a sync, every session must see that the node is gone.
             self.observer.call("sync", path, {})
             seen = self.observer.call("exists", path, {"watch": False})
             if seen.outcome == "ok" and seen.result["stat"] is not None:
-                self.violations.append(f"{path} outlives its session, whose end was acknowledged")
+                self.violations.append(f"{path} still exists after its session was closed")
         self.halt.wait(4 * PACE)
 
     def end(self) -> None:
@@ -299,8 +304,8 @@ class Mortal(Worker):
         self.observer.close()
 
 
-class Keeper(Worker):
-    """Keeps one session and its ephemeral, and asks for it wherever the session goes."""
+class LongSessionClient(Worker):
+    """Keeps one session with an ephemeral node, and reads that node at every member that the session moves to."""
 
     def __init__(self, name: str, members: Sequence[Member], index: int, record: Record) -> None:
         super().__init__(name, members, index, record)
@@ -325,7 +330,7 @@ class Observer(Worker):
 
 
 class KazooWriter(Worker):
-    """The same with the client that most Python programs use; it numbers the requests of each connection from 1."""
+    """Writes and reads the register with kazoo, which numbers the requests of each connection from 1."""
 
     def __init__(self, name: str, members: Sequence[Member], index: int, record: Record) -> None:
         super().__init__(name, members, index, record)
@@ -345,7 +350,7 @@ class KazooWriter(Worker):
     def _call(self, name: str, path: str, value: dict[str, Any], call: Any) -> None:
         operation = self.record.history.invoke(f"{self.name}.{self._number}", name, path, value)
         try:
-            answer = call()
+            response = call()
         except BadVersionError:
             self.record.end(operation, "fail", {"error": Code.BAD_VERSION})
             return
@@ -356,19 +361,19 @@ class KazooWriter(Worker):
             self._client = None
             return
         if name == "set":
-            # a set's own zxid is in its Stat; what the reply's header said kazoo does not tell
-            self.record.end(operation, "ok", {"zxid": answer.mzxid, "stat": _stat(answer)})
+            # kazoo does not expose the zxid in the response header, but the Stat has the zxid of the set.
+            self.record.end(operation, "ok", {"zxid": response.mzxid, "stat": _stat(response)})
         else:
-            self.record.end(operation, "ok", {"data": answer[0].decode(), "stat": _stat(answer[1])})
+            self.record.end(operation, "ok", {"data": response[0].decode(), "stat": _stat(response[1])})
 
     def _connected(self) -> Any:
         while self._client is None:
             if self.halt.is_set():
-                raise Stopped
+                raise StoppedError
             hosts = ",".join(member.address for member in self.members)
             client = KazooClient(hosts, timeout=SESSION_MS / 1000, connection_retry={"max_tries": 0, "delay": 0.05})
             try:
-                client.start(timeout=PATIENCE)
+                client.start(timeout=TIMEOUT)
             except KazooTimeoutError:
                 client.stop()
                 client.close()

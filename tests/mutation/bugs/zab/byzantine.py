@@ -1,4 +1,4 @@
-"""Guards against a member that lies, each one missing."""
+"""Planted bugs that each remove one check against a faulty peer."""
 
 from functools import partial
 from typing import Final
@@ -11,18 +11,20 @@ from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper.server import member
 
 
-def _believed(*arguments: object) -> None:
-    """No check."""
+def _skip_check(*arguments: object) -> None:
+    """Skip the check."""
 
 
 _bug = partial(Bug, SIMULATION, options={"enabled": ["liar"], "faults": 100, "requests": 50})
 
 BUGS: Final = (
-    _bug("epochs-believed", "A member believes any epoch.", Patch(validation, "check", _believed)),
-    _bug("proposals-of-any-epoch", "A learner logs proposals of any epoch.", Patch(Learner, "_check_epoch", _believed)),
+    _bug("epochs-believed", "A member accepts any epoch.", Patch(validation, "check", _skip_check)),
+    _bug(
+        "proposals-of-any-epoch", "A learner logs proposals of any epoch.", Patch(Learner, "_check_epoch", _skip_check)
+    ),
     _bug(
         "proposals-not-read",
-        "A learner logs a transaction without reading it.",
+        "A learner logs a transaction without parsing it.",
         Patch(member, "_decode", lambda proposals: []),
     ),
 )

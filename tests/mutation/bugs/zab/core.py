@@ -1,4 +1,4 @@
-"""Bugs in the Zab core: promises, quorums, epochs, synchronisation, changes of role."""
+"""Planted bugs in the Zab core: acknowledgements, quorums, epochs, synchronisation and role changes."""
 
 from functools import partial
 from typing import Any, Final
@@ -39,7 +39,7 @@ _open = Learner._open
 _receive_commit = Learner._receive_commit
 _receive_up_to_date = Learner._receive_up_to_date
 
-# ---- promises
+# ---- Acknowledgements
 
 
 def _send_at_once(self: Outbox[Any], token: int, channel: int, message: Any) -> None:
@@ -56,7 +56,7 @@ def _enter_at_once(self: Learner) -> None:
 
 
 def _enter_epoch(self: ZabReplica, epoch: int) -> int:
-    """As the original, without its look at what is durable."""
+    """Like the real method, but without the durability check."""
     self.current_epoch = epoch
     token = self.outbox.token()
     self.writes.append(StoreCurrentEpoch(epoch, token))
@@ -76,7 +76,7 @@ def _flush_and_count(self: Leader) -> None:
         self._durable_zxid = self.last_proposed
 
 
-# ---- quorums
+# ---- Quorums
 
 
 def _commit_with_one(self: Leader) -> None:
@@ -101,7 +101,7 @@ def _count_any_epoch_ack(self: Leader, learner: LearnerState, ack: AckEpoch) -> 
     _receive_epoch_ack(self, learner, AckEpoch(ack.last_zxid, max(ack.current_epoch, 0)))
 
 
-def _spend_nobody(self: Leader, learner: LearnerState, info: FollowerInfo) -> None:
+def _forget_spent_voters(self: Leader, learner: LearnerState, info: FollowerInfo) -> None:
     _receive_info(self, learner, info)
     self.spent.clear()
 
@@ -114,7 +114,7 @@ def _never_abdicate(self: Leader, learner: LearnerState, ack: AckEpoch) -> None:
         self._consider_epoch_acks()
 
 
-# ---- epochs
+# ---- Epochs
 
 
 def _forget_accepted_epoch(
@@ -166,7 +166,7 @@ def _reuse_the_epoch(self: Leader) -> None:
     self._accepted = accepted
 
 
-# ---- synchronisation
+# ---- Synchronisation
 
 
 def _skip_trunc(self: Learner, packet: Any) -> None:
@@ -226,7 +226,7 @@ def _history_without_its_tail(self: Leader, learner: LearnerState) -> None:
         _synchronise(self, learner)
 
 
-# ---- leaving a role
+# ---- Role changes
 
 
 def _resign_without_writing(self: Learner) -> None:
@@ -255,24 +255,24 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 BUGS: Final = (
     _bug(
         "acknowledge-before-durable",
-        "What promises something leaves before the write it depends on is durable.",
+        "An acknowledgement is sent before the write that it depends on is durable.",
         Patch(Outbox, "send_after", _send_at_once),
     ),
     _bug(
         "newleader-before-history",
-        "NEWLEADER is acknowledged while the history that came with it is still being written.",
+        "NEWLEADER is acknowledged while its history is still being written.",
         Patch(Learner, "_enter", _enter_at_once),
         issue="ZK-3911, ZK-4646, ZK-4785",
     ),
     _bug(
         "epoch-before-history",
-        "A learner writes the current epoch before the history that the epoch vouches for.",
+        "A learner writes the current epoch before the history of that epoch.",
         Patch(Learner, "_receive_new_leader", _epoch_before_history),
         issue="ZK-4643",
     ),
     _bug(
         "leader-counts-itself",
-        "The leader counts its own vote for a proposal before its own log is durable.",
+        "The leader counts its own vote for a proposal before its log is durable.",
         Patch(Leader, "_flush", _flush_and_count),
         issue="Multi-Paxos, rule 2",
     ),
@@ -283,22 +283,23 @@ BUGS: Final = (
     ),
     _bug(
         "observers-count",
-        "An observer that is in sync counts towards the quorum of a new epoch.",
+        "A synchronised observer counts towards the quorum of a new epoch.",
         Patch(Leader, "_consider_established", _establish_with_observers),
         faults=("crash", "partition", "sniper", "slow_disk"),
         options={"voters": 3, "observers": 1, "faults": 40, "sniper": 0.1, "core_only": True},
     ),
     _bug(
         "second-epoch-ack",
-        "A voter that accepted the epoch before, perhaps from another leader, counts towards the quorum of ACKEPOCH.",
+        "A voter that had already accepted the epoch, possibly from another leader, counts towards the ACKEPOCH "
+        "quorum.",
         Patch(Leader, "_receive_epoch_ack", _count_any_epoch_ack),
-        Patch(Leader, "_receive_info", _spend_nobody),
+        Patch(Leader, "_receive_info", _forget_spent_voters),
         faults=("crash", "sniper"),
         options={"blind": True, "sniper": 0.1},
     ),
     _bug(
         "never-abdicate",
-        "A leader that meets a voter with a more recent history leads on.",
+        "A leader keeps leading when a voter has a more recent history.",
         Patch(Leader, "_receive_epoch_ack", _never_abdicate),
         issue="ZK-1154",
         faults=("crash", "sniper", "partition"),
@@ -306,17 +307,17 @@ BUGS: Final = (
     ),
     _bug(
         "accepted-epoch-forgotten",
-        "After a restart the accepted epoch is taken to be the current one.",
+        "A restart resets the accepted epoch to the current epoch.",
         Patch(Peer, "__init__", _forget_accepted_epoch),
     ),
     _bug(
         "current-epoch-forgotten",
-        "After a restart the current epoch is taken to be 0.",
+        "A restart resets the current epoch to 0.",
         Patch(Peer, "__init__", _forget_current_epoch),
     ),
     _bug(
         "older-epoch-accepted",
-        "A learner follows a leader of an older epoch than it accepted, and the leader does not mind.",
+        "A learner follows a leader whose epoch is older than its accepted epoch, and the leader allows it.",
         Patch(Learner, "_receive_leader_info", _accept_older_epochs),
         Patch(Leader, "_receive_info", _lead_newer_members),
         faults=("crash", "partition", "sniper"),
@@ -324,78 +325,78 @@ BUGS: Final = (
     ),
     _bug(
         "accepted-epoch-in-memory",
-        "A learner acknowledges an epoch that it only keeps in memory.",
+        "A learner acknowledges an epoch that it keeps only in memory.",
         Patch(Learner, "_receive_leader_info", _accept_without_writing),
     ),
     _bug(
         "epoch-reused",
-        "The new epoch is the greatest that was accepted, not one more.",
+        "The new epoch equals the highest accepted epoch instead of exceeding it by one.",
         Patch(Leader, "_consider_epoch", _reuse_the_epoch),
         faults=("crash", "sniper"),
         options={"blind": True, "sniper": 0.1},
     ),
     _bug(
         "trunc-skipped",
-        "A learner keeps what the leader tells it to cut off.",
+        "A learner ignores TRUNC.",
         Patch(Learner, "_open", _skip_trunc),
     ),
     _bug(
         "trunc-in-memory",
-        "The truncation of the history does not reach the disk.",
+        "A truncation of the history does not reach the disk.",
         Patch(Learner, "_open", _trunc_in_memory),
         issue="ZK-5094",
     ),
     _bug(
         "tail-committed",
-        "Everything in a learner's log counts as committed when synchronisation begins.",
+        "A learner treats its whole log as committed when synchronisation begins.",
         Patch(Learner, "_open", _commit_the_tail),
         issue="ZK-4394",
     ),
     _bug(
         "delivered-before-uptodate",
-        "Commits that come during synchronisation are applied at once.",
+        "Commits that arrive during synchronisation are applied immediately.",
         Patch(Learner, "_receive_commit", _deliver_before_up_to_date),
         issue="ZK-4394",
     ),
     _bug(
         "learner-serves-early",
-        "A learner serves clients before the history it was brought is applied.",
+        "A learner serves clients before it has applied the received history.",
         Patch(Learner, "_receive_up_to_date", _serve_before_the_history),
         issue="ZK-2807",
     ),
     _bug(
         "leader-serves-early",
-        "A new leader serves clients before the history of its epoch is applied.",
+        "A new leader serves clients before it has applied the history of its epoch.",
         Patch(Leader, "_consider_established", _lead_before_the_history),
     ),
     _bug(
         "proposals-to-synced-only",
-        "A learner between NEWLEADER and its acknowledgement is sent no proposals.",
+        "A learner receives no proposals between NEWLEADER and its acknowledgement.",
         Patch(Leader, "_flush", _propose_to_the_synced_only),
         issue="issue 1 of Apache's specification of Zab",
     ),
     _bug(
         "tail-not-sent",
-        "A learner that joins late is sent the committed part of the history alone.",
+        "A learner that joins late receives only the committed part of the history.",
         Patch(Leader, "_synchronise", _history_without_its_tail),
         issue="ZK-4925",
     ),
     _bug(
         "learner-drops-received",
-        "What a learner received and did not write yet stays in memory when it stops following, and never gets to the log.",
+        "When a learner stops following, its unwritten proposals stay in memory and are never logged.",
         Patch(Learner, "resign", _resign_without_writing),
         issue="ZK-2845",
     ),
     _bug(
         "leader-drops-proposed",
-        "What a leader proposed and did not write yet stays in memory when it stops leading.",
+        "When a leader steps down, its unwritten proposals stay in memory.",
         Patch(Leader, "resign", _leader_resigns_without_writing),
         issue="ZK-2845",
         options={**SLOW_WRITES, "voters": 3, "enabled": ["reset", "crash", "slow_disk"], "faults": 30},
     ),
     _bug(
         "observers-informed-early",
-        "Observers are told of proposals as if these were committed.",
+        "Observers receive proposals as if they were committed.",
         Patch(Leader, "_flush", _inform_before_commit),
         options={"voters": 3, "observers": 1},
     ),

@@ -1,4 +1,4 @@
-"""Options of runs that several bugs need."""
+"""Simulation options that several bugs need."""
 
 from typing import Final
 
@@ -22,4 +22,4 @@ LAGGING_FOLLOWERS: Final = {
     "clients": 20,
     "session_ticks": 20,
 }
-"""Writes are quick, but for those at a follower that lags. Clients are many, so that some of them wait for no write there."""
+"""Writes are fast except at a lagging follower. With many clients, some have no pending write there."""

@@ -1,4 +1,4 @@
-"""Bugs in what a member does for requests: preparing, answering, reading, syncing, watches, snapshots for learners."""
+"""Planted bugs in request processing: preparation, responses, reads, sync, watches and snapshots for learners."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -42,7 +42,7 @@ _apply_multi = DataTree._multi
 _fire = WatchTable.fire
 _RECURSIVE = watches._RECURSIVE
 
-# ---- preparing
+# ---- Preparation
 
 
 def _any_version(current: int, expected: int) -> int:
@@ -106,17 +106,17 @@ def _zxid_of_the_batch(self: Peer) -> int:
     return leader._proposed[0].zxid if leader._proposed else leader.next_zxid
 
 
-# ---- answering
+# ---- Responses
 
-_ANSWER: Final = 1 << 20
-_REFUSAL: Final = _ANSWER + 1
+_RESPONSE: Final = 1 << 20
+_ERROR: Final = _RESPONSE + 1
 
 
-def _answer(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
+def _return_body(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
     return body
 
 
-def _refuse(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
+def _raise_error(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
     raise RequestError(LONG.unpack(body)[0])
 
 
@@ -125,17 +125,17 @@ def _read_on_arrival(self: ClientConnection, xid: int, op: int, body: bytes, now
         _request(self, xid, op, body, now)
         return
     try:
-        answer = READS[op](self.server.tree, body, self)
+        response = READS[op](self.server.tree, body, self)
         code: int = Code.NO_NODE
     except RequestError as error:
-        answer, code = None, error.code
-    if answer is None:
-        self.pending.append(PendingRequest(xid, 0, _REFUSAL, LONG.pack(code), False, now))
+        response, code = None, error.code
+    if response is None:
+        self.pending.append(PendingRequest(xid, 0, _ERROR, LONG.pack(code), False, now))
     else:
-        self.pending.append(PendingRequest(xid, 0, _ANSWER, answer, False, now))
+        self.pending.append(PendingRequest(xid, 0, _RESPONSE, response, False, now))
 
 
-def _answer_whoever_waits(self: ClientConnection, txn: Txn, result: TxnResult) -> None:
+def _complete_any_pending(self: ClientConnection, txn: Txn, result: TxnResult) -> None:
     if self.pending and self.pending[0].op == getattr(txn.record, "op", -1):
         txn.cxid = self.pending[0].cxid
     _committed(self, txn, result)
@@ -161,7 +161,7 @@ def _named_by_the_log(self: ZooKeeperMember) -> tuple[int, Iterator[bytes]]:
     return self.store.last_zxid, snapshot_stream(self.server.tree)
 
 
-# ---- watches
+# ---- Watches
 
 
 def _notify_later(self: ClientConnection, frame: bytes) -> None:
@@ -192,10 +192,10 @@ def _restore_what_fires_once(tree: DataTree, body: bytes, client: ReadClient, ki
     return _restore_watches(tree, body, client, 3)
 
 
-def _tell_the_parent(self: WatchManager, path: str, told: dict[Watcher, int]) -> None:
+def _notify_parent_only(self: WatchManager, path: str, notified: dict[Watcher, int]) -> None:
     if path != "/":
         watchers = self.data_watchers.get(parent_path(path), {})
-        told.update((watcher, mode) for watcher, mode in watchers.items() if mode & _RECURSIVE)
+        notified.update((watcher, mode) for watcher, mode in watchers.items() if mode & _RECURSIVE)
 
 
 def _silent_multi(self: DataTree, multi: Multi, txn: Txn, reply: bool) -> TxnResult:
@@ -211,105 +211,105 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 BUGS: Final = (
     _bug(
         "version-ignored",
-        "A version that a client expects is not compared.",
+        "A request's expected version is not checked.",
         Patch(prep_request_processor, "_next_version", _any_version),
     ),
     _bug(
         "version-of-applied",
-        "A version is compared with that of the tree as it is, not as it will be after what is proposed already.",
+        "A version check ignores outstanding proposals.",
         Patch(PrepRequestProcessor, "_set_data", _compare_with_applied),
     ),
     _bug(
         "sequence-by-children",
-        "A sequential node's number is how many children there are, not how many there ever were.",
+        "A sequential node is numbered by the current number of children instead of the total ever created.",
         Patch(PrepRequestProcessor, "_create", _number_by_children),
     ),
     _bug(
         "multi-leaks",
-        "What a failed multi predicted of its nodes' parents is not taken back.",
+        "A failed multi does not roll back its outstanding changes to parent nodes.",
         Patch(PrepRequestProcessor, "_roll_back", _keep_parents),
         issue="ZK-1624",
     ),
     _bug(
         "forwarded-twice",
-        "A request that a learner forwards is carried out twice.",
+        "A request that a learner forwards is executed twice.",
         Patch(Server, "_process", _twice),
     ),
     _bug(
         "zxid-reused",
-        "All requests of one batch are stamped with the zxid of its first.",
+        "All requests of a batch get the zxid of the first one.",
         Patch(Peer, "next_zxid", property(_zxid_of_the_batch)),
     ),
     _bug(
         "read-on-arrival",
-        "A read that follows a write of its session is carried out before that write is, and answered after it.",
+        "A read is executed before the session's preceding write, but its response is sent after that write.",
         Patch(ClientConnection, "_request", _read_on_arrival),
-        Patch(connection, "READS", {**READS, _ANSWER: _answer, _REFUSAL: _refuse}),
+        Patch(connection, "READS", {**READS, _RESPONSE: _return_body, _ERROR: _raise_error}),
     ),
     _bug(
         "reply-to-whoever-waits",
-        "A transaction of a session's earlier connection answers the request that its new one waits for.",
-        Patch(ClientConnection, "committed", _answer_whoever_waits),
+        "A transaction from a session's earlier connection completes a request of its new connection.",
+        Patch(ClientConnection, "committed", _complete_any_pending),
         options={**SLOW_WRITES, "enabled": ["reset", "lagging", "slow_disk"], "faults": 100, "session_ticks": 20},
     ),
     _bug(
         "sync-at-follower",
-        "A follower answers sync without asking its leader.",
+        "A follower responds to sync without contacting the leader.",
         Patch(Server, "_route", _sync_here),
         issue="ZK-1675",
         options=LAGGING_FOLLOWERS,
     ),
     _bug(
         "seen-zxid-ignored",
-        "A member takes a client that has seen later states than its own.",
+        "A member accepts a client that has seen a later state than the member's.",
         Patch(connection, "decode_connect_request", _seen_nothing),
     ),
     _bug(
         "snap-named-by-log",
-        "The snapshot for a learner is labelled with the last zxid logged, not the last applied.",
+        "The snapshot for a learner carries the last logged zxid instead of the last applied one.",
         Patch(ZooKeeperMember, "snapshot_stream", _named_by_the_log),
         issue="ZK-3642",
         options={"commit_log": 1},
     ),
     _bug(
         "watch-after-reply",
-        "A watch's event leaves after the replies of its batch.",
+        "A watch event is sent after the responses of its batch.",
         Patch(ClientConnection, "notify", _notify_later),
     ),
     _bug(
         "watch-fires-again",
-        "A watch stays when it has fired.",
+        "A one-time watch stays after it has fired.",
         Patch(WatchTable, "fire", _fire_and_keep),
     ),
     _bug(
         "watch-fires-for-one",
-        "Of several clients that watch a node only the first is told.",
+        "Only the first of several watchers of a node is notified.",
         Patch(WatchTable, "fire", _fire_the_first),
     ),
     _bug(
         "watch-lost-at-reconnect",
-        "Watches that a reconnecting client sets again are not compared with what it has seen.",
+        "Watches that a client restores on reconnect are not compared with the last state that it saw.",
         Patch(reads, "_restore_watches", _restore_from_now),
     ),
     _bug(
         "watch-silent-in-multi",
-        "What a multi changes fires no watches.",
+        "The changes of a multi trigger no watches.",
         Patch(DataTree, "_multi", _silent_multi),
     ),
     _bug(
         "lasting-watch-fires-once",
-        "A persistent watch is gone when it has fired.",
+        "A persistent watch is removed after it has fired.",
         Patch(WatchTable, "fire", _fire_for_good),
     ),
     _bug(
         "lasting-watch-lost-at-reconnect",
-        "Of the watches that a reconnecting client sets again the persistent ones are left out.",
+        "Persistent watches are not restored on reconnect.",
         Patch(reads, "_restore_watches", _restore_what_fires_once),
     ),
     _bug(
         "recursive-watch-of-one-level",
-        "A recursive watch hears of its node's children, and not of what is below these.",
-        Patch(WatchManager, "_add_recursive_above", _tell_the_parent),
+        "A recursive watch covers only the direct children of its node.",
+        Patch(WatchManager, "_add_recursive_above", _notify_parent_only),
         without=("failing_read", "liar"),
     ),
 )

@@ -1,4 +1,4 @@
-"""Bugs in sessions: their beginning, end, expiry and moves, and their ephemeral nodes."""
+"""Planted bugs in the creation, closing, expiry and moving of sessions, and in their ephemeral nodes."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -32,7 +32,7 @@ _prepare = PrepRequestProcessor.prepare
 _ids = SessionIds.__init__
 _stream = snapshot.snapshot_stream
 
-# ---- beginning
+# ---- Creation
 
 
 def _same_ids(self: SessionIds, server: int, wall_ms: int) -> None:
@@ -44,7 +44,7 @@ def _established_at_once(self: Server, connection: ClientConnection) -> None:
     connection.established(True)
 
 
-def _judged_here(self: Server, connection: ClientConnection) -> None:
+def _validate_locally(self: Server, connection: ClientConnection) -> None:
     if self.tracker is not None:
         _reopen_session(self, connection)
         return
@@ -59,7 +59,7 @@ def _never_moved(self: SessionTracker, session: int, origin: int) -> int:
     return _check(self, session, origin)
 
 
-# ---- end
+# ---- Closing and expiry
 
 
 def _touches_dropped(self: ZooKeeperMember, messages: list[Message]) -> None:
@@ -95,7 +95,7 @@ def _expired_still_open(self: SessionTracker, now: int) -> list[int]:
 
 
 def _never_closing(self: SessionTracker, session: int) -> None:
-    """Nothing is remembered: that is the bug."""
+    """Do not record that the session is closing."""
 
 
 def _forget_the_closing(self: PrepRequestProcessor, request: ServerRequest, zxid: int, time_ms: int) -> Txn:
@@ -103,7 +103,7 @@ def _forget_the_closing(self: PrepRequestProcessor, request: ServerRequest, zxid
     return _prepare(self, request, zxid, time_ms)
 
 
-# ---- ephemerals
+# ---- Ephemeral nodes
 
 
 def _close_the_applied(self: PrepRequestProcessor, session: int, zxid: int) -> CloseSession:
@@ -138,23 +138,23 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 BUGS: Final = (
     _bug(
         "session-ids-repeat",
-        "A member that restarts gives out session ids again.",
+        "A restarted member reuses session IDs.",
         Patch(SessionIds, "__init__", _same_ids),
     ),
     _bug(
         "session-before-commit",
-        "A client is told that its session exists before that is committed.",
+        "A client receives its session before the session is committed.",
         Patch(Server, "create_session", _established_at_once),
         options={**SLOW_WRITES, "enabled": ["blackout", "power", "slow_disk"], "faults": 20, "clients": 20},
     ),
     _bug(
         "session-judged-by-follower",
-        "A follower decides by its own tree whether a client's session still exists.",
-        Patch(Server, "reopen_session", _judged_here),
+        "A follower decides from its own tree whether a client's session still exists.",
+        Patch(Server, "reopen_session", _validate_locally),
     ),
     _bug(
         "session-moves-ignored",
-        "A request that a session sent by its former member is carried out though the session has moved on.",
+        "A request sent through a session's former member is executed after the session has moved.",
         Patch(SessionTracker, "check", _never_moved),
         issue="ZK-417",
         faults=("oneway", "cut_client", "reset", "pause"),
@@ -163,12 +163,12 @@ BUGS: Final = (
     ),
     _bug(
         "touches-dropped",
-        "A learner does not tell its leader which of its clients are alive.",
+        "A learner does not report its live sessions to the leader.",
         Patch(ZooKeeperMember, "_fill_pings", _touches_dropped),
     ),
     _bug(
         "expires-at-election",
-        "A new leader does not give sessions their whole timeout anew.",
+        "A new leader does not restart the session timeouts.",
         Patch(Server, "lead", _deadlines_passed),
         options={"voters": 3, "expiry": True},
     ),
@@ -179,13 +179,13 @@ BUGS: Final = (
     ),
     _bug(
         "expiry-not-logged",
-        "The leader forgets an expired session without a transaction that ends it.",
+        "The leader drops an expired session without a transaction that closes it.",
         Patch(Server, "expire", _expire_unlogged),
         faults=("silent_client",),
     ),
     _bug(
         "request-after-close",
-        "Requests of a session whose end is proposed already are still carried out.",
+        "A session's requests are executed after its close has been proposed.",
         Patch(SessionTracker, "set_closing", _never_closing),
         Patch(SessionTracker, "expired", _expired_still_open),
         Patch(PrepRequestProcessor, "prepare", _forget_the_closing),
@@ -194,13 +194,13 @@ BUGS: Final = (
     ),
     _bug(
         "ephemeral-outlives-session",
-        "The end of a session removes those of its ephemeral nodes that were applied when it was proposed.",
+        "Closing a session removes only the ephemeral nodes that were applied when the close was proposed.",
         Patch(PrepRequestProcessor, "_close_session", _close_the_applied),
         Patch(DataTree, "_close_session", _delete_the_named),
     ),
     _bug(
         "snapshot-without-sessions",
-        "Snapshots do not hold the sessions.",
+        "Snapshots omit the sessions.",
         Patch(snapshot, "snapshot_stream", _without_sessions),
         Patch(member, "snapshot_stream", _without_sessions),
     ),

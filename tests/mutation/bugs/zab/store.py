@@ -1,4 +1,4 @@
-"""Bugs in what a member keeps on disk: log, epochs, snapshots, recovery, purge, and what the driver makes of a failing disk."""
+"""Planted bugs in persistence: the log, epochs, snapshots, recovery, purging and the handling of disk errors."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -32,7 +32,7 @@ _epoch_operations = recovery.epoch_operations
 _done = ZooKeeperMember._done
 _steps = Installation.steps
 
-# ---- the log
+# ---- Transaction log
 
 
 def _pack_without_sync(self: TxnLog, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
@@ -56,7 +56,7 @@ def _cut_without_sync(disk: Disk, zxid: int) -> tuple[list[list[Operation]], int
     return [[operation for operation in group if not isinstance(operation, Sync)] for group in groups], last
 
 
-# ---- epochs
+# ---- Epochs
 
 
 def _epoch_in_place(name: str, epoch: int) -> list[Operation]:
@@ -68,7 +68,7 @@ def _epoch_without_sync(name: str, epoch: int) -> list[Operation]:
     return [operation for operation in _epoch_operations(name, epoch) if not isinstance(operation, Sync)]
 
 
-# ---- snapshots
+# ---- Snapshots
 
 
 def _sync_the_folder_instead(path: str) -> Sync:
@@ -83,8 +83,8 @@ def _named_by_the_log(self: Store, tree: DataTree, done: Done) -> None:
         tree.last_zxid = applied
 
 
-def _over_the_living_tree(nodes: dict[str, DataNode], paths: list[str], *more: Any) -> Iterator[bytes]:
-    return _stream(nodes, nodes, *more)  # type: ignore[arg-type]  # that is the bug
+def _stream_live_tree(nodes: dict[str, DataNode], paths: list[str], *more: Any) -> Iterator[bytes]:
+    return _stream(nodes, nodes, *more)  # type: ignore[arg-type]  # the planted bug
 
 
 def _install_in_memory(self: Store, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
@@ -100,11 +100,11 @@ def _leave_the_log(self: Installation, log_disk: Disk, data_disk: Disk) -> list[
     ]
 
 
-# ---- recovery
+# ---- Recovery
 
 
 class _AnyChecksum(int):
-    """Equal to every other, and packed as what it is."""
+    """A checksum that compares equal to any other, but is serialized with its real value."""
 
     def __eq__(self, other: object) -> bool:
         return True
@@ -140,7 +140,7 @@ def _recover_without_sync(
     ]
 
 
-# ---- purge
+# ---- Purging
 
 
 def _purge_by_name(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], list[str]]:
@@ -149,7 +149,7 @@ def _purge_by_name(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str
     return [path for first, path in txn_log.log_files(log_disk) if first <= newest], snapshots
 
 
-# ---- the driver
+# ---- Driver
 
 
 def _ignore_failures(self: ZooKeeperMember, token: int) -> Callable[[StorageError | None], None]:
@@ -178,117 +178,117 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 BUGS: Final = (
     _bug(
         "append-without-sync",
-        "The store reports an append as durable when it is written but not synced.",
+        "The store reports an append as durable before the fsync.",
         Patch(TxnLog, "_pack", _pack_without_sync),
         issue="forceSync=no",
         faults=("power",),
     ),
     _bug(
         "log-folder-not-synced",
-        "A new log file's name is not made durable: the folder is not synced.",
+        "The directory is not synced after a log file is created.",
         Patch(TxnLog, "_pack", _pack_without_folder_sync),
         faults=("power",),
     ),
     _bug(
         "later-logs-not-cut",
-        "A truncation cuts the file that holds the zxid and leaves the later files.",
+        "A truncation shortens the file that contains the zxid, but keeps the later files.",
         Patch(store, "cut_after", _cut_the_file_alone),
     ),
     _bug(
         "trunc-not-synced",
-        "A truncation of the log is reported as durable before it is.",
+        "A log truncation is reported as durable too early.",
         Patch(store, "cut_after", _cut_without_sync),
         issue="ZK-5094",
         faults=("power",),
     ),
     _bug(
         "epoch-in-place",
-        "An epoch's file is emptied and written anew in place of being replaced.",
+        "An epoch file is overwritten in place instead of being replaced.",
         *_epochs(_epoch_in_place),
         issue="ZK-1653",
     ),
     _bug(
         "epoch-not-synced",
-        "An epoch's file is renamed into place without a sync of its contents.",
+        "An epoch file is renamed into place without an fsync.",
         *_epochs(_epoch_without_sync),
         faults=("power",),
     ),
     _bug(
         "snapshot-not-synced",
-        "A snapshot's file is renamed into place without a sync of its contents.",
+        "A snapshot is renamed into place without an fsync.",
         Patch(snapshot_writer, "Sync", _sync_the_folder_instead),
         faults=("power", "wipe"),
         options={"commit_log": 1, "snap_count": 4},
     ),
     _bug(
         "snapshot-named-by-log",
-        "A snapshot is named after the last transaction logged, not the last applied.",
+        "A snapshot is named after the last logged transaction instead of the last applied one.",
         Patch(Store, "take_snapshot", _named_by_the_log),
     ),
     _bug(
         "install-in-memory",
-        "The leader's snapshot replaces the tree, but not what is on disk, when NEWLEADER is acknowledged.",
+        "When NEWLEADER is acknowledged, the leader's snapshot has replaced the tree but not the files.",
         Patch(Store, "install", _install_in_memory),
         issue="ZK-3642",
         options={"commit_log": 1},
     ),
     _bug(
         "install-keeps-log",
-        "The log that the leader's snapshot replaces is not removed.",
+        "The log that a leader's snapshot replaces is not removed.",
         Patch(Installation, "steps", _leave_the_log),
         issue="ZK-1549",
         options={"commit_log": 1},
     ),
     _bug(
         "checksum-ignored",
-        "Recovery accepts log records whose checksum is wrong.",
+        "Recovery accepts log records with a wrong checksum.",
         Patch(txn_log, "adler32", _unchecked),
         faults=("bit_flip", "crash"),
     ),
     _bug(
         "snapshot-of-the-living-tree",
-        "A snapshot goes through the nodes as they are while it is written, not as they were when it began.",
-        Patch(snapshot, "_stream", _over_the_living_tree),
+        "A snapshot reads the live tree instead of the state at its start.",
+        Patch(snapshot, "_stream", _stream_live_tree),
         options={"snap_count": 4},
     ),
     _bug(
         "snapshot-checksum-ignored",
-        "Recovery accepts a snapshot whose checksum is wrong.",
+        "Recovery accepts a snapshot with a wrong checksum.",
         Patch(snapshot, "adler32", _unchecked),
         faults=("bit_flip", "crash"),
     ),
     _bug(
         "one-log-read",
-        "Recovery reads only the log file that begins before the snapshot, not those after it.",
+        "Recovery reads only the log file that begins before the snapshot, and not the later ones.",
         Patch(txn_log, "files_from", _first_file_only),
     ),
     _bug(
         "last-record-dropped",
-        "Recovery takes the last record of the log for a torn one.",
+        "Recovery treats the last log record as torn.",
         Patch(recovery, "read_tail", _all_but_the_last),
     ),
     _bug(
         "recovered-not-synced",
-        "What recovery read from the system's cache is taken to be on disk.",
+        "Recovery treats data in the page cache as durable.",
         Patch(Recovery, "__init__", _recover_without_sync),
         faults=("crash_at_disk", "power"),
     ),
     _bug(
         "purge-by-name",
-        "Purge removes every log file named before the newest snapshot, also one whose end comes after it.",
+        "Purging removes every log file whose name precedes the newest snapshot, even if it ends after that snapshot.",
         Patch(purge, "unneeded", _purge_by_name),
         issue="ZK-2420",
     ),
     _bug(
         "failed-sync-ignored",
-        "A sync that failed counts as done.",
+        "A failed fsync counts as successful.",
         Patch(ZooKeeperMember, "_done", _ignore_failures),
         issue="PostgreSQL's fsyncgate",
         faults=("failing_sync", "full_disk"),
     ),
     _bug(
         "unreadable-is-the-end",
-        "A log ends where it cannot be read.",
+        "A read error counts as the end of the log.",
         Patch(LogReader, "__iter__", _read_while_possible),
         faults=("failing_read",),
     ),
