@@ -61,7 +61,7 @@ def _round(fleet: Fleet, events: Sequence[Events], writer: Writer) -> Round:
     killed = time.monotonic()
     master.kill()
     wait_until(lambda: all(switches(index) for index in range(len(events))), TIMEOUT_S, "all sentinels switch")
-    writer.going(killed + MIN_FAILOVER_SECONDS)
+    writer.wait_for_write(killed + MIN_FAILOVER_SECONDS)
     time.sleep(max(0.0, killed + OBSERVE_SECONDS - time.monotonic()))
     firsts = [switches(index)[0] for index in range(len(events))]
     # In Redis Sentinel the leader announces the switch later than the others, but only once.

@@ -167,9 +167,9 @@ def _sync_folder(path: str) -> Sync:
     return Sync(path.rpartition("/")[0] or path)
 
 
-def _trim_early(self: Group, requested: bool = False) -> None:
+def _trim_early(self: Group, force: bool = False) -> None:
     idle = self._writer is None
-    _maybe_snapshot(self, requested)
+    _maybe_snapshot(self, force)
     if idle and self._writer is not None:
         self._trim(self.applied)
 

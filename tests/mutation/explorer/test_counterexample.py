@@ -137,7 +137,7 @@ def test_command_renders_violation_and_fails(
 
 
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "message"),
     [
         (["zab", "--time-budget", "5x"], "--time-budget '5x' is not a time"),
         (["zab", "--time-budget", "0"], "--time-budget '0' is not a time"),
