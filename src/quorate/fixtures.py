@@ -28,6 +28,7 @@ _MARKS: Final = pytest.StashKey[list[tuple["Cluster", float, dict[str, int]]]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register the ini option ``quorate_nodes``, the number of members per service (pytest hook)."""
     parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
 
 
@@ -50,12 +51,18 @@ def _cluster(request: pytest.FixtureRequest, service: str) -> "Cluster":
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
+    """Close the clusters that the fixtures started (pytest hook)."""
     for cluster in config.stash.get(_CLUSTERS, {}).values():
         cluster.close()
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+    """Add the injected faults and the members' logs to the report of a failed test (pytest hook).
+
+    Fault times are in seconds since the test first used a cluster. Of each log, only the last lines written during the
+    test are shown.
+    """
     report = (yield).get_result()
     if report.failed and (marks := item.stash.get(_MARKS, [])):
         began = marks[0][1]

@@ -41,7 +41,7 @@ def read(disk: Disk, member: int, folder: str) -> bytes:
         folder: The prefix of file names in messages.
 
     Raises:
-        CorruptionError: The folder belongs to another member.
+        CorruptionError: The directory belongs to another member.
         StorageError: The disk failed.
     """
     if not disk.exists(FILE):
@@ -62,7 +62,7 @@ def read(disk: Disk, member: int, folder: str) -> bytes:
 
 
 class Watermark:
-    """Reads and writes the file in the root folder of ``disk``. The owner of the log defines the body."""
+    """Reads and writes the file in the root directory of ``disk``. The owner of the log defines the body."""
 
     def __init__(self, env: Environment, disk: Disk, member: int, folder: str) -> None:
         """Create the accessor. See :func:`read` for ``member`` and ``folder``."""

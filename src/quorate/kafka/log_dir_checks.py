@@ -1,7 +1,7 @@
-"""The start-up checks of ``log.dirs`` and ``metadata.log.dir``: the node and the cluster that the folders belong to.
+"""The start-up checks of ``log.dirs`` and ``metadata.log.dir``: the node and the cluster that they belong to.
 
-Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also rejects a folder that was never
-formatted. Quorate formats such a folder, unless the folder holds partitions.
+Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also rejects a directory that was never
+formatted. Quorate formats such a directory, unless it holds partitions.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 Disks = Callable[[str], LogDisk]
-"""Returns a disk on a folder, which is created if it is missing. Each call returns a new disk with its own queue."""
+"""Returns a disk on a directory, which is created if it is missing. Each call returns a new disk with its own queue."""
 
 
 class StorageDirectory(NamedTuple):
@@ -52,7 +52,7 @@ class StorageDirectories:
         unusable: Log directories that the process could not create or lock, with the reasons.
 
     Raises:
-        UsageError: The folders contradict each other or the configuration. No file has been changed.
+        UsageError: The directories contradict each other or the configuration. No file has been changed.
         StorageError: A controller cannot read ``metadata.log.dir``, or no log directory can be read.
     """
 
@@ -75,8 +75,8 @@ class StorageDirectories:
         if config.broker and failures.keys() >= set(config.log_dirs):
             raise StorageError(f"no log directory can be used: {'; '.join(failures.values())}")
         if self._with_partitions and not self._found:
-            # Next to a known folder, it would be a new disk to which partitions were moved. Their topic ids are checked
-            # later.
+            # Next to a known directory, it would be a new disk to which partitions were moved. Their topic ids are
+            # checked later.
             raise UsageError(
                 f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
                 " is unknown: restore the file, or move the partitions away"

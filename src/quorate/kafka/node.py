@@ -58,7 +58,7 @@ class KafkaNode:
 
     Args:
         env: The clock, the timers and the network.
-        disks: Returns a disk on a folder.
+        disks: Returns a disk on a directory.
         config: The node's configuration.
         failed: Called with the reason when the node must stop.
         ready: Called when the broker may serve, and again each time it is unfenced or the active controller changes. On

@@ -186,7 +186,7 @@ def load(file: str) -> NodeConfig:
 
 
 def _path(table: Table, key: str) -> str:
-    """Return the path in ``key``, resolved against the folder of the configuration file."""
+    """Return the path in ``key``, resolved against the directory of the configuration file."""
     return os.path.join(os.path.dirname(os.path.abspath(table.file)), table.text(key))
 
 

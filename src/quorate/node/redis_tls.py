@@ -35,7 +35,7 @@ class RedisTls:
 def _settings(config: SentinelConfig, file: str, *, outgoing: bool) -> TlsSettings:
     """Translate the tls-* directives for the ports, or for ``outgoing`` links.
 
-    Like Redis, a sentinel verifies who signed a certificate but not its host name: peers are known by address.
+    Like Redis, a sentinel verifies the issuer of a certificate but not its host name: peers are known by address.
     """
     tls = config.tls
     certificate, key, password = tls.cert_file, tls.key_file, tls.key_file_pass

@@ -189,7 +189,7 @@ def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[
 
 
 class _Resolver:
-    """The monitor's ``Resolver``, implemented with ``runtime.net.resolver``."""
+    """The monitor's ``Lookup``, implemented with ``runtime.net.resolver``."""
 
     def __init__(self, loop_: asyncio.AbstractEventLoop) -> None:
         self._loop = loop_

@@ -35,4 +35,5 @@ class BlockingClient:
         return self._thread.run(run())
 
     def close(self) -> None:
+        """Stop the client's thread. Later calls raise UsageError."""
         self._thread.close()

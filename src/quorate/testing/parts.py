@@ -58,5 +58,6 @@ class ServiceSet:
             self.get(kind).reset()
 
     def close(self) -> None:
+        """Close the control connection and the client. The cluster keeps running."""
         self.control.close()
         self._client.close()

@@ -71,6 +71,11 @@ class Postgres(PostgresParticipant):
         return connect(self.conninfo, CONNECT_SECONDS, **self._options)
 
     async def connect_async(self) -> Session:
+        """Open a session in autocommit mode for an asyncio transaction.
+
+        Raises:
+            ConnectionBrokenError: The connection could not be opened.
+        """
         import psycopg
 
         from quorate.transactions.drivers.psycopg import PsycopgSession
@@ -122,11 +127,21 @@ class MariaDB(MariaDBParticipant):
         fork.register(self)
 
     def connect(self) -> Session:
+        """Open a session in autocommit mode for a blocking transaction.
+
+        Raises:
+            ConnectionBrokenError: The connection could not be opened.
+        """
         from quorate.transactions.drivers.pymysql import connect
 
         return connect(self.parameters, CONNECT_SECONDS)
 
     async def connect_async(self) -> Session:
+        """Open a session for an asyncio transaction, with aiomysql.
+
+        Raises:
+            ConnectionBrokenError: The connection could not be opened.
+        """
         import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
         import pymysql
 

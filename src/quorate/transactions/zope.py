@@ -3,8 +3,8 @@
 Example::
 
     with transaction.manager:
-        ours = join(coordinator)
-        ours.enlist("orders").execute("insert into orders ...")
+        joined = join(coordinator)
+        joined.enlist("orders").execute("insert into orders ...")
         zodb_root["last"] = ...
 
 ``transaction`` calls ``tpc_begin`` on all data managers in the order of their sort keys, then ``commit`` on all, then
@@ -260,7 +260,7 @@ class DataManager:
     def _alone(self, transaction: Any) -> bool:
         """Return True if there is no other data manager, so that a single participant need not prepare.
 
-        ``transaction`` has no public way to tell. If its private attribute is missing, the result is False.
+        ``transaction`` has no public API for this. If its private attribute is missing, the result is False.
         """
         resources = getattr(transaction, "_resources", None)
         return isinstance(resources, list) and len(resources) == 1 and resources[0] is self

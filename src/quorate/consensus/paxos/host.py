@@ -134,8 +134,8 @@ class Host(Driver):
     """The driver of a process's groups. It implements ``links.Receiver`` and ``group.GroupHost``.
 
     The constructor recovers from disk, and raises CorruptionError, StorageError or UsageError. ``failed(reason)`` is
-    called when this member must stop. ``snapshot_disk`` may be the journal's disk, but a second Disk on the same folder
-    keeps snapshots from delaying the log.
+    called when this member must stop. ``snapshot_disk`` may be the journal's disk, but a second Disk on the same
+    directory keeps snapshots from delaying the log.
     """
 
     def __init__(

@@ -213,7 +213,7 @@ class PaxosLeader:
         log = self._acceptor.log
         accepted, last = self._adopted
         if promise.accepted == self.ballot:
-            first = promise.last + 1  # it reconnected, so all its entries are ours
+            first = promise.last + 1  # it reconnected, so all its entries are from this leader
         elif promise.accepted == accepted:
             first = max(min(promise.last, last), promise.decided) + 1
         else:

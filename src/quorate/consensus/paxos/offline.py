@@ -1,4 +1,4 @@
-"""Reads a group's state from the data folder of a stopped member, or a copy of it, for exports and restores."""
+"""Reads a group's state from the data directory of a stopped member, or a copy of it, for exports and restores."""
 
 from quorate.common.disk import Disk
 from quorate.consensus.paxos import snapshots

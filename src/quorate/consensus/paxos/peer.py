@@ -1,8 +1,8 @@
 """One member of a Paxos group: roles, elections and timeouts. It implements ``consensus.contract``.
 
-A member that hears from no leader for a random time between one and two election timeouts sends a probe (a pre-vote).
-The probe changes no state, and another member grants it if it has not heard from a leader either. With grants from a
-phase-1 quorum, the member prepares a ballot greater than any that it has seen.
+A member that has no contact with a leader for a random time between one and two election timeouts sends a probe (a
+pre-vote). The probe changes no state, and another member grants it if it has had no contact with a leader either. With
+grants from a phase-1 quorum, the member prepares a ballot greater than any that it has seen.
 
 So a member that rejoins, or is partitioned from some members, cannot depose a working leader. Competing candidates back
 off for random times. A leader steps down when no phase-2 quorum has confirmed it for an election timeout.
@@ -338,7 +338,7 @@ class PaxosPeer:
         elif sid == proposer_of(self.following):
             self._fail_reads()
             if self.settings.eager:
-                # If the leader is alive, the others still hear it and reject the probe.
+                # If the leader is alive, the others still receive its heartbeats and reject the probe.
                 self._heard_at = self._now - self._election_timeout
                 self._schedule_early_probe()
 

@@ -59,7 +59,7 @@ def indices(disk: Disk, group: int) -> list[int]:
 
 
 def clean(disk: Disk, group: int, done: Done) -> None:
-    """Create the group's folder, and remove temporary files and all snapshots except the newest."""
+    """Create the group's directory, and remove temporary files and all snapshots except the newest."""
     folder = folder_of(group)
     disk.make_folder(folder)
     available = indices(disk, group)

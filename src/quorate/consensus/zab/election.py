@@ -74,7 +74,7 @@ class Election:
         self.incomplete = False
         """True if the member may have lost transactions that it acknowledged. ``peer`` sets it before each round."""
         self._awaited: set[int] = set()
-        """The voters that an incomplete member has yet to hear from. It abstains while there are any."""
+        """The voters whose notifications an incomplete member still awaits. It abstains while there are any."""
         self._outbox = outbox
         self._config = config
         self._own = self.vote

@@ -267,7 +267,7 @@ class Leader:
         """Send DIFF, TRUNC or SNAP. Return the zxid after which the learner needs proposals.
 
         - DIFF: the learner's last zxid is in our history, or is counter 0 of an epoch whose initial history is a prefix
-          of ours. Apache's learners use such a zxid for the state with which they started an epoch.
+          of our history. Apache's learners use such a zxid for the state with which they started an epoch.
         - TRUNC: the learner has extra entries after one that we share. This requires that both are in the same epoch,
           because otherwise the shared entry is a guess, or that all our entries are older.
         - SNAP: in all other cases, including when we no longer keep the entries that it lacks.
@@ -287,7 +287,7 @@ class Leader:
         return history.committed
 
     def _is_epoch_start(self, zxid: int) -> bool:
-        """Return whether ``zxid`` is counter 0 of an epoch whose initial history is a prefix of ours."""
+        """Return whether ``zxid`` is counter 0 of an epoch whose initial history is a prefix of this leader's."""
         epoch = epoch_of(zxid)
         if zxid & LAST_COUNTER:
             return False

@@ -300,7 +300,7 @@ class Peer:
         ):
             self._defected.discard(sender)
         else:
-            # It is in another round, has restarted in ours, or votes for another member.
+            # It is in another round, has restarted in this round, or votes for another member.
             self._defected.add(sender)
             self._consider_support()
 

@@ -142,7 +142,7 @@ class BlockingQuery:
         run(lambda: self._guarded(work))
 
     def _guarded(self, work: Callable[[], None]) -> None:
-        """Run ``work`` unless the request is over. A bug fails only this request."""
+        """Run ``work`` unless the request has finished. A bug fails only this request."""
         try:
             if not self.over:
                 work()

@@ -1,7 +1,7 @@
 """Forwards the commands of HTTP clients to the leader of their shard.
 
 A command is sent only once. If the connection breaks before the response arrives, or the leader steps down, the outcome
-is unknown, and the client is told so.
+is unknown, and the response to the client says so.
 
 While there is no leader, requests are held in the same way as reads in ``consul.http.blocking_query``.
 """

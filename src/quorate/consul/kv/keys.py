@@ -80,7 +80,7 @@ class KvEndpoint:
     def _prefix(
         self, start: bytes, end: bytes, keys_only: bool, separator: bytes, authorizer: Authorizer
     ) -> QueryResult:
-        """Read a prefix from all shards that it spans. The index is the sum of theirs, so it grows with each."""
+        """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each."""
         index = leaderless_ms = 0
         found: list[tuple[StoredItem, KvService]] = []
         # One check of the prefix avoids a check for each key.

@@ -98,7 +98,7 @@ def _check(
 ) -> None:
     """Validate the request as Kafka's ``validateAlterPartitionData`` does.
 
-    The order of the checks matters, because the error tells the leader what to do next.
+    The order of the checks matters, because the error determines the leader's next step.
     """
     leader_epoch, partition_epoch = wanted["leader_epoch"], wanted["partition_epoch"]
     if leader_epoch > state.leader_epoch or partition_epoch > state.partition_epoch:

@@ -20,8 +20,8 @@ NO_BROKER = NO_LEADER
 class ResultBuilder:
     """The records of one request, and the image and configs from which they are computed.
 
-    ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` tells whether a broker's process is known
-    to be alive.
+    ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
+    known to be alive.
     """
 
     __slots__ = ("get", "has_session", "image", "random", "records")

@@ -68,7 +68,7 @@ class LogDirectory:
             Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
         schedule: The intervals of the background jobs.
         clean: Whether the cleaner runs.
-        salvage: The folders of the logs whose damaged records are discarded when they are opened.
+        salvage: The directories of the logs whose damaged records are discarded when they are opened.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class LogDirectory:
         self._topic_ids_file = CheckpointFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
-        """The logs that were deleted or set aside in this iteration of the event loop, with their new folder names."""
+        """The logs that were deleted or set aside in this event loop iteration, with their new directory names."""
         self._outdated = False
         """Whether the checkpoints still list logs that ``forget_missing`` dropped in this iteration of the loop."""
         self._opening: Task | None = None
@@ -273,7 +273,7 @@ class LogDirectory:
         return created
 
     def confirm_topic_id(self, partition: PartitionLog) -> None:
-        """Record that the metadata has this log's topic id. The checkpointed copy survives the loss of the folder."""
+        """Record that the metadata has this log's topic id. The checkpoint outlives the partition's directory."""
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
 
     def is_missing(self, key: tuple[str, int], topic_id: bytes) -> bool:
@@ -286,7 +286,7 @@ class LogDirectory:
         self._retire(partition, DELETE)
 
     def set_aside(self, partition: PartitionLog, reason: str) -> None:
-        """Remove the log at once, but keep its folder under the name ``TOPIC-N.ID-stray``, as Kafka does."""
+        """Remove the log at once, but keep its directory under the name ``TOPIC-N.ID-stray``, as Kafka does."""
         name = self._retire(partition, STRAY)
         if name and not self.offline:
             if partition.high_watermark > 0:
@@ -303,7 +303,7 @@ class LogDirectory:
             self._env.call_soon(self._delete)
 
     def _retire(self, partition: PartitionLog, ending: str) -> str:
-        """Remove the log, and return its folder's new name. Return an empty string if it is not in this directory."""
+        """Remove the log, and return its directory's new name, or an empty string if this log directory lacks it."""
         key = (partition.topic, partition.partition)
         if self.logs.get(key) is not partition:
             return ""
@@ -316,7 +316,7 @@ class LogDirectory:
         return name
 
     def _delete(self) -> None:
-        """Drop the deleted logs from the checkpoints, and rename their folders.
+        """Drop the deleted logs from the checkpoints, and rename their directories.
 
         This must happen before a log with the same name is created, which would otherwise be mistaken for the old one.
         """

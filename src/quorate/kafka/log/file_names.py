@@ -1,4 +1,4 @@
-"""The names of the folders and files in a log directory (Kafka's ``LogFileUtils``)."""
+"""The names of the subdirectories and files in a log directory (Kafka's ``LogFileUtils``)."""
 
 import re
 from typing import Final
@@ -42,9 +42,9 @@ TOPIC_IDS: Final = "quorate-topic-ids"
 """A file that only Quorate has: the topic id for each entry of the other checkpoints."""
 
 DELETE: Final = "-delete"
-"""The suffix of a partition folder that awaits deletion."""
+"""The suffix of a partition directory that awaits deletion."""
 STRAY: Final = "-stray"
-"""The suffix of a partition folder that is set aside. Only the operator deletes it."""
+"""The suffix of a partition directory that is set aside. Only the operator deletes it."""
 _DELETED_FOLDER: Final = re.compile(rf".+-\d+\.[0-9a-f]{{32}}{DELETE}")
 
 
@@ -53,7 +53,7 @@ def folder_of(topic: str, partition: int) -> str:
 
 
 def retired_folder(folder: str, unique: str, ending: str) -> str:
-    """Return the name for a deleted or stray folder. The topic (up to 249 characters) is shortened to fit into 255."""
+    """Return the name for a deleted or stray directory. The topic (up to 249 characters) is cut to fit into 255."""
     topic, _, partition = folder.rpartition("-")
     suffix = f"-{partition}.{unique}{ending}"
     return f"{topic[: 255 - len(suffix)]}{suffix}"
@@ -64,7 +64,7 @@ def is_deleted(folder: str) -> bool:
 
 
 def parse_folder(folder: str) -> tuple[str, int] | None:
-    """Return the topic and partition in a folder name, or None if it is not a partition folder."""
+    """Return the topic and partition in a directory name, or None if it is not a partition directory."""
     topic, _, partition = folder.rpartition("-")
     if not topic or not partition.isascii() or not partition.isdigit() or partition != str(int(partition)):
         return None

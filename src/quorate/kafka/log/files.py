@@ -42,7 +42,7 @@ logger = getLogger(__name__)
 class LogFiles:
     """The segments and offsets of a log.
 
-    ``folder`` is the partition's folder. ``segments`` is never empty, and its last element is the active segment.
+    ``folder`` is the partition's directory. ``segments`` is never empty, and its last element is the active segment.
     """
 
     __slots__ = (
@@ -154,7 +154,7 @@ class LogFiles:
         self.compacting = False
         """Whether the cleaner is reading the segments. Retention must not delete any meanwhile."""
         self.deleted = False
-        """Whether the log was deleted, and its folder renamed."""
+        """Whether the log was deleted, and its directory renamed."""
         self.closing = False
         self.cleaned_offset = -1
         """The log is compacted up to this offset, or -1 if it was never compacted."""
@@ -191,18 +191,18 @@ class LogFiles:
         self._reported: set[tuple[str, int]] = set()
         self._aged_to = 0
         self._tasks: list[Task] = []
-        """The background tasks that write to the folder."""
+        """The background tasks that write to the directory."""
         self._pending_ends: deque[int] = deque()
         """The log end offset after each append that the disk has not confirmed yet."""
         self._empty = not any(segment.size for segment in segments)
         """Whether the log has no records yet.
 
-        Its folder and files are not synced before the first append, or thousands of idle partitions would keep the disk
-        busy.
+        Its directory and files are not synced before the first append, or thousands of idle partitions would keep the
+        disk busy.
         """
         # A killed process may not have synced the evidence for its batches.
         self._unsynced_paths = self._auxiliary_paths(end_offset) if self._empty else [(0, f"{folder}/{WRITTEN_EPOCH}")]
-        """Pairs of an offset and a file or folder that must be synced before the log is durable past that offset."""
+        """Pairs of an offset and a file or directory that must be synced before the log is durable past that offset."""
         self._syncing = False
         self._flushing = False
         self._flush_to = recovery_point
@@ -363,13 +363,13 @@ class LogFiles:
     # ---- background tasks
 
     def run(self, steps: Steps) -> Task:
-        """Start a task that writes to the folder. It is stopped when the log is deleted."""
+        """Start a task that writes to the directory. It is stopped when the log is deleted."""
         started = self.volume.run(steps)  # this may start other tasks
         self._tasks = [task for task in (*self._tasks, started) if not task.done]
         return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
-        """Return a step that runs ``steps`` as ``run`` does. Its result is theirs, or None if the log was deleted."""
+        """Return a step that runs ``steps`` as ``run`` does. It returns their result, or None for a deleted log."""
 
         def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None
@@ -384,7 +384,7 @@ class LogFiles:
         return begin
 
     def retire(self) -> None:
-        """Mark the log as deleted, and stop all tasks that write to its folder."""
+        """Mark the log as deleted, and stop all tasks that write to its directory."""
         self.deleted = True
         self.on_change = self.on_damage = lambda: None
         for task in self._tasks:
@@ -393,7 +393,7 @@ class LogFiles:
     # ---- writing
 
     def create(self, metadata: bytes) -> None:
-        """Create the folder and its first files."""
+        """Create the directory and its first files."""
         self.volume.disk.submit(
             [
                 MakeFolder(self.folder),

@@ -1,7 +1,7 @@
-"""The loader of one partition's folder, written by Quorate or by Kafka (Kafka's ``LogLoader``).
+"""The loader of one partition's directory, written by Quorate or by Kafka (Kafka's ``LogLoader``).
 
 1. An interrupted compaction or deletion is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
-2. Synced segments are compared with the manifest, or trusted if the folder has none.
+2. Synced segments are compared with the manifest, or trusted if the directory has none.
 3. From the first segment that is not synced or does not match, ``recovery`` reads every batch.
 4. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
 
@@ -373,7 +373,7 @@ def _read_epochs(volume: Volume, folder: str) -> list[tuple[int, int]] | None:
 
 
 def _read_manifest(volume: Volume, folder: str) -> Manifest | None:
-    """Return the manifest, or None if it is damaged or Apache Kafka was the last to use the folder."""
+    """Return the manifest, or None if it is damaged or Apache Kafka was the last to use the directory."""
     path = f"{folder}/{MANIFEST}"
     if not volume.disk.exists(path):
         return None

@@ -155,7 +155,7 @@ class SegmentScanner:
         self.at, self.next_offset = at, following
 
     def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
-        """Read from the file. In an open log, an unreadable segment in a folder that still exists is damage."""
+        """Read from the file. In an open log, an unreadable segment in a directory that still exists is damage."""
         try:
             data: bytes = yield self._volume.read(self.path, position, length)
         except StorageError as error:

@@ -39,7 +39,7 @@ class LogSegment:
     """The in-memory state of a segment. Positions and sizes are bytes of the ``.log`` file.
 
     Args:
-        folder: The partition's folder.
+        folder: The partition's directory.
         base: The base offset. No offset in the segment is lower.
         interval: The number of bytes between index entries.
     """

@@ -216,7 +216,7 @@ def _discard_segments(log: LogFiles, paths: list[str]) -> Steps:
 
 
 def discard_later(volume: Volume, paths: Iterable[str], delay_ms: int) -> Steps:
-    """Delete files or folders after a delay."""
+    """Delete files or directories after a delay."""
     yield volume.sleep(delay_ms)
     yield volume.submit()  # wait for their renames, however short the delay was
     for path in paths:

@@ -28,7 +28,7 @@ from quorate.kafka.protocol.compression import ZSTD, decompress
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 DECOMPRESSED_MAX: Final = 64 << 20
-"""The maximum size of a decompressed batch in bytes. Unlike Kafka's codecs, ours do not stream."""
+"""The maximum size of a decompressed batch in bytes. Unlike Kafka's codecs, Quorate's do not stream."""
 STEP: Final = 2048
 """The number of records, or headers of one record, that one validation step reads. It takes about a millisecond."""
 _COPIED_BELOW: Final = 512

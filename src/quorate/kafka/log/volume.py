@@ -94,11 +94,11 @@ class Volume:
         return lambda resume: self.disk.submit(operations, resume)
 
     def flush(self, path: str) -> Step:
-        """Return a step that syncs a file or folder."""
+        """Return a step that syncs a file or directory."""
         return lambda resume: self.disk.flush(path, resume)
 
     def discard(self, path: str) -> Step:
-        """Return a step that deletes a file or folder."""
+        """Return a step that deletes a file or directory."""
         return lambda resume: self.disk.discard(path, resume)
 
     def read(self, path: str, offset: int, length: int) -> Step:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
 FOLDER = f"{kraft_import.FOLDER}/quorate"
-"""The folder of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
+"""The directory of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
 _SUSPICION = 1_000 * MILLISECOND
 _SEGMENT = 8 << 20
 _PREALLOCATE = 1 << 20
@@ -56,7 +56,7 @@ class ControllerMember:
 
         Args:
             env: The environment of the controller listener.
-            disks: Returns a disk on a folder, which is created if it is missing.
+            disks: Returns a disk on a directory, which is created if it is missing.
             config: The node's configuration.
             cluster_id: The cluster's id.
             directory: The id of the metadata directory.

@@ -211,7 +211,7 @@ class Partition:
         """Check the leader epoch that a client or follower has sent. -1 always passes.
 
         Raises:
-            KafkaError: FENCED_LEADER_EPOCH if it is older than ours, UNKNOWN_LEADER_EPOCH if it is newer.
+            KafkaError: FENCED_LEADER_EPOCH if it is older than the local epoch, UNKNOWN_LEADER_EPOCH if it is newer.
         """
         if leader_epoch >= 0:
             ours = self.leader_epoch
@@ -437,8 +437,8 @@ class Partition:
     def _out_of_range(self, log_start: int, diverging: DivergingEpoch | None) -> tuple[FollowerAction, int]:
         """Handle OFFSET_OUT_OF_RANGE.
 
-        Either the leader has deleted the requested records, or its log ends before ours. In the second case it was
-        elected uncleanly, and the records that it lacks are lost.
+        Either the leader has deleted the requested records, or its log ends before this replica's. In the second case
+        it was elected uncleanly, and the records that it lacks are lost.
         """
         if log_start > self._log.end_offset:
             return self._truncate_to(FollowerAction.TRUNCATE_FULLY, log_start)

@@ -68,10 +68,12 @@ class Channel(asyncio.Protocol):
     # ---- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Store the transport, and mark the channel as open."""
         self._transport = cast(asyncio.Transport, transport)
         self.open = True
 
     def data_received(self, data: bytes) -> None:
+        """Pass each complete frame to its pending request or watch. A malformed frame closes the connection."""
         try:
             frames = self._frames.feed(data)
         except RemoteProtocolError:
@@ -89,6 +91,7 @@ class Channel(asyncio.Protocol):
                 self._watches[id_](status, body)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Fail all pending requests with ConnectionLostError, and report ``LOST`` to all watches."""
         self.open = False
         self._transport = None
         self._lost()
@@ -206,14 +209,17 @@ class Channel(asyncio.Protocol):
             self._transport.write(b"".join(out))
 
     def pause_reading(self) -> None:
+        """Stop reading from the connection until ``resume_reading`` is called."""
         if self._transport is not None:
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
+        """Resume reading after ``pause_reading``."""
         if self._transport is not None:
             self._transport.resume_reading()
 
     def close(self) -> None:
+        """Abort the connection. Unsent data is discarded."""
         if self._transport is not None:
             self._transport.abort()
 

@@ -25,11 +25,15 @@ An attempt that the deadline cuts short would turn ``LockedError`` (not applied)
 class CommandClient(Protocol):
     """The part of ``aio.Client`` that the resolver uses."""
 
-    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool: ...
+    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
+        """Have a member finish an intent if its transaction is decided. Return True if the intent is finished."""
+        ...
 
     async def submit(
         self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
-    ) -> Result: ...
+    ) -> Result:
+        """Submit a command once, and return its result, whose status is OK, CONFLICT or LOCKED."""
+        ...
 
 
 class IntentResolver:

@@ -60,9 +60,11 @@ class KeepAlive:
             self._task = asyncio.create_task(self._renew_forever())
 
     def untrack(self, group: int, id_: int) -> None:
+        """Stop renewing a lease, without revoking it. An unknown lease is ignored."""
         self._leases.pop((group, id_), None)
 
     def tracks(self, group: int, id_: int) -> bool:
+        """Return whether the lease is being renewed."""
         return (group, id_) in self._leases
 
     async def close(self) -> None:

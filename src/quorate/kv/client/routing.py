@@ -83,6 +83,7 @@ class Router:
         self._closed = False
 
     async def close(self) -> None:
+        """Cancel all connection attempts, and close all connections."""
         self._closed = True
         for task in self._connecting.values():
             task.cancel()
@@ -219,6 +220,7 @@ class Router:
         return self.shards[at].start if at < len(self.shards) else b""
 
     def current(self, group: int) -> Shard:
+        """Return the shard of ``group`` in the current shard map. Raises KeyError for an unknown group."""
         return self._groups[group]
 
     # ---- Requests

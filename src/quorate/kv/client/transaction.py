@@ -22,11 +22,15 @@ UNBOUNDED = 1e9
 class ReadClient(Protocol):
     """The part of ``aio.Client`` that a transaction uses."""
 
-    async def group_of(self, key: bytes, deadline: float) -> int: ...
+    async def group_of(self, key: bytes, deadline: float) -> int:
+        """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
+        ...
 
     async def read(
         self, key: bytes, revision: int, deadline: float, seconds: float, staleness: float, *, leader: bool
-    ) -> GetResponse: ...
+    ) -> GetResponse:
+        """Read a key, after resolving any decided intent on it."""
+        ...
 
     async def page(
         self,
@@ -39,7 +43,9 @@ class ReadClient(Protocol):
         staleness: float,
         *,
         leader: bool,
-    ) -> Page: ...
+    ) -> Page:
+        """Read one page of a range in one shard, after resolving the decided intents in that range."""
+        ...
 
 
 class AsyncTransaction:

@@ -1,4 +1,4 @@
-"""The cluster administration API, which ``quorate member`` uses: HTTP on a Unix socket in a member's data folder.
+"""The cluster administration API, which ``quorate member`` uses: HTTP on a Unix socket in a member's data directory.
 
 The paths are below ``/quorate/v1/``::
 
@@ -42,7 +42,7 @@ from quorate.net.http.message import (
 )
 
 SOCKET = "admin.sock"
-"""The name of the socket in the data folder."""
+"""The name of the socket in the data directory."""
 PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
 """The last segment of the path that exposes all data."""

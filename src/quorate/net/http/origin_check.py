@@ -47,7 +47,7 @@ class OriginCheck:
         Args:
             names: The host names by which clients reach the process. IP addresses, ``localhost`` and the machine's own
                 name are always accepted. ``*.example`` matches a whole domain.
-            setting: The setting to which the error message tells the user to add a name.
+            setting: The setting to which the error message asks the user to add a name.
         """
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
         self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}

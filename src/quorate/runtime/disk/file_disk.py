@@ -181,7 +181,7 @@ class FileDisk:
         self._flushes = BackgroundSyncer(loop, root, self._measured)
         self._remover = Worker(loop, f"disk {root}, removals")
         self._discarded: list[tuple[str, bool]] = []
-        """(path, whether it is a folder) that ``_files`` must forget when the current batch ends."""
+        """(path, whether it is a directory) that ``_files`` must forget when the current batch ends."""
 
     # ---- Blocking reads
 

@@ -87,7 +87,7 @@ class FileOperations:
     def _rename(self, source: str, target: str) -> None:
         folder = os.path.isdir(self.full(source))
         if folder and os.path.lexists(self.full(target)):
-            raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))  # rename(2) would replace an empty folder
+            raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))  # rename(2) would replace an empty directory
         os.rename(self.full(source), self.full(target))
         for path, below in ((source, folder), (target, False)):
             self.forget(path, below)

@@ -79,7 +79,7 @@ class OpenFiles:
         return file
 
     def get_file(self, path: str, create: bool = False) -> OpenFile:
-        """Like :meth:`get`, but a folder is an error."""
+        """Like :meth:`get`, but a directory is an error."""
         file = self.get(path, create)
         if file.folder:
             raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))

@@ -63,7 +63,8 @@ def missing() -> list[str]:
 def read_cached(fd: int, buffer: memoryview | bytearray, offset: int) -> int:
     """Read from the page cache without waiting for the drive.
 
-    Returns the number of bytes, or -1 if they are not cached or the system cannot tell. A thread must read them then.
+    Returns the number of bytes, or -1 if they are not cached or the system cannot report that. A thread must read them
+    then.
     """
     try:
         return os.preadv(fd, [buffer], offset, os.RWF_NOWAIT) if _NOWAIT else -1

@@ -161,7 +161,7 @@ class Election:
             self.start()
 
     def _blocked_until(self, now: int) -> int:
-        """Return the time until which another sentinel's failover blocks ours. The caller must check again then."""
+        """Return the time until which another sentinel's failover blocks this one's. The caller must then recheck."""
         for sentinel in self._master.sentinels.values():
             if sentinel.leading_epoch > self._master.config_epoch and sentinel.link.usable:
                 return now + RECHECK_INTERVAL

@@ -164,7 +164,7 @@ class StrictSelection:
         self._reinstate()
 
     def _reinstate(self) -> None:
-        """Restore the role of a master that was fenced by a leader that had not heard of its promotion.
+        """Restore the role of a master that was fenced by a leader that did not know of its promotion.
 
         The master must lack no write, or must have restarted: without the fence, it would have restarted as a master.
         """
@@ -186,7 +186,7 @@ class StrictSelection:
 
 
 class FenceGuard:
-    """Keeps a sentinel from removing the fences of a failover that it has not heard of. All masters share one."""
+    """Keeps a sentinel from removing the fences of a failover that it does not know of. All masters share one."""
 
     def __init__(self, env: Environment, config: SentinelConfig, heartbeat: Heartbeat) -> None:
         self._env = env
@@ -204,7 +204,7 @@ class FenceGuard:
     def may_follow(self, replica: RedisReplica) -> bool:
         """Return whether ``replica`` may be pointed at our master.
 
-        Its fence may belong to a later failover that this sentinel has not heard of. There is no such failover if the
+        Its fence may belong to a later failover that this sentinel does not know of. There is no such failover if the
         majority knows no later epoch. Otherwise all other servers must have just reported the replica role, because
         such a failover would have left one of them a master. This method requests INFO from those that have not.
         """

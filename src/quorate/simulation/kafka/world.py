@@ -41,11 +41,11 @@ STOPPED: Final = "stopped"
 """The reason for the end of a process that was stopped cleanly."""
 _SCRUBBING: Final = {"log.initial.task.delay.ms": 300, "replica.high.watermark.checkpoint.interval.ms": 1000}
 _DISKS: Final = 6
-"""The number of disks that a process may open on one folder."""
+"""The number of disks that a process may open on one directory."""
 
 
 class NodeVolumes(Volumes):
-    """One volume for each folder that a node opens. The folder for Apache Kafka's metadata is never written."""
+    """One volume for each directory that a node opens. The directory for Apache Kafka's metadata is never written."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")

@@ -1,7 +1,7 @@
 """Simulated writers. Like client libraries, they look up the master at a sentinel, and look again after any error.
 
 A pinned writer (the ``residents`` option) writes to one server whenever that server accepts writes. An old master that
-comes back therefore has a client at once. Each write has a unique key, so that the final check can tell which were
+comes back therefore has a client at once. Each write has a unique key, so that the final check can find which were
 lost.
 """
 

@@ -44,7 +44,7 @@ class ShardSession:
 
 
 class SimKv:
-    """The store client of one process. ``alive()`` tells whether that process is still running."""
+    """The store client of one process. ``alive()`` returns whether that process is still running."""
 
     def __init__(self, world: World, stream: RandomStream, by: str, alive: Callable[[], bool]) -> None:
         self.by = by

@@ -413,7 +413,7 @@ class SimPostgres(SimDatabase):
 
     def _query(self, statement: str) -> StatementResult:
         if statement.startswith("select current_setting"):
-            # Report so many slots that no process waits for one: processes that die here would keep theirs.
+            # Report so many slots that no process waits for one: processes that die here would keep their slots.
             return StatementResult(
                 "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0)]
             )

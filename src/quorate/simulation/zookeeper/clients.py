@@ -61,7 +61,7 @@ class ZooKeeperClients:
         self._workload.quiesce()
 
     def write(self) -> Callable[[], bool]:
-        """Start one write. Return a function that tells whether it has succeeded."""
+        """Start one write. Return a function that reports whether it has succeeded."""
         return self._workload.one_write()
 
     def idle(self) -> bool:

@@ -1,4 +1,4 @@
-"""The disks of one member: one folder for everything, or separate log and data folders, as zoo.cfg allows."""
+"""The disks of one member: one directory for everything, or separate log and data directories, as zoo.cfg allows."""
 
 from quorate.errors import QuorateError
 from quorate.simulation.engine.disk.device import VirtualDisk

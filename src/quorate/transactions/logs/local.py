@@ -50,7 +50,7 @@ class LocalLog:
     """The methods block on the disk."""
 
     def __init__(self, path: Path | str) -> None:
-        """Open the file, and create it and its folder if necessary.
+        """Open the file, and create it and its directory if necessary.
 
         Raises:
             StorageError: The file cannot be opened or read.

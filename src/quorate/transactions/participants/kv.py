@@ -111,6 +111,11 @@ class Kv(Participant):
 
     @property
     def client(self) -> Any:
+        """The store's client, blocking or asyncio.
+
+        Raises:
+            UsageError: The participant was given addresses, and no open coordinator uses it.
+        """
         if self._opened is None:
             raise UsageError(f"{self.name} was not given to a coordinator yet, or that is closed")
         return self._opened
@@ -175,6 +180,7 @@ class Kv(Participant):
         return state
 
     def let_go(self, branch: Branch) -> None:
+        """Discard this process's state of the branch. A prepared branch stays prepared in the store."""
         self._branches.pop(branch.gtid.text, None)
 
     # ---- Commit and rollback
@@ -185,6 +191,13 @@ class Kv(Participant):
         return state.shards is not None and len(state.shards) == 1
 
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
+        """Commit a branch that is in a single shard, without preparing it.
+
+        Raises:
+            VotedNoError: The store rejected the commit, for example because of a conflict or a lock.
+            ConnectionBrokenError: The result is unknown, and ``outcome`` shows it.
+            UnknownBranchError: The branch was not started in this process.
+        """
         state = yield from self._of(branch)
         assert state.shards is not None
         ((group, (conditions, writes)),) = state.shards.items()
@@ -197,6 +210,15 @@ class Kv(Participant):
             raise ConnectionBrokenError(str(error)) from error
 
     def prepare(self, branch: Branch) -> Flow[Vote]:
+        """Prepare the branch in each of its shards, and record their groups in ``branch.token``.
+
+        Returns:
+            ``Vote.YES``, or ``Vote.READ_ONLY`` if the branch has neither conditions nor writes.
+
+        Raises:
+            VotedNoError: A shard rejected the branch, for example because of a conflict or a lock.
+            UnknownBranchError: The branch was not started in this process.
+        """
         state = yield from self._of(branch)
         assert state.shards is not None
         if not state.shards:
@@ -224,6 +246,11 @@ class Kv(Participant):
             raise VotedNoError(str(error)) from error
 
     def commit(self, branch: Branch) -> Flow[None]:
+        """Commit the prepared branch in each of its shards.
+
+        Raises:
+            UnknownBranchError: A shard has neither prepared nor committed the branch.
+        """
         kinds = yield from self._finish(branch, True, (yield from self._groups(branch)))
         if any(kind != commands.COMMITTED for kind in kinds):
             raise UnknownBranchError(f"{self._id(branch)} is not prepared in every shard")
@@ -247,6 +274,7 @@ class Kv(Participant):
     # ---- Recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
+        """Return the prepared branches of all shards. A branch that spans several shards is listed once."""
         groups = yield from self._call("shards", "groups")
         found = yield from gather([self._call("recover", "held", group) for group in groups])
         listed: dict[str, Prepared] = {}
@@ -269,6 +297,11 @@ class Kv(Participant):
         yield from ()
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
+        """Return the branch's outcome, which is COMMITTED only if all of its shards have committed.
+
+        If this process sent a one-phase commit, the branch is aborted first unless it has committed, so the outcome is
+        final.
+        """
         state = self._branches.get(branch.gtid.text)
         groups = yield from self._groups(branch)
         if state is not None and state.at_once:
@@ -287,6 +320,12 @@ class Kv(Participant):
         return Outcome.COMMITTED if kinds else Outcome.UNKNOWN
 
     def tidy(self, before: float, space: str) -> Flow[None]:
+        """Delete old outcomes in all shards. The call does nothing if ``before`` is close to that of the last cleanup.
+
+        Args:
+            before: Outcomes of transactions with an earlier deadline are deleted. In seconds since the Unix epoch.
+            space: Only transactions of this space are affected.
+        """
         if before < self._tidied + _TIDY_SECONDS:
             return
         groups = yield from self._call("shards", "groups")

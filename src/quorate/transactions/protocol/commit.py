@@ -10,7 +10,7 @@ out at their vote, and a single branch commits in one phase.
 
 Recovery relies on these rules:
 
-- COMMIT is durable in the log before the first branch is told to commit.
+- COMMIT is durable in the log before a commit request is sent to any branch.
 - A coordinator that does not know whether its COMMIT was written sends nothing to any branch.
 - The deadline is checked before the decision, never after it.
 

@@ -35,7 +35,7 @@ def _after_begin(session: Session, transaction: SessionTransaction, connection: 
             raise UsageError("the connection takes part in another transaction")
         return
     if enlistment is None or isinstance(enlistment.scope, SessionScope):
-        # The connection is not ours, or it is already enlisted and is beginning a savepoint.
+        # The connection is not coordinated, or it is already enlisted and is beginning a savepoint.
         return
     binding = connection.dialect.quorate  # type: ignore[attr-defined]  # an enlisted connection's engine is bound
     root = transaction

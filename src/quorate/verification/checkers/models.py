@@ -1,7 +1,7 @@
 """Sequential specifications: the results that a register, map, queue or lock gives to one operation at a time.
 
 A model converts operations into calls, with one list of calls for each key that can be checked independently. It also
-defines how a call changes a state. States are small, hashable and immutable. Operation names are ours or Jepsen's:
+defines how a call changes a state. States are small, hashable and immutable. Operation names are Quorate's or Jepsen's:
 
 ======== ======================= ============================= ===================================================
 model    operation               value                         result

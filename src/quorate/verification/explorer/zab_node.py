@@ -4,7 +4,7 @@ A :class:`ZabNode` wraps the real :class:`quorate.consensus.zab.peer.Peer` with 
 time, in order. The disk keeps exactly the completed writes. A crash loses the core and all pending writes, except
 possibly a prefix of an append's entries. The service is the list of applied entries.
 
-A node's clock stands still between events, and is advanced only to expire a timer. This abstracts from all durations:
+A node's clock does not run between events, and is advanced only to expire a timer. This abstracts from all durations:
 any timeout can expire at any moment that the explorer chooses.
 """
 

@@ -1,4 +1,4 @@
-"""A ZooKeeper client, for Apache's servers and ours.
+"""A ZooKeeper client, for Apache's servers and Quorate's.
 
 ``requests`` builds requests, ``session`` is the I/O-free core, and ``connection`` connects it to the servers.
 """

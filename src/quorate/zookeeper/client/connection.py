@@ -140,6 +140,7 @@ class Client(BaseHandler):
     # ---- quorate.common.environment.Handler
 
     def connected(self, connection: Connection) -> None:
+        """Start the session's handshake on the new connection, or abort it if the client has stopped."""
         if self._stopped:
             connection.abort()
             return
@@ -148,10 +149,12 @@ class Client(BaseHandler):
         self._tick()
 
     def received(self, data: bytes) -> None:
+        """Pass received bytes to the session, and send its output."""
         self.session.received(data, self._environment.now())
         self._flush()
 
     def closed(self, reason: str) -> None:
+        """Report the lost connection to the session, and reconnect after a pause unless the client has stopped."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

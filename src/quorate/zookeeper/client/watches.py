@@ -45,6 +45,7 @@ class ClientWatchManager:
         kind[request.path] = None
 
     def fired(self, event: int, path: str) -> None:
+        """Remove the one-time watches on ``path`` that an event of type ``event`` has triggered."""
         if event != Event.CHILDREN_CHANGED:
             self.data.pop(path, None)
             self.exists.pop(path, None)

@@ -76,7 +76,7 @@ class MemberConfig:
     file: str
     data_dir: str = ""
     data_log_dir: str = ""
-    """The folder of the transaction log, by default ``data_dir``."""
+    """The directory of the transaction log, by default ``data_dir``."""
     my_id: int = 1
     """The id in ``dataDir/myid``. A standalone server without that file uses the only listed server's id, or 1."""
 

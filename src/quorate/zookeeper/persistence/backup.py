@@ -17,7 +17,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 class BackupReader:
     """Reads the newest snapshot and the log after it.
 
-    The disks are ``dataLogDir`` and ``dataDir``, and the folder names prefix file names in messages. Raises
+    The disks are ``dataLogDir`` and ``dataDir``, and the directory names prefix file names in messages. Raises
     CorruptionError, StorageError or UsageError. If a running member is changing the files, a retry may succeed.
     """
 
@@ -28,7 +28,7 @@ class BackupReader:
         self.empty = self._found.empty
 
     def check_complete(self) -> None:
-        """Raise CorruptionError if the watermark in a copy of a member's folder shows that data is missing."""
+        """Raise CorruptionError if the watermark in a copy of a member's directory shows that data is missing."""
         check_copy(watermark.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
 
     def tree(self, zxid: int = 0) -> DataTree | None:

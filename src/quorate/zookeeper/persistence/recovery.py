@@ -1,4 +1,4 @@
-"""Reads a member's data folders at startup (FileTxnSnapLog.restore, QuorumPeer.loadDataBase).
+"""Reads a member's data directories at startup (FileTxnSnapLog.restore, QuorumPeer.loadDataBase).
 
 The result is the newest complete snapshot, all transactions logged after it, and the two epochs. Missing data that a
 crash cannot explain is an error. As in Apache, an unfinished snapshot is skipped. A corrupt snapshot is skipped only if
@@ -38,7 +38,7 @@ _LONGEST_EPOCH: Final = 20
 
 
 class Recovery:
-    """The state in both folders, which the constructor reads.
+    """The state in both directories, which the constructor reads.
 
     ``log_folder`` and ``data_folder`` prefix file names in messages. ``trust_empty_snapshot`` allows replaying a log
     without a snapshot. Raises CorruptionError, UsageError or StorageError; the member must then not start.
@@ -104,9 +104,12 @@ class Recovery:
         self.steps.append((data_disk, [*self._repairs, Sync(FOLDER)]))
 
     def _check_folders(self, log_names: list[str]) -> None:
-        """Reject folders that hold each other's files: a setting changed, or two members share one (ZOOKEEPER-2967)."""
+        """Reject directories that hold each other's files (ZOOKEEPER-2967).
+
+        This happens if a setting has changed, or if two members share a directory.
+        """
         if self._names == log_names:
-            return  # both are the same folder
+            return  # both are the same directory
         for names, prefix, key, folder in (
             (log_names, SNAPSHOT_PREFIX, "dataLogDir", self._log_folder),
             (self._names, LOG_PREFIX, "dataDir", self._data_folder),
@@ -178,7 +181,7 @@ class Recovery:
             yield piece
 
     def _first_snapshot(self, tree: DataTree) -> None:
-        """Write an empty snapshot to a new folder. Neither Apache nor Quorate starts from a log without a snapshot."""
+        """Write an empty snapshot to a new directory. Both Apache and Quorate need one to start from a log."""
         self.snapshot_zxid = 0
         temporary, final = snapshot_paths(0)
         self._repairs += (
@@ -267,7 +270,7 @@ def snapshot_paths(zxid: int, mark: str = "", compression: str = PLAIN) -> tuple
 
 
 def epoch_operations(name: str, epoch: int) -> list[Operation]:
-    """Return the operations that atomically replace an epoch file. The caller must sync the folder."""
+    """Return the operations that atomically replace an epoch file. The caller must sync the directory."""
     path = f"{FOLDER}/{name}"
     temporary = path + ".tmp"
     return [

@@ -7,7 +7,7 @@ recovered state, followed by its log. So the new history is written next to the 
 1. The transactions after the snapshot, if there are any, are written to ``installed.log.<first zxid>``.
 2. The snapshot is written to ``tmp.installed.snapshot.<zxid>``.
 3. It is renamed to ``installed.<first zxid, or 0>.snapshot.<zxid>``. This is the commit point: from here on, the new
-   history is valid, whatever else the folders hold.
+   history is valid, whatever else the directories hold.
 4. The old log is truncated after the snapshot's zxid, and the new log gets its final name.
 5. Newer snapshots are removed, and the snapshot gets its final name.
 
@@ -104,7 +104,7 @@ class Installation:
 
 
 def pending(names: Sequence[str]) -> Installation | None:
-    """Return the installation that a crash interrupted after its commit point, given the data folder's file names."""
+    """Return the installation that a crash interrupted after its commit point, given the data directory's listing."""
     for name in names:
         match = _COMMITTED.fullmatch(name)
         if match is not None:

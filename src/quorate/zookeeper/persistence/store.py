@@ -1,7 +1,7 @@
-"""The durable state of one member, in Apache ZooKeeper's folder layout (FileTxnSnapLog.java, QuorumPeer.java).
+"""The durable state of one member, in Apache ZooKeeper's directory layout (FileTxnSnapLog.java, QuorumPeer.java).
 
 Under ``version-2/``, the log disk holds ``log.<zxid>``, and the data disk holds ``snapshot.<zxid>``, ``acceptedEpoch``
-and ``currentEpoch``. Even for a single folder there are two Disk objects, so that a snapshot never delays the log's
+and ``currentEpoch``. Even for a single directory there are two Disk objects, so that a snapshot never delays the log's
 fsyncs.
 
 Guarantees:
@@ -462,11 +462,11 @@ class Store:
         return self._txn_log.last_zxid
 
     def log_size(self) -> int:
-        """Return the bytes in the log folder, including preallocated space."""
+        """Return the bytes in the log directory, including preallocated space."""
         return _folder_size(self._log_disk)
 
     def data_size(self) -> int:
-        """Return the bytes in the data folder, which may be the same as the log folder."""
+        """Return the bytes in the data directory, which may be the same as the log directory."""
         return _folder_size(self._data_disk)
 
     # ---- the job queue

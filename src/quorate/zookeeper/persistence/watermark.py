@@ -30,7 +30,7 @@ _EPOCHS: Final = 56
 
 
 def check_copy(body: bytes, found: Recovery, folder: str) -> None:
-    """Raise CorruptionError if a copy of a member's folder lacks a transaction that the watermark ``body`` names."""
+    """Raise CorruptionError if a copy of a member's directory lacks a transaction that the watermark ``body`` names."""
     if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
         return
     claimed = {_HEADER.unpack_from(body)[3], *(zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :]))}
@@ -62,13 +62,17 @@ class HistoryWatermark:
         self._ends: list[int] = []
 
     def recover(self, found: Recovery, log_folder: str) -> None:
-        """Compare the recovered history with the file. Raises CorruptionError for a gap or another member's folder."""
+        """Compare the recovered history with the file.
+
+        Raises:
+            CorruptionError: The history has a gap, or the directory belongs to another member.
+        """
         body = self._file.read()
         if body:
             self.accepted_epoch, self._current_epoch, self.incomplete, self._installed = _HEADER.unpack_from(body)
             self._ends = [zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :])]
         if found.current_epoch > self._current_epoch:
-            # The file is outdated: a crash came before its update, or an Apache server has used the folder since.
+            # The file is outdated: a crash came before its update, or an Apache server has used the directory since.
             self.incomplete, self._installed, self._ends = False, 0, []
         self._check_gaps(found, log_folder)
         self._check_end(found, log_folder)

@@ -337,7 +337,8 @@ class ClientConnection:
                 log.warning("closing the connection of %s:%d: %s", *self.address, error)
                 connection.abort()
             except Exception:
-                # A write may have been submitted. Only a lost connection tells the client that its outcome is unknown.
+                # A write may have been submitted. Only a lost connection signals to the client that its outcome is
+                # unknown.
                 log.exception("closing the connection of %s:%d: its request failed", *self.address)
                 connection.abort()
 

@@ -5,7 +5,7 @@ A member that kept voting with the old list could form a second quorum, so it st
 
 1. A member never logs or acknowledges a reconfig transaction, unless the version of its own list already includes it.
    So a reconfig commits only on a majority of Apache members, and every later quorum of the old list has one of them.
-2. A member stops when a peer or its own data folder shows a later reconfig with other voters.
+2. A member stops when a peer or its own data directory shows a later reconfig with other voters.
 3. Lists that operators edit by hand differ during a rolling restart. A member follows a leader with other voters only
    if every majority of one list overlaps every majority of the other.
 

@@ -323,7 +323,8 @@ class Server(ConnectionServer):
     def age(self, duration: int, earliest: int) -> None:
         """Age all sessions by ``duration``, except those with connected clients.
 
-        No session expires before ``earliest``, by which time all learners have reported theirs (``touch_connected``).
+        No session expires before ``earliest``, by which time all learners have reported their sessions
+        (``touch_connected``).
         """
         if self.tracker is not None:
             self.tracker.age(duration, earliest)

@@ -85,7 +85,7 @@ class SessionTracker:
         return True
 
     def touch(self, session: int, timeout: int, now: int) -> bool:
-        """Extend a session. Return False if it is unknown or closing; its client must then be told that it expired."""
+        """Extend a session. Return False if it is unknown or closing; the caller must then report it as expired."""
         entry = self._sessions.get(session)
         if entry is None or entry.closing:
             return False

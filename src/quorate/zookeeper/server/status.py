@@ -97,7 +97,7 @@ class ConfigSummary(NamedTuple):
     client_port: int
     secure_client_port: int
     data_dir: str
-    """The folder of the snapshots: dataDir/version-2."""
+    """The directory of the snapshots: dataDir/version-2."""
     data_log_dir: str
     tick_time: int
     max_client_cnxns: int

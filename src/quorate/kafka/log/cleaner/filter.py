@@ -8,7 +8,7 @@ transaction remains.
 A batch keeps its range of offsets and sequence numbers when it loses records. An empty batch is kept if it has a
 producer's last sequence number, or the last offset of the pass or of a segment. A gap between two segments therefore
 always means lost records. Unlike in Kafka, the first batch of a leader epoch is also kept: a replica that copies the
-log learns from it where the epoch starts, and must tell a deposed leader to truncate there.
+log learns from it where the epoch starts, and must make a deposed leader truncate there.
 """
 
 from collections.abc import Collection, Iterable, Mapping

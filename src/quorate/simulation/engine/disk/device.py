@@ -75,8 +75,8 @@ class _OpenFile:
 class VirtualDisk:
     """An implementation of ``common.disk.Disk`` in virtual time.
 
-    Several disks may share ``files``, for example a member's log and data in one folder. They must then crash together:
-    each disk is killed, and then ``files`` loses power.
+    Several disks may share ``files``, for example a member's log and data in one directory. They must then crash
+    together: each disk is killed, and then ``files`` loses power.
 
     Attributes:
         latency: the typical duration of a sync, in nanoseconds.

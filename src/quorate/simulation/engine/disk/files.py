@@ -1,10 +1,10 @@
 """The files of a virtual disk: the state that processes see, and the state that is certain to survive a power loss.
 
-File contents are in ``content``. Folders are one table of names, with a journal of the changes to it.
+File contents are in ``content``. Directories are one table of names, with a journal of the changes to it.
 
-The creation, rename or removal of a file is durable only after its folder is synced. A sync of the file itself
-guarantees nothing about its name (POSIX). In each folder, some prefix of the unsynced changes survives a power loss. A
-rename is atomic: either the old or the new file exists at every moment.
+The creation, rename or removal of a file is durable only after its directory is synced. A sync of the file itself
+guarantees nothing about its name (POSIX). In each directory, some prefix of the unsynced changes survives a power loss.
+A rename is atomic: either the old or the new file exists at every moment.
 """
 
 from collections.abc import Sequence
@@ -41,7 +41,7 @@ _RENAME: Final = 2
 
 
 class _JournalEntry:
-    """A change to one folder, or to two for a rename across folders."""
+    """A change to one directory, or to two for a rename across directories."""
 
     __slots__ = ("file", "folders", "kind", "path", "target")
 
@@ -102,7 +102,7 @@ class VirtualFiles:
         """A counter that increases whenever the durable state may have changed."""
         self._durable: dict[str, VirtualFile] = {}
         self._unsynced_folders: dict[str, None] = {}
-        """The folders that a power loss may remove."""
+        """The directories that a power loss may remove."""
         self._journal: list[_JournalEntry] = []
         self._stream = stream
 
@@ -220,7 +220,7 @@ class VirtualFiles:
             self._journal.append(entry)
 
     def _rename_folder(self, source: str, target: str) -> None:
-        """Rename a folder, durably at once. A real disk could only bring back a folder that was abandoned."""
+        """Rename a directory, durably at once. A real disk could only bring back a directory that was abandoned."""
         if self.exists(target):
             raise self.error(source, "file exists")
         self._check_parent(target, source)
@@ -241,7 +241,7 @@ class VirtualFiles:
         self.changes += 1
 
     def discard(self, path: str) -> None:
-        """Remove a file, or a folder with its contents."""
+        """Remove a file, or a directory with its contents."""
         if path not in self.folders:
             self.remove(path)
             return
@@ -271,7 +271,7 @@ class VirtualFiles:
 
     def _sync_folder(self, folder: str) -> None:
         self._unsynced_folders = {path: None for path in self._unsynced_folders if _parent(path) != folder}
-        # A rename across folders becomes durable in both at once, together with all earlier changes.
+        # A rename across directories becomes durable in both at once, together with all earlier changes.
         whole = 0
         for index, entry in enumerate(self._journal):
             if entry.crosses_folders and folder in entry.folders:
@@ -289,7 +289,7 @@ class VirtualFiles:
         return _FREE_SPACE
 
     def make_folder(self, folder: str, durable: bool = True) -> None:
-        """Create a folder and its parents. Unless ``durable``, each becomes durable when its parent is synced."""
+        """Create a directory and its parents. Unless ``durable``, each becomes durable when its parent is synced."""
         path = ""
         for part in folder.split("/"):
             path = f"{path}/{part}" if path else part
@@ -313,7 +313,7 @@ class VirtualFiles:
         return _FOLDER_SIZE if path in self.folders else self.file(path).size
 
     def _check_parent(self, path: str, reported: str = "") -> None:
-        """Raise StorageError unless the parent folder exists. The error names ``reported``, or else ``path``."""
+        """Raise StorageError unless the parent directory exists. The error names ``reported``, or else ``path``."""
         if _parent(path) not in self.folders:
             raise self.error(reported or path, self._missing_reason(path))
 
@@ -424,7 +424,7 @@ class DurableView:
         return _FREE_SPACE
 
     def make_folder(self, folder: str) -> None:
-        """Create the folder in this view only."""
+        """Create the directory in this view only."""
         path = ""
         for part in folder.split("/"):
             path = f"{path}/{part}" if path else part

@@ -12,7 +12,7 @@ class Volumes:
     """The disks of one member.
 
     Attributes:
-        files: the file systems. Several disks may share one, for example a log and data in the same folder.
+        files: the file systems. Several disks may share one, for example a log and data in the same directory.
         failing: True once a fault has made a disk fail, now or at its next sync. The member may then stop.
     """
 
@@ -117,7 +117,7 @@ class WatermarkedVolumes(Volumes):
     """The disks of a member that keeps a watermark (``consensus.watermark``).
 
     The watermark has its own fast volume. This is the adversarial case: the watermark becomes durable before any log
-    write that it does not wait for. It survives half of all wipes, as when an operator removes only the log folder.
+    write that it does not wait for. It survives half of all wipes, as when an operator removes only the log directory.
     """
 
     def __init__(
