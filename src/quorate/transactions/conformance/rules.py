@@ -668,7 +668,7 @@ def one_phase_commits(check: Check) -> None:
 
 @rule("spoil")
 def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
-    """When the call returns, the coordinator reports to the application that the transaction has committed."""
+    """The coordinator reports the transaction as committed when the call returns."""
     probe = check.participant()
     probe.needs("commit_one_phase")
     branch = check.branch()
