@@ -135,6 +135,8 @@ class GrpcCheck:
             self._timer = None
         if self._connection is not None:
             self._connection.abort()
+        # An H2Connection refers to its own bound methods. Break that cycle: servers seldom collect garbage.
+        vars(self._http2).clear()
         callback, self._callback = self._callback, None
         if callback is not None:
             callback(error)

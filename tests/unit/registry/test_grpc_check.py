@@ -1,0 +1,38 @@
+"""``GrpcCheck`` against scripted HTTP/2 responses."""
+
+import gc
+from unittest.mock import Mock
+
+from quorate.registry.health.grpc import GrpcCheck
+
+
+def frame(kind: int, flags: int, stream: int, body: bytes = b"") -> bytes:
+    return len(body).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + body
+
+
+SETTINGS = frame(4, 0, 0)
+SERVING = frame(1, 4, 1, b"\x88") + frame(0, 0, 1, b"\0\0\0\0\x02\x08\x01") + frame(1, 5, 1, b"\0\x0bgrpc-status\x010")
+
+
+def run_check(response: bytes) -> list[str]:
+    """Return the results of a check that receives ``response`` in one piece."""
+    results: list[str] = []
+    env = Mock(now=lambda: 0, connect=lambda *_: None, call_at=lambda *_: Mock())
+    check = GrpcCheck(env, ("host", 1), "", "http", 1000, results.append)
+    check.connected(Mock())
+    check.received(response)
+    return results
+
+
+def test_a_finished_check_leaves_no_http2_state_for_the_garbage_collector() -> None:
+    run_check(SETTINGS + SERVING)
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert run_check(SETTINGS + SERVING) == [""]
+        gc.collect()
+        names = {type(found).__name__ for found in gc.garbage if type(found).__module__.startswith(("h2.", "hpack."))}
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not names
