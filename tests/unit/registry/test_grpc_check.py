@@ -36,3 +36,8 @@ def test_a_finished_check_leaves_no_http2_state_for_the_garbage_collector() -> N
         gc.set_debug(0)
         gc.garbage.clear()
     assert not names
+
+
+def test_frames_after_a_complete_response_do_not_change_the_result() -> None:
+    goaway, ping = frame(7, 0, 0, b"\x7f\xff\xff\xff\0\0\0\0"), frame(6, 0, 0, bytes(8))
+    assert run_check(SETTINGS + SERVING + goaway + ping) == [""]

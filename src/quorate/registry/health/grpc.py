@@ -13,6 +13,7 @@ ALPN: Final = "h2"
 """The protocol to offer over TLS. gRPC servers close a connection that does not negotiate it (RFC 9113, 3.2)."""
 _STREAM: Final = 1
 _SETTINGS_FRAME: Final = 4
+_FRAME_HEADER_SIZE: Final = 9
 _RECEIVED_MAX: Final = 64 << 10
 """The limit for all that a server sends, in bytes. h2 would buffer a frame of any announced length."""
 _PREFIX_SIZE: Final = 5
@@ -85,8 +86,6 @@ class GrpcCheck:
             connection.write(self._http2.data_to_send())
 
     def received(self, data: bytes) -> None:
-        from h2 import events, exceptions
-
         if self._callback is None:
             return
         # A server must start with a SETTINGS frame (RFC 9113, 3.4). The fourth byte of a frame is its type.
@@ -98,22 +97,32 @@ class GrpcCheck:
         if self._received > _RECEIVED_MAX:
             self._finish(f"the server sent more than {_RECEIVED_MAX} bytes, expected a short response")
             return
+        # h2 drops all events of a call if one frame fails, as a PING after GOAWAY does. So that a complete response
+        # still counts, each piece is too short to complete more than one frame.
+        for start in range(0, len(data), _FRAME_HEADER_SIZE):
+            error = self._feed(data[start : start + _FRAME_HEADER_SIZE])
+            if error is not None:
+                self._finish(error)
+                return
+        if self._connection is not None and (acknowledgements := self._http2.data_to_send()):
+            self._connection.write(acknowledgements)
+
+    def _feed(self, data: bytes) -> str | None:
+        """Parse ``data``. Return the argument for the callback once the call has ended, and None before."""
+        from h2 import events, exceptions
+
         try:
             new_events = self._http2.receive_data(data)
         except exceptions.H2Error as error:
-            self._finish(f"{_NOT_HTTP2}: {error}")
-            return
+            return f"{_NOT_HTTP2}: {error}"
         for event in new_events:
             if isinstance(event, events.DataReceived):
                 self._message += event.data
             elif isinstance(event, events.StreamEnded):
-                self._finish(_error_of(self._message[_PREFIX_SIZE:]))
-                return
+                return _error_of(self._message[_PREFIX_SIZE:])
             elif isinstance(event, events.StreamReset | events.ConnectionTerminated):
-                self._finish("the server refused the call")
-                return
-        if self._connection is not None and (acknowledgements := self._http2.data_to_send()):
-            self._connection.write(acknowledgements)
+                return "the server refused the call"
+        return None
 
     def writing_paused(self) -> None:
         """Do nothing: the request is small."""
