@@ -6,6 +6,7 @@ import pytest
 
 from quorate import optimistic, transactions
 from quorate.kv import client
+from quorate.registry import client as registry_client
 from quorate.transactions import conformance
 from quorate.transactions.conformance.harness import Harness, offers
 
@@ -18,6 +19,9 @@ from quorate.transactions.conformance.harness import Harness, offers
         (client, "Refused", "RequestRejectedError"),
         *[(transactions, name, f"{name}Error") for name in ("Aborted", "ConnectionBroken", "HeuristicOutcome")],
         *[(transactions, name, f"{name}Error") for name in ("InDoubt", "NotYetApplied", "UnknownBranch", "VotedNo")],
+        (registry_client, "NotAcquired", "LockTimeoutError"),
+        (registry_client, "Refused", "RequestRejectedError"),
+        (registry_client, "Unreachable", "UnreachableError"),
         (optimistic, "GaveUp", "RetriesExhaustedError"),
         (conformance, "Broken", "BrokenRuleError"),
     ],
