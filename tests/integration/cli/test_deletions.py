@@ -11,7 +11,7 @@ import pytest
 from tests.integration.kafka.raw_requests import Topic
 from tests.support.kafka import OURS, Cluster
 from tests.support.kv_cluster import KvCluster
-from tests.unit.transactions.test_local_log import NOW, fill, gtid
+from tests.unit.transactions.local_logs import NOW, fill, gtid
 
 from quorate.cluster.admin_client import sockets
 from quorate.transactions.logs import local

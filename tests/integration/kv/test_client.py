@@ -1,4 +1,4 @@
-"""The key-value store through its own clients, over real processes."""
+"""The key-value store's clients and command line, against real member processes."""
 
 import asyncio
 import json
@@ -54,7 +54,7 @@ def kv(cluster: KvCluster) -> Iterator[Client]:
         yield client
 
 
-def test_versions_are_checked_and_told(kv: Client) -> None:
+def test_versions_are_checked_and_returned(kv: Client) -> None:
     assert kv.get("k") is None
     assert kv.put("k", b"one", version=0) == 1
     assert kv.put("k", b"two") == 2
@@ -76,7 +76,7 @@ def test_versions_are_checked_and_told(kv: Client) -> None:
     assert kv.list()[0].key.encode("utf-8", "surrogateescape") == b"\xff\x00bytes"
 
 
-def test_a_commit_is_whole(kv: Client) -> None:
+def test_commit_is_atomic(kv: Client) -> None:
     kv.put("a", b"1")
     done = kv.commit([version_is("a", 1), absent("b")], [put("a", b"2"), put("b", b"2"), delete("c")])
     assert done.versions == [2, 1, 0]
@@ -91,7 +91,7 @@ def test_a_commit_is_whole(kv: Client) -> None:
     assert kv.list() == []
 
 
-def test_lists_and_the_past(kv: Client) -> None:
+def test_listing_and_historical_reads(kv: Client) -> None:
     for number in range(30):
         kv.put(f"dir/{number:02}", b"x" * number)
     kv.put("dis", b"")
@@ -110,7 +110,7 @@ def test_lists_and_the_past(kv: Client) -> None:
         kv.get("dir/07", revision=before + 10**9)
 
 
-def test_a_past_that_is_compacted_is_told(kv: Client) -> None:
+def test_reading_compacted_revision_raises(kv: Client) -> None:
     kv.put("k", b"")
     item = kv.get("k")
     assert item is not None
@@ -122,7 +122,7 @@ def test_a_past_that_is_compacted_is_told(kv: Client) -> None:
         next(kv.watch(after=item.modified))
 
 
-def test_the_past_is_compacted_when_it_is_asked_for(cluster: KvCluster, kv: Client) -> None:
+def test_manual_compaction(cluster: KvCluster, kv: Client) -> None:
     kv.put("k", b"1")
     kv.put("k", b"2")
     item = kv.get("k")
@@ -141,19 +141,21 @@ def test_the_past_is_compacted_when_it_is_asked_for(cluster: KvCluster, kv: Clie
     assert (status, err) == (1, "quorate: compact: the store has no such revision\n")
 
 
-def test_members_are_watched_by_prometheus(cluster: KvCluster, kv: Client) -> None:
+def test_members_expose_prometheus_metrics(cluster: KvCluster, kv: Client) -> None:
     kv.put("k", b"1")
     leader = cluster.steady()
 
     def applied() -> set[int | None]:
         return {(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}
 
-    wait_until(lambda: len(found := applied()) == 1 and None not in found, TIMEOUT_S, "all members have applied it")
+    wait_until(
+        lambda: len(found := applied()) == 1 and None not in found, TIMEOUT_S, "all members have applied the write"
+    )
     shown = []
     for sid in (1, 2, 3):
-        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=TIMEOUT_S) as answer:
-            assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
-            families = text_string_to_metric_families(answer.read().decode())
+        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=TIMEOUT_S) as response:
+            assert response.headers["Content-Type"].startswith("text/plain; version=0.0.4")
+            families = text_string_to_metric_families(response.read().decode())
             shown.append({sample.name: sample for family in families for sample in family.samples})
     assert [found["quorate_paxos_leading"].value for found in shown] == [float(sid == leader) for sid in (1, 2, 3)]
     assert {found["quorate_paxos_leader"].value for found in shown} == {float(leader)}
@@ -169,7 +171,7 @@ def test_members_are_watched_by_prometheus(cluster: KvCluster, kv: Client) -> No
 
 
 @pytest.mark.parametrize("staleness", [0.0, 1.0, 1e9])
-def test_every_member_answers_reads(cluster: KvCluster, kv: Client, staleness: float) -> None:
+def test_every_member_serves_reads(cluster: KvCluster, kv: Client, staleness: float) -> None:
     kv.put("k", b"v")
     for address in cluster.addresses:
         with Client(address, timeout=TIMEOUT_S) as client:
@@ -179,7 +181,7 @@ def test_every_member_answers_reads(cluster: KvCluster, kv: Client, staleness: f
                 assert item.value == b"v"
 
 
-def test_a_closed_client_says_so(cluster: KvCluster) -> None:
+def test_closed_client_rejects_requests(cluster: KvCluster) -> None:
     client = Client(cluster.addresses)
     client.close()
     client.close()
@@ -195,7 +197,7 @@ def test_a_closed_client_says_so(cluster: KvCluster) -> None:
         asyncio.run(closed())
 
 
-def test_transactions_of_many_clients_are_each_done_once(cluster: KvCluster, kv: Client) -> None:
+def test_concurrent_transactions_each_apply_once(cluster: KvCluster, kv: Client) -> None:
     kv.put("sum", b"0")
 
     async def work() -> list[int]:
@@ -219,7 +221,7 @@ def test_transactions_of_many_clients_are_each_done_once(cluster: KvCluster, kv:
     assert (item.value, item.version) == (b"100", 101)
 
 
-def test_a_transaction_sees_one_state_and_phantoms_conflict(cluster: KvCluster, kv: Client) -> None:
+def test_transaction_reads_a_snapshot_and_detects_phantoms(cluster: KvCluster, kv: Client) -> None:
     kv.put("acc/a", b"50")
     kv.put("acc/b", b"50")
     attempts: list[None] = []
@@ -232,31 +234,34 @@ def test_a_transaction_sees_one_state_and_phantoms_conflict(cluster: KvCluster, 
             if len(attempts) == 1:
                 other.commit([], [put("acc/a", b"0"), put("acc/b", b"90"), put("acc/c", b"10")])
             total = sum(int(item.value) for item in transaction.list("acc/"))
-            assert total == 100, "what it sees never existed"
+            assert total == 100, "the transaction read an inconsistent state"
             transaction.put("sum", b"%d" % total)
             return total
 
         assert kv.transact(audit) == 100
-    assert len(attempts) == 2, "the first one read what was changed before it committed"
+    assert len(attempts) == 2, "the first attempt must conflict with the concurrent commit"
 
 
-def test_a_transaction_that_always_loses_ends_at_its_deadline(cluster: KvCluster, kv: Client) -> None:
+def test_always_conflicting_transaction_fails_at_deadline(cluster: KvCluster, kv: Client) -> None:
     kv.put("acc", b"0")
     with cluster.client() as other:
 
-        def hopeless(transaction: Transaction) -> None:
+        def always_conflicts(transaction: Transaction) -> None:
             transaction.get("acc")
             other.put("acc", b"0")
             transaction.put("never", b"")
 
-        # its time may also be up while a commit is under way, and what became of that one nobody has told it yet
-        why = r"^transaction: timed out after 0\.3 s \((\d+ attempts failed\)|no response\); the write may or may not have been applied)$"
+        # The deadline can also pass during a commit, whose outcome is then unknown.
+        why = (
+            r"^transaction: timed out after 0\.3 s "
+            r"\((\d+ attempts failed\)|no response\); the write may or may not have been applied)$"
+        )
         with pytest.raises(DeadlineExceededError, match=why):
-            kv.transact(hopeless, timeout=0.3)
+            kv.transact(always_conflicts, timeout=0.3)
     assert kv.get("never") is None
 
 
-def test_what_a_transaction_wrote_is_gone_if_its_function_fails(kv: Client) -> None:
+def test_writes_are_discarded_if_transaction_function_raises(kv: Client) -> None:
     def fails(transaction: Transaction) -> None:
         transaction.put("k", b"")
         raise KeyError("of the user's")
@@ -266,7 +271,7 @@ def test_what_a_transaction_wrote_is_gone_if_its_function_fails(kv: Client) -> N
     assert kv.get("k") is None
 
 
-def test_watches_tell_each_change_once_and_in_order(cluster: KvCluster, kv: Client) -> None:
+def test_watch_delivers_each_change_once_in_order(cluster: KvCluster, kv: Client) -> None:
     kv.put("w/before", b"")
     before = kv.get("w/before")
     assert before is not None
@@ -302,14 +307,14 @@ def test_watches_tell_each_change_once_and_in_order(cluster: KvCluster, kv: Clie
     assert revisions == sorted(revisions)
 
 
-def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> None:
+def test_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> None:
     events = kv.watch(key="mine")
 
     async def work() -> None:
         client = cluster.async_client()
         lease = await client.lease(4.0)
         await client.put("mine", b"", lease=lease)
-        await asyncio.sleep(8.5)  # more than twice its time: it was kept alive
+        await asyncio.sleep(8.5)  # More than twice the TTL, so only keep-alives can preserve the lease.
         assert await client.get("mine") is not None
         await client.close()
 
@@ -328,7 +333,7 @@ def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> 
     started.wait()
     asyncio.run(work())
     thread.join(TIMEOUT_S)
-    assert seen[-1].item is None, "nobody keeps it alive any more"
+    assert seen[-1].item is None, "the lease must expire after its client closes"
     with kv.lease(10) as lease:
         kv.put("mine", b"", lease=lease)
     assert kv.get("mine") is None
@@ -336,7 +341,7 @@ def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> 
         kv.put("mine", b"", lease=lease)
 
 
-def test_mistakes_are_told_in_a_sentence(cluster: KvCluster, kv: Client) -> None:
+def test_usage_errors_have_clear_messages(cluster: KvCluster, kv: Client) -> None:
     with pytest.raises(UsageError, match=r"^a key of 0 bytes, expected 1 to 4096$"):
         kv.get("")
     with pytest.raises(UsageError, match=r"^a value of 1048577 bytes, expected at most 1048576$"):
@@ -350,7 +355,7 @@ def test_mistakes_are_told_in_a_sentence(cluster: KvCluster, kv: Client) -> None
         client.get("k")
 
 
-def test_shards_are_found_and_commits_over_them_refused(tmp_path: Path) -> None:
+def test_keys_are_routed_and_cross_shard_commits_rejected(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 3, settings='shards = ["", "g", "p"]') as cluster, cluster.client() as kv:
         for key in ("a", "f", "g", "k", "p", "z"):
             assert kv.put(key, key.encode()) == 1
@@ -370,19 +375,19 @@ def test_shards_are_found_and_commits_over_them_refused(tmp_path: Path) -> None:
         with pytest.raises(RequestRejectedError, match="a watch must stay within one shard"):
             next(kv.watch(start="a", end="z"))
 
-        def over(transaction: Transaction) -> None:
+        def cross_shard(transaction: Transaction) -> None:
             transaction.get("a")
             transaction.put("z", b"")
 
         with pytest.raises(UsageError, match="in another shard"):
-            kv.transact(over)
+            kv.transact(cross_shard)
         with kv.lease(30, key="z") as lease:
             kv.put("zz", b"", lease=lease)
         assert kv.get("zz") is None
 
 
-def test_sessions_survive_the_loss_of_any_member(tmp_path: Path) -> None:
-    """Every increment is done once, though leaders are killed under them."""
+def test_sessions_survive_leader_failures(tmp_path: Path) -> None:
+    """Every increment is applied exactly once while leaders are killed."""
 
     async def work(cluster: KvCluster) -> None:
         done = 0
@@ -397,12 +402,12 @@ def test_sessions_survive_the_loss_of_any_member(tmp_path: Path) -> None:
 
             async def worker() -> None:
                 nonlocal done
-                while not over:
+                while not stop:
                     await kv.transact(increment)
                     done += 1
                     more.set()
 
-            over = False
+            stop = False
             workers = [asyncio.create_task(worker()) for _ in range(8)]
             for _ in range(3):
                 before = done
@@ -413,7 +418,7 @@ def test_sessions_survive_the_loss_of_any_member(tmp_path: Path) -> None:
                         more.clear()
                         await more.wait()
                 cluster.start(leader)
-            over = True
+            stop = True
             await asyncio.gather(*workers)
             item = await kv.get("n")
             assert item is not None
@@ -441,7 +446,7 @@ def quorate(cluster: KvCluster, *words: str, text: str = "", http: bool = False)
     return done.returncode, done.stdout, done.stderr
 
 
-def test_the_command_line(cluster: KvCluster, kv: Client) -> None:
+def test_kv_commands(cluster: KvCluster, kv: Client) -> None:
     assert quorate(cluster, "kv", "put", "k", "value") == (0, "1\n", "")
     assert quorate(cluster, "kv", "get", "k") == (0, "value", "")
     assert quorate(cluster, "kv", "put", "k", "-", "--version", "1", text="from a pipe") == (0, "2\n", "")
@@ -465,7 +470,8 @@ def test_the_command_line(cluster: KvCluster, kv: Client) -> None:
         ("nothing", "standard input: invalid JSON: Expecting value: line 1 column 1 (char 0)"),
         (
             '{"then": [{"put": "k"}]}',
-            'standard input: then[0]: expected {"put": key, "value": text}, {"delete": key} or {"delete_prefix": prefix}',
+            "standard input: then[0]: expected "
+            '{"put": key, "value": text}, {"delete": key} or {"delete_prefix": prefix}',
         ),
         (
             '{"if": [{"key": "k", "version": "1"}]}',
@@ -514,8 +520,8 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         assert "then run the same command again" in err
 
 
-def test_no_removal_ends_the_majority(tmp_path: Path) -> None:
-    """The member that is removed is not the one that died."""
+def test_removal_that_would_lose_quorum_is_rejected(tmp_path: Path) -> None:
+    """Removing a live member while another is down would lose the quorum."""
     with KvCluster(tmp_path, 3) as cluster, cluster.client() as kv:
         cluster.kill(3)
         for sid in "12":
@@ -527,8 +533,8 @@ def test_no_removal_ends_the_majority(tmp_path: Path) -> None:
         assert kv.put("after", b"") == 2
 
 
-def test_two_processes_with_one_number(tmp_path: Path) -> None:
-    """The file of one host is a copy of another one's."""
+def test_duplicate_member_id_is_logged(tmp_path: Path) -> None:
+    """One host's configuration file is a copy of another's."""
     with KvCluster(tmp_path, 3) as cluster, cluster.client() as kv:
         cluster.kill(3)
         own = zip(("peer", "client", "http"), cluster.ports[3], strict=True)
@@ -540,22 +546,24 @@ def test_two_processes_with_one_number(tmp_path: Path) -> None:
         )
         process.start()
         try:
-            told = "another process also claims to be member 1: expected a unique node.id for each"
-            wait_until(lambda: told in cluster.log(2), TIMEOUT_S, "member 2 complains")
+            message = "another process also claims to be member 1: expected a unique node.id for each"
+            wait_until(lambda: message in cluster.log(2), TIMEOUT_S, "member 2 logs the error")
             assert kv.put("k", b"") == 1
         finally:
             process.kill()
 
 
-def test_the_cluster_key_is_changed_while_the_cluster_serves(tmp_path: Path) -> None:
-    """One host has the new key too early: both sides say what is wrong, and it is mended without a restart."""
+def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
+    """One member gets the new key too early. Both sides log the mismatch, and it is fixed without a restart."""
     new = "fedcba9876543210" * 4
     with KvCluster(tmp_path, 3) as cluster, cluster.client() as kv:
         cluster.kill(3)
         (tmp_path / "3.key").write_text(new)
         cluster.start(3)
-        wait_until(lambda: "does not have this member's cluster key" in cluster.log(3), TIMEOUT_S, "member 3 complains")
-        wait_until(lambda: "it has a different cluster key" in cluster.log(1), TIMEOUT_S, "member 1 complains")
+        wait_until(
+            lambda: "does not have this member's cluster key" in cluster.log(3), TIMEOUT_S, "member 3 logs the error"
+        )
+        wait_until(lambda: "it has a different cluster key" in cluster.log(1), TIMEOUT_S, "member 1 logs the error")
         assert kv.put("k", b"") == 1
         assert cluster.status(3) is not None
         for sid in (1, 2):
@@ -570,12 +578,12 @@ def test_the_cluster_key_is_changed_while_the_cluster_serves(tmp_path: Path) -> 
             cluster.start(sid)
             cluster.steady()
         assert kv.put("k", b"") == 2
-        # not each time that it was tried
+        # The error is not logged on every connection attempt.
         assert cluster.log(3).count("does not have this member's cluster key") <= 2
         assert KEY not in cluster.log(1) + cluster.log(3)
 
 
-def test_a_follower_forwards_writes_again_when_its_key_is_mended(tmp_path: Path) -> None:
+def test_follower_forwards_writes_again_after_key_is_fixed(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 3) as cluster:
         follower = cluster.steady() % 3 + 1
 
@@ -586,13 +594,13 @@ def test_a_follower_forwards_writes_again_when_its_key_is_mended(tmp_path: Path)
 
         key = tmp_path / f"{follower}.key"
         key.write_text(f"{'fedcba9876543210' * 4}\n{KEY}\n")
-        # refused, unless the follower has become the leader meanwhile
+        # This write is rejected, unless the follower has become the leader in the meantime.
         written()
         key.write_text(KEY)
         wait_until(written, TIMEOUT_S, "the follower's writes are accepted")
 
 
-def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:
+def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1):
         data = tmp_path / "kv" / "1" / "data"
         for path in (data, *data.rglob("*")):
@@ -608,10 +616,10 @@ def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:
     assert "1.key is missing: create the cluster's key with `quorate member key" in done.stderr
 
 
-# ---- processes that are forked off
+# ---- forked processes
 
 
-def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None:
+def test_forked_child_can_use_parent_client(kv: Client) -> None:
     kv.put("k", b"parent")
     item = kv.get("k")
     assert item is not None
@@ -621,7 +629,7 @@ def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None
     assert next(changes) == b"parent"
 
     def work() -> None:
-        # the first write of a session has the same number in both processes: it must be another session
+        # Both processes number their writes from the same start, so the child must use a new session.
         for number in range(3):
             kv.put("k", b"child %d" % number)
         item = kv.get("k")
@@ -630,7 +638,7 @@ def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None
         with pytest.raises(RequestRejectedError, match="belongs to the process that this one was forked from"):
             next(changes)
         with lease:
-            """It is the parent's, and stays."""
+            """The lease belongs to the parent and must not be revoked here."""
         with kv.lease(10) as own:
             kv.put("own", b"child", lease=own)
         kv.close()
@@ -643,7 +651,7 @@ def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None
     lease.revoke()
 
 
-def test_an_asynchronous_client_that_was_made_before_the_fork_serves_both(cluster: KvCluster) -> None:
+def test_async_client_created_before_fork_works_in_both_processes(cluster: KvCluster) -> None:
     shared = AsyncClient(cluster.addresses)
 
     async def use(value: bytes) -> None:

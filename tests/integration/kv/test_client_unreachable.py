@@ -1,4 +1,4 @@
-"""What a client says that was given an address where no member of the store answers."""
+"""The client's error messages when no store member is at the given address."""
 
 import socket
 import threading
@@ -9,20 +9,20 @@ from quorate.kv.client import DeadlineExceededError
 from quorate.kv.client.sync import Client
 
 
-def refusal(address: str) -> str:
+def error_message(address: str) -> str:
     with Client(address, timeout=0.3) as client, pytest.raises(DeadlineExceededError) as caught:
         client.get("key")
     return str(caught.value)
 
 
-def test_nobody_listens() -> None:
+def test_connection_refused_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-    said = refusal(f"127.0.0.1:{port}")
-    assert said == f"no member can be reached: timed out after 0.3 s (127.0.0.1:{port}: connection refused)"
+    message = error_message(f"127.0.0.1:{port}")
+    assert message == f"no member can be reached: timed out after 0.3 s (127.0.0.1:{port}: connection refused)"
 
 
-def test_another_service_listens() -> None:
+def test_wrong_service_on_port_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def serve() -> None:
@@ -37,7 +37,7 @@ def test_another_service_listens() -> None:
 
         thread = threading.Thread(target=serve)
         thread.start()
-        said = refusal(f"127.0.0.1:{listener.getsockname()[1]}")
+        message = error_message(f"127.0.0.1:{listener.getsockname()[1]}")
         listener.shutdown(socket.SHUT_RDWR)
         thread.join()
-    assert "closed the connection without a greeting, expected the port for the store's clients" in said
+    assert "closed the connection without a greeting, expected the port for the store's clients" in message

@@ -1,4 +1,4 @@
-"""A real member of the key-value store removes what a crash has left behind, and nothing else."""
+"""After a crash, a member removes incomplete files and torn writes but keeps its data."""
 
 from pathlib import Path
 
@@ -20,10 +20,10 @@ def test_unfinished_files_are_removed(tmp_path: Path) -> None:
         with cluster.client() as store:
             assert store.get("key") is not None
         assert not [path for path in unfinished if path.exists()]
-        assert not empty_segment.exists() or empty_segment.stat().st_size, "removed, or begun again"
+        assert not empty_segment.exists() or empty_segment.stat().st_size, "the empty segment must be removed or reused"
 
 
-def test_a_torn_tail_of_the_journal_is_cut(tmp_path: Path) -> None:
+def test_torn_journal_tail_is_truncated(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1) as cluster:
         with cluster.client() as store:
             store.put("key", b"value")

@@ -1,4 +1,4 @@
-"""What clients of a store of several shards see of transactions over them that somebody left unfinished at each point."""
+"""What clients of a sharded store observe when a coordinator abandons a cross-shard transaction at each step."""
 
 import asyncio
 import http.client
@@ -52,7 +52,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 @pytest.fixture
 def kv(cluster: KvCluster) -> Iterator[Client]:
-    """Empty but for KEYS with the value ``old``. At the end nothing may be prepared."""
+    """Yield a client of a store that has only KEYS, set to ``old``. The test must leave nothing prepared."""
     with cluster.client() as client:
         for item in client.list():
             client.delete(item.key)
@@ -69,25 +69,25 @@ def values(kv: Client) -> list[bytes | None]:
 # ---- readers
 
 
-def test_what_is_decided_is_in_force_for_every_reader_at_once(kv: Client, cluster: KvCluster) -> None:
-    """Its coordinator died between the decision and telling anybody."""
+def test_decided_commit_is_immediately_visible_to_all_readers(kv: Client, cluster: KvCluster) -> None:
+    """The coordinator crashed after the decision and before notifying any shard."""
     for number, key in enumerate(KEYS):
         steps = Steps(kv)
         value = b"%d" % number
         steps.prepare(*KEYS, value=value)
         assert kv.get(key) is not None
         steps.decide()
-        with cluster.client() as somebody:
-            item = somebody.get(key)
+        with cluster.client() as reader:
+            item = reader.get(key)
             assert item is not None
             assert item.value == value
         assert steps.outcome(key) == commands.COMMITTED
         assert values(kv) == [value] * 3
-        # nobody does it a second time
+        # The commit is applied only once.
         assert [item.version for item in map(kv.get, KEYS) if item is not None] == [number + 2] * 3
 
 
-def test_a_list_finishes_what_it_comes_across_in_all_shards(kv: Client) -> None:
+def test_list_resolves_intents_in_all_shards(kv: Client) -> None:
     steps = Steps(kv)
     steps.prepare(*KEYS, "aa", "o")
     assert [item.value for item in kv.list(end="q")] == [b"old"] * 2
@@ -96,8 +96,8 @@ def test_a_list_finishes_what_it_comes_across_in_all_shards(kv: Client) -> None:
     assert kv.list(start="z", limit=1)[0].value == b"new"
 
 
-def test_a_page_of_a_list_is_of_after_what_was_decided_behind_it(kv: Client, cluster: KvCluster) -> None:
-    """It goes on at the revision of its first page: what that lacks the others would lack."""
+def test_first_page_resolves_intents_of_later_pages(kv: Client, cluster: KvCluster) -> None:
+    """Later pages use the first page's revision, so that revision must include commits decided in their range."""
     for at in range(5):
         kv.put(f"b{at}", b"old")
     steps = Steps(kv)
@@ -120,7 +120,7 @@ async def _pages(addresses: Any) -> list[tuple[str, bytes]]:
         return found
 
 
-def test_what_was_aborted_is_gone_for_readers(kv: Client) -> None:
+def test_aborted_writes_are_invisible(kv: Client) -> None:
     steps = Steps(kv)
     steps.prepare(*KEYS)
     steps.decide(Decision.ABORT)
@@ -128,7 +128,7 @@ def test_what_was_aborted_is_gone_for_readers(kv: Client) -> None:
     assert [steps.outcome(key) for key in KEYS] == [commands.ABORTED] * 3
 
 
-def test_before_the_decision_readers_see_what_was_there_and_do_not_wait(kv: Client) -> None:
+def test_readers_see_old_values_before_decision_without_waiting(kv: Client) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare(*KEYS)
     assert values(kv) == [b"old"] * 3
@@ -139,7 +139,7 @@ def test_before_the_decision_readers_see_what_was_there_and_do_not_wait(kv: Clie
 
 
 @pytest.mark.parametrize("staleness", [0.0, 5.0])
-def test_readers_abort_what_nobody_decided_in_time(kv: Client, staleness: float) -> None:
+def test_readers_abort_expired_transaction(kv: Client, staleness: float) -> None:
     steps = Steps(kv, timeout=0.001)
     steps.prepare(*KEYS)
 
@@ -149,25 +149,27 @@ def test_readers_abort_what_nobody_decided_in_time(kv: Client, staleness: float)
         assert item.value == b"old"
         return steps.outcome("n") == commands.ABORTED
 
-    wait_until(aborted, 30.0, "a reader has aborted it")
+    wait_until(aborted, 30.0, "a reader has aborted the transaction")
     record = steps.read()
     assert record is not None
     assert (record.decision, record.reason) == (Decision.ABORT, "undecided, and its time is up")
     assert time.time() > steps.gtid.deadline + GRACE_SECONDS
-    # whoever comes back late loses
+    # A coordinator that returns late gets the abort decision.
     assert steps.decide().decision is Decision.ABORT
     with pytest.raises(RequestRejectedError, match="aborted before it was prepared"):
         steps.prepare("n")
     assert values(kv) == [b"old"] * 3
 
 
-def test_what_is_forgotten_is_aborted(kv: Client) -> None:
-    """The horizon has passed it: there will be no decision."""
+def test_transaction_behind_horizon_is_aborted(kv: Client) -> None:
+    """The horizon has passed the transaction, so it can never be decided."""
     steps = Steps(kv, timeout=0.001)
     steps.prepare("n")
     horizon = steps.log.prefix + "horizon"
     kv.decisions("put", horizon, repr(time.time() + 3600).encode())
-    wait_until(lambda: kv.get("n") is not None and steps.outcome("n") == commands.ABORTED, 30.0, "it is aborted")
+    wait_until(
+        lambda: kv.get("n") is not None and steps.outcome("n") == commands.ABORTED, 30.0, "the transaction is aborted"
+    )
     assert kv.decisions("get", steps.log.key(steps.gtid)) is None
     kv.decisions("delete", horizon)
 
@@ -175,7 +177,7 @@ def test_what_is_forgotten_is_aborted(kv: Client) -> None:
 # ---- writers
 
 
-def test_writers_go_on_after_what_is_decided(kv: Client) -> None:
+def test_writers_resolve_decided_intents(kv: Client) -> None:
     for decision, version in ((Decision.COMMIT, 3), (Decision.ABORT, 4)):
         steps = Steps(kv)
         steps.prepare(*KEYS)
@@ -184,11 +186,11 @@ def test_writers_go_on_after_what_is_decided(kv: Client) -> None:
         kv.commit([exists("n")], [put("o", b"")])
         assert kv.delete("z") is True
         kv.put("z", b"old")
-        assert kv.get("a").value == b"mine"  # type: ignore[union-attr]  # it was just put
+        assert kv.get("a").value == b"mine"  # type: ignore[union-attr]  # the key was just written
     kv.put("z", b"old")
 
 
-def test_a_writer_waits_for_the_decision(kv: Client, cluster: KvCluster) -> None:
+def test_writer_waits_for_decision(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare(*KEYS)
     done: list[int] = []
@@ -211,7 +213,7 @@ def test_a_writer_waits_for_the_decision(kv: Client, cluster: KvCluster) -> None
 @pytest.mark.parametrize(
     "what", ["put", "put on a version", "commit", "delete", "range", "transact", "reads in a transaction"]
 )
-def test_writers_abort_what_nobody_decided_in_time(kv: Client, what: str) -> None:
+def test_writers_abort_expired_transaction(kv: Client, what: str) -> None:
     steps = Steps(kv, timeout=0.001)
     steps.prepare(*KEYS)
 
@@ -219,14 +221,14 @@ def test_writers_abort_what_nobody_decided_in_time(kv: Client, what: str) -> Non
         tx.get("n")
         tx.put("nn" if what.startswith("reads") else "n", b"")
 
-    ways: dict[str, Callable[[], object]] = {
+    operations: dict[str, Callable[[], object]] = {
         "put": lambda: kv.put("n", b""),
         "put on a version": lambda: kv.put("n", b"", version=1),
         "commit": lambda: kv.commit([version_is("n", 1)], [put("o", b"")]),
         "delete": lambda: kv.delete("n"),
         "range": lambda: kv.commit([], [delete_prefix("n")]),
     }
-    ways.get(what, lambda: kv.transact(transaction))()
+    operations.get(what, lambda: kv.transact(transaction))()
     assert steps.outcome("n") == commands.ABORTED
     record = steps.read()
     assert record is not None
@@ -235,7 +237,7 @@ def test_writers_abort_what_nobody_decided_in_time(kv: Client, what: str) -> Non
     kv.put("n", b"old")
 
 
-def test_a_condition_on_what_is_about_to_change_is_decided_after_it(kv: Client) -> None:
+def test_condition_is_evaluated_after_intent_is_resolved(kv: Client) -> None:
     steps = Steps(kv)
     steps.prepare(*KEYS)
     steps.decide()
@@ -248,10 +250,10 @@ def test_a_condition_on_what_is_about_to_change_is_decided_after_it(kv: Client) 
     values(kv)
 
 
-def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_it(kv: Client) -> None:
+def test_external_decision_log_leaves_old_values_and_blocks_writers(kv: Client) -> None:
     steps = Steps(kv, timeout=0.001, decided_here=False)
     steps.prepare("n")
-    assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # it is there
+    assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # the key exists
     with pytest.raises(
         LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"
     ):
@@ -259,11 +261,11 @@ def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_
     (held,) = kv.held(kv.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
     kv.finish(held.group, held.id, True, held.deadline)
-    assert kv.get("n").value == b"new"  # type: ignore[union-attr]  # the same
+    assert kv.get("n").value == b"new"  # type: ignore[union-attr]  # the key exists
 
 
-def test_nobody_writes_a_decision_where_none_can_be(kv: Client) -> None:
-    """Whoever prepares says where the decision lies: that must be no way to have others write somewhere."""
+def test_invalid_decision_key_is_never_written(kv: Client) -> None:
+    """The preparer names the decision key. That must not let it make other clients write to arbitrary keys."""
     wrong = [
         "n2",
         "quorate/txn/x",
@@ -279,7 +281,7 @@ def test_nobody_writes_a_decision_where_none_can_be(kv: Client) -> None:
         steps.prepare(f"n/{number}")
         found.append((f"n/{number}", steps))
     late = found[-1][1].gtid.deadline + GRACE_SECONDS
-    wait_until(lambda: time.time() > late, 30.0, "their time is up")
+    wait_until(lambda: time.time() > late, 30.0, "the transactions have expired")
     for key, steps in found:
         with pytest.raises(LockedError):
             kv.put(key, b"", timeout=2.0)
@@ -288,7 +290,7 @@ def test_nobody_writes_a_decision_where_none_can_be(kv: Client) -> None:
         assert kv.decisions("get", steps.decision) is None
 
 
-def test_decisions_are_not_for_clients(kv: Client, cluster: KvCluster) -> None:
+def test_decision_keys_are_hidden_from_clients(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv)
     steps.decide()
     key = steps.log.key(steps.gtid)
@@ -306,59 +308,61 @@ def test_decisions_are_not_for_clients(kv: Client, cluster: KvCluster) -> None:
     kv.put("quorate/txo", b"behind")
     assert [item.key for item in kv.list("quorate")] == ["quorate", "quorate/txo"]
     assert kv.list("quorate/txn/") == kv.list(key) == []
-    # over Consul's API: one is not found, and what begins so is not there
+    # In the Consul API, a decision key is not found, and prefix operations skip it.
     web = http.client.HTTPConnection(cluster.http(1), timeout=TIMEOUT_S)
 
-    def ask(method: str, path: str, body: str = "") -> tuple[int, bytes]:
+    def send(method: str, path: str, body: str = "") -> tuple[int, bytes]:
         web.request(method, path, body)
-        answer = web.getresponse()
-        return answer.status, answer.read()
+        response = web.getresponse()
+        return response.status, response.read()
 
-    assert ask("GET", f"/v1/kv/{key}")[0] == 404
-    assert ask("PUT", f"/v1/kv/{key}", "mine")[0] == 403
-    assert ask("DELETE", f"/v1/kv/{key}")[0] == 403
-    assert ask("GET", "/v1/kv/quorate?keys") == (200, b'["quorate","quorate/txo"]')
-    assert ask("DELETE", "/v1/kv/quorate?recurse") == (200, b"true")
+    assert send("GET", f"/v1/kv/{key}")[0] == 404
+    assert send("PUT", f"/v1/kv/{key}", "mine")[0] == 403
+    assert send("DELETE", f"/v1/kv/{key}")[0] == 403
+    assert send("GET", "/v1/kv/quorate?keys") == (200, b'["quorate","quorate/txo"]')
+    assert send("DELETE", "/v1/kv/quorate?recurse") == (200, b"true")
     web.close()
     assert kv.list("quorate") == []
     assert kv.decisions("get", key) is not None
 
 
-# ---- transactions of one shard
+# ---- single-shard transactions
 
 
-def test_a_transaction_that_only_reads_sees_all_that_was_decided_before_it_began(
-    kv: Client, cluster: KvCluster
-) -> None:
-    """What it read first was of a revision without it; it was finished before the next read, so that nothing was in the way there."""
+def test_read_only_transaction_sees_all_earlier_decisions(kv: Client, cluster: KvCluster) -> None:
+    """The first read is at a revision before the commit is applied.
+
+    Another client resolves the intent before the second read, so that read finds no intent.
+    """
     steps = Steps(kv)
     steps.prepare("nb", "z")
     kv.put("na", b"old")
     steps.decide()
-    assert kv.get("z").value == b"new"  # type: ignore[union-attr]  # it was just committed
+    assert kv.get("z").value == b"new"  # type: ignore[union-attr]  # the key was just committed
     tries: list[int] = []
     with cluster.client() as other:
 
-        def look(tx: Transaction) -> tuple[object, object]:
+        def read_both(tx: Transaction) -> tuple[object, object]:
             tries.append(0)
             first = tx.get("na")
             if len(tries) == 1:
                 assert other.get("nb") is not None
             return first, tx.get("nb")
 
-        _, second = kv.transact(look)
+        _, second = kv.transact(read_both)
     assert second is not None
     assert len(tries) == 2
 
 
-def test_a_watch_sees_a_transaction_at_its_finish_and_at_one_revision(kv: Client, cluster: KvCluster) -> None:
+def test_watch_sees_transaction_at_finish_with_one_revision(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv, timeout=60.0)
     kv.put("nz", b"before")
     steps.prepare("n", "na", "a")
     with cluster.client() as other:
         item = kv.get("nz")
         assert item is not None
-        with closing(other.watch("n", after=item.modified - 1)) as events:  # type: ignore[type-var]  # it is a generator
+        # watch() returns a generator
+        with closing(other.watch("n", after=item.modified - 1)) as events:  # type: ignore[type-var]
             assert next(events).key == "nz"
             kv.put("nz", b"meanwhile")
             assert next(events).key == "nz"
@@ -370,18 +374,18 @@ def test_a_watch_sees_a_transaction_at_its_finish_and_at_one_revision(kv: Client
     assert values(kv) == [b"new", b"new", b"old"]
 
 
-# ---- the wire
+# ---- wire protocol
 
 
-class Raw:
-    """A client of an older version, byte by byte."""
+class RawClient:
+    """A raw socket client that can use older protocol versions."""
 
     def __init__(self, address: str, version: int | None = 1) -> None:
         host, port = address.split(":")
         self._socket = socket.create_connection((host, int(port)), timeout=60)
-        self.greeted = self.ask(wire.HELLO, wire.MAGIC + bytes((version,))) if version is not None else (0, b"")
+        self.hello = self.send(wire.HELLO, wire.MAGIC + bytes((version,))) if version is not None else (0, b"")
 
-    def ask(self, op: int, body: bytes) -> tuple[int, bytes]:
+    def send(self, op: int, body: bytes) -> tuple[int, bytes]:
         self._socket.sendall(wire.request(7, op, body))
         length, _, status = wire.HEAD.unpack(self._take(wire.HEAD.size))
         return status, self._take(length - 5)
@@ -399,54 +403,57 @@ class Raw:
 
 
 @pytest.mark.parametrize("version", [1, None])
-def test_older_clients_go_on_where_no_intent_is_concerned(kv: Client, cluster: KvCluster, version: int | None) -> None:
+def test_old_protocol_clients_work_on_keys_without_intents(kv: Client, cluster: KvCluster, version: int | None) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare("n")
     leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    raw = Raw(cluster.client_address(leader), version)
-    assert raw.greeted[0] == wire.DONE
+    raw = RawClient(cluster.client_address(leader), version)
+    assert raw.hello[0] == wire.DONE
     try:
-        status, body = raw.ask(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
+        status, body = raw.send(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
         assert (status, body[8:]) == (wire.DONE, b"\0")
         kv.put("na", b"x")
-        status, body = raw.ask(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
+        status, body = raw.send(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
         assert (status, body[8], items.unpack_item(body, 9)[0].value) == (wire.DONE, 1, b"x")
         listing = wire.LIST_HEAD.pack(0, 0, 0, 0)
-        status, body = raw.ask(wire.LIST, listing + wire.pack_range(b"na", b"nb"))
+        status, body = raw.send(wire.LIST, listing + wire.pack_range(b"na", b"nb"))
         assert (status, struct.unpack_from(">I", body, 8)) == (wire.DONE, (1,))
         write = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("na", b"y")]))
-        assert raw.ask(wire.WRITE, wire.TWO_U32.pack(2, 0) + write)[0] == wire.DONE
-        told = rb"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report"
+        assert raw.send(wire.WRITE, wire.TWO_U32.pack(2, 0) + write)[0] == wire.DONE
+        message = (
+            rb"a cross-shard transaction is about to change the requested keys, "
+            rb"which version 1 of the protocol cannot report"
+        )
         locked = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("n", b"y")]))
         for op, request in (
             (wire.GET, wire.GET_HEAD.pack(0, 0) + b"n"),
             (wire.LIST, listing + wire.pack_range(b"n", b"o")),
             (wire.WRITE, wire.TWO_U32.pack(2, 0) + locked),
         ):
-            status, body = raw.ask(op, request)
+            status, body = raw.send(op, request)
             assert status == wire.REFUSED
-            assert body.startswith(told)
+            assert body.startswith(message)
     finally:
         raw.close()
         kv.finish(2, steps.id, False, steps.gtid.deadline)
 
 
-def test_a_version_that_is_not_spoken_is_refused(cluster: KvCluster) -> None:
-    raw = Raw(cluster.client_address(1), 4)
-    assert raw.greeted == (wire.REFUSED, b"version 4 is not supported, expected one of 1, 2, 3")
+def test_unsupported_protocol_version_is_rejected(cluster: KvCluster) -> None:
+    raw = RawClient(cluster.client_address(1), 4)
+    assert raw.hello == (wire.REFUSED, b"version 4 is not supported, expected one of 1, 2, 3")
     raw.close()
 
 
-def test_who_prepares_over_shards_or_what_is_not_allowed_is_refused(kv: Client) -> None:
+def test_prepare_with_keys_in_several_shards_is_rejected(kv: Client) -> None:
     with pytest.raises(RequestRejectedError, match="the keys are in several shards"):
         kv.prepare(1, "x/y", "", 0.0, [], [put("a", b""), put("z", b"")])
 
 
-# ---- who may decide
+# ---- coordinator authorization
 
 
-def _decide(steps: Steps) -> list[tuple[int, bytes]]:
-    """Requests that only a coordinator may send. Where they are carried out nothing comes of them."""
+def _coordinator_requests(steps: Steps) -> list[tuple[int, bytes]]:
+    """Return requests that only a coordinator may send. They have no effect on the test if they are executed."""
     id_ = steps.id.encode()
     commit = commands.commit_body([], [put("n", b"mine")])
     bodies = {
@@ -459,15 +466,13 @@ def _decide(steps: Steps) -> list[tuple[int, bytes]]:
     return [*[(wire.WRITE, write) for write in writes], (wire.DECISION, bytes((wire.GET,)) + get)]
 
 
-def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
-    kv: Client, cluster: KvCluster, tmp_path: Path
-) -> None:
+def test_unauthenticated_client_can_resolve_but_not_decide(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare("n")
     leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    raw, other = (Raw(cluster.client_address(leader), 3) for _ in range(2))
+    raw, other = (RawClient(cluster.client_address(leader), 3) for _ in range(2))
     with closing(raw), closing(other):
-        challenge, foreign = (bytes.fromhex(json.loads(each.greeted[1])["challenge"]) for each in (raw, other))
+        challenge, foreign = (bytes.fromhex(json.loads(each.hello[1])["challenge"]) for each in (raw, other))
         assert challenge != foreign
         for proof in (
             b"",
@@ -475,26 +480,26 @@ def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
             coordinator_auth.proof(KEY.encode(), foreign),
             coordinator_auth.proof(b"", challenge),
         ):
-            assert raw.ask(wire.PROVE, proof)[0] == wire.REFUSED
-        for op, body in _decide(steps):
-            status, told = raw.ask(op, body)
+            assert raw.send(wire.PROVE, proof)[0] == wire.REFUSED
+        for op, body in _coordinator_requests(steps):
+            status, message = raw.send(op, body)
             assert status == wire.REFUSED
-            assert told.startswith(b"this is for coordinators of transactions")
+            assert message.startswith(b"this is for coordinators of transactions")
         settle = wire.U32.pack(2) + steps.id.encode()
-        assert raw.ask(wire.SETTLE, settle) == (wire.DONE, b"\0")
+        assert raw.send(wire.SETTLE, settle) == (wire.DONE, b"\0")
         assert steps.outcome("n") == commands.PREPARED
         steps.decide()
-        assert raw.ask(wire.SETTLE, settle) == (wire.DONE, b"\1")
+        assert raw.send(wire.SETTLE, settle) == (wire.DONE, b"\1")
         assert steps.outcome("n") == commands.COMMITTED
-        # the key for coordinators is enough, and is not the cluster's
+        # The coordinator key is sufficient, and it differs from the cluster key.
         cluster_key, own = cluster.folder / "1.key", tmp_path / "coordinators.key"
         assert main(["member", "key", str(own), "--for-coordinators", str(cluster_key)]) == 0
         assert KEY not in own.read_text()
-        assert raw.ask(wire.PROVE, proof_from(str(own), "", challenge)) == (wire.DONE, b"")
-        assert [raw.ask(op, body)[0] for op, body in _decide(steps)] == [wire.DONE] * 4
+        assert raw.send(wire.PROVE, proof_from(str(own), "", challenge)) == (wire.DONE, b"")
+        assert [raw.send(op, body)[0] for op, body in _coordinator_requests(steps)] == [wire.DONE] * 4
 
 
-def test_a_coordinator_proves_itself_again_when_its_key_is_mended(cluster: KvCluster, tmp_path: Path) -> None:
+def test_coordinator_reauthenticates_after_key_is_fixed(cluster: KvCluster, tmp_path: Path) -> None:
     key = tmp_path / "coordinators.key"
     key.touch(0o600)
     key.write_text("fedcba9876543210" * 4)
@@ -508,8 +513,8 @@ def test_a_coordinator_proves_itself_again_when_its_key_is_mended(cluster: KvClu
         assert kv.get("n") is not None
 
 
-def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
-    """A server on this machine may name any file."""
+def test_server_named_key_file_must_be_a_private_key_file(tmp_path: Path) -> None:
+    """A local server can name any file as the key file."""
     named, other, open_ = (tmp_path / name for name in ("a.key", "passwords", "open.key"))
     for file in (named, other, open_):
         file.touch(0o644 if file is open_ else 0o600)
@@ -520,82 +525,82 @@ def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
         Client("127.0.0.1:1", key=open_)
 
 
-# ---- Consul's interface
+# ---- Consul API
 
 
-def ask(cluster: KvCluster, sid: int, method: str, path: str, body: bytes = b"") -> tuple[int, str]:
+def send(cluster: KvCluster, sid: int, method: str, path: str, body: bytes = b"") -> tuple[int, str]:
     request = urllib.request.Request(f"http://{cluster.http(sid)}{path}", data=body or None, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
 
 
 @pytest.mark.parametrize("sid", [1, 2, 3])
-def test_consul_reads_what_is_decided_on_every_member(kv: Client, cluster: KvCluster, sid: int) -> None:
+def test_consul_reads_see_decided_commit_on_every_member(kv: Client, cluster: KvCluster, sid: int) -> None:
     steps = Steps(kv)
     steps.prepare(*KEYS, "nn")
-    assert ask(cluster, sid, "GET", "/v1/kv/n?raw") == (200, "old")
+    assert send(cluster, sid, "GET", "/v1/kv/n?raw") == (200, "old")
     steps.decide()
-    assert ask(cluster, sid, "GET", "/v1/kv/n?raw") == (200, "new")
-    status, body = ask(cluster, sid, "GET", "/v1/kv/?keys")
+    assert send(cluster, sid, "GET", "/v1/kv/n?raw") == (200, "new")
+    status, body = send(cluster, sid, "GET", "/v1/kv/?keys")
     assert (status, [key for key in json.loads(body) if "/" not in key]) == (200, ["a", "n", "nn", "z"])
     assert values(kv) == [b"new"] * 3
 
 
-def test_consul_writes_wait_a_little_and_say_for_whom(kv: Client, cluster: KvCluster) -> None:
+def test_consul_writes_wait_briefly_and_name_the_locker(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare(*KEYS)
-    told = (500, f"keys are locked by transaction {steps.gtid.text}, which is not decided yet")
+    message = (500, f"keys are locked by transaction {steps.gtid.text}, which is not decided yet")
     operations = json.dumps([{"KV": {"Verb": "get", "Key": "n"}}]).encode()
-    assert ask(cluster, 1, "PUT", "/v1/kv/n", b"mine") == told
-    assert ask(cluster, 2, "PUT", "/v1/txn", operations) == told
-    assert ask(cluster, 3, "PUT", "/v1/kv/na", b"mine") == (200, "true")
+    assert send(cluster, 1, "PUT", "/v1/kv/n", b"mine") == message
+    assert send(cluster, 2, "PUT", "/v1/txn", operations) == message
+    assert send(cluster, 3, "PUT", "/v1/kv/na", b"mine") == (200, "true")
     steps.decide()
-    assert json.loads(ask(cluster, 2, "PUT", "/v1/txn", operations)[1])["Results"][0]["KV"]["Value"] == "bmV3"
-    assert ask(cluster, 1, "PUT", "/v1/kv/a", b"mine") == (200, "true")
-    assert ask(cluster, 3, "DELETE", "/v1/kv/z") == (200, "true")
+    assert json.loads(send(cluster, 2, "PUT", "/v1/txn", operations)[1])["Results"][0]["KV"]["Value"] == "bmV3"
+    assert send(cluster, 1, "PUT", "/v1/kv/a", b"mine") == (200, "true")
+    assert send(cluster, 3, "DELETE", "/v1/kv/z") == (200, "true")
     assert values(kv) == [b"mine", b"new", None]
     steps = Steps(kv, timeout=0.001)
     steps.prepare("n", value=b"late")
     time.sleep(max(steps.gtid.deadline + GRACE_SECONDS - time.time(), 0))
-    assert ask(cluster, 1, "PUT", "/v1/kv/n?cas=0", b"no") == (200, "false")
+    assert send(cluster, 1, "PUT", "/v1/kv/n?cas=0", b"no") == (200, "false")
     assert steps.outcome("n") == commands.ABORTED
 
 
-def test_a_blocking_query_of_consul_is_answered_by_the_finish(kv: Client, cluster: KvCluster) -> None:
+def test_consul_blocking_query_returns_at_finish(kv: Client, cluster: KvCluster) -> None:
     item = kv.get("n")
     assert item is not None
     steps = Steps(kv, timeout=60.0)
     steps.prepare(*KEYS)
-    answers: list[tuple[int, str]] = []
+    responses: list[tuple[int, str]] = []
     path = f"/v1/kv/n?raw&index={item.modified}&wait=60s"
-    waiting = threading.Thread(target=lambda: answers.append(ask(cluster, 2, "GET", path)))
+    waiting = threading.Thread(target=lambda: responses.append(send(cluster, 2, "GET", path)))
     waiting.start()
     steps.decide()
     assert values(kv) == [b"new"] * 3
     waiting.join()
-    assert answers == [(200, "new")]
+    assert responses == [(200, "new")]
 
 
-def test_consul_transactions_over_shards_stay_refused(cluster: KvCluster) -> None:
+def test_consul_cross_shard_transaction_is_rejected(cluster: KvCluster) -> None:
     operations = [{"KV": {"Verb": "get", "Key": key}} for key in ("a", "n")]
-    status, body = ask(cluster, 1, "PUT", "/v1/txn", json.dumps(operations).encode())
+    status, body = send(cluster, 1, "PUT", "/v1/txn", json.dumps(operations).encode())
     assert (status, body) == (400, "the keys are in several shards, expected one shard per transaction")
 
 
-def test_metrics_count_them(kv: Client, cluster: KvCluster) -> None:
+def test_metrics_count_intents(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv, timeout=60.0)
     steps.prepare("n")
     assert kv.put("other", b"", version=0) == 1
-    assert 'quorate_kv_intents{group="2"} 1.0' in _shown(cluster, kv)
+    assert 'quorate_kv_intents{group="2"} 1.0' in _metrics(cluster, kv)
     kv.finish(2, steps.id, False, steps.gtid.deadline)
-    assert 'quorate_kv_intents{group="2"} 0.0' in _shown(cluster, kv)
+    assert 'quorate_kv_intents{group="2"} 0.0' in _metrics(cluster, kv)
     kv.commit([absent("nobody")], [delete("other")])
 
 
-def _shown(cluster: KvCluster, kv: Client) -> str:
+def _metrics(cluster: KvCluster, kv: Client) -> str:
     leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=60) as answer:
-        return str(answer.read().decode())
+    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=60) as response:
+        return str(response.read().decode())

@@ -1,4 +1,4 @@
-"""The store with TLS on all its ports: the Python clients, Consul's API, the command line, members among themselves, and new certificates."""
+"""The store with TLS on all ports: Python clients, the Consul API, the CLI, peers and certificate reloading."""
 
 import http.client
 import socket
@@ -24,7 +24,7 @@ client_certificates = "required"
 """
 
 
-class Secured:
+class TlsCluster:
     def __init__(self, folder: Path) -> None:
         self.folder = folder / "tls"
         self.folder.mkdir()
@@ -38,13 +38,13 @@ class Secured:
 
 
 @pytest.fixture(scope="module")
-def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    found = Secured(tmp_path_factory.mktemp("tls"))
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
+    found = TlsCluster(tmp_path_factory.mktemp("tls"))
     with found.cluster:
         yield found
 
 
-def test_clients_write_and_read_at_every_member(secured: Secured) -> None:
+def test_clients_can_use_every_member(secured: TlsCluster) -> None:
     with secured.cluster.client() as client:
         version = client.put("account", b"100")
     for address in secured.cluster.addresses:
@@ -54,7 +54,7 @@ def test_clients_write_and_read_at_every_member(secured: Secured) -> None:
             assert (item.value, item.version) == (b"100", version)
 
 
-def test_consul_s_api_is_https(secured: Secured) -> None:
+def test_consul_api_uses_https(secured: TlsCluster) -> None:
     host, _, port = secured.cluster.http(2).partition(":")
     connection = http.client.HTTPSConnection(host, int(port), context=secured.context, timeout=TIMEOUT_S)
     connection.request("PUT", "/v1/kv/over/https", b"x" * 300_000)
@@ -64,7 +64,7 @@ def test_consul_s_api_is_https(secured: Secured) -> None:
     connection.close()
 
 
-def test_the_command_line_speaks_tls(secured: Secured) -> None:
+def test_cli_uses_tls(secured: TlsCluster) -> None:
     certificate, key = secured.client_files
     options = ["--cacert", str(secured.folder / "ca.pem"), "--cert", certificate, "--cert-key", key]
 
@@ -90,49 +90,49 @@ def test_the_command_line_speaks_tls(secured: Secured) -> None:
     assert done.stderr.startswith(f"quorate: {secured.folder / 'node.key'}: ")
 
 
-def answer(port: int, context: ssl.SSLContext | None) -> bytes:
-    """What a port says to a request over HTTP; nothing if it breaks the connection."""
+def http_response(port: int, context: ssl.SSLContext | None) -> bytes:
+    """Return a port's response to an HTTP request, or no bytes if it drops the connection."""
     try:
         with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain:
-            speaking = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
-            speaking.sendall(b"GET /v1/kv/account HTTP/1.0\r\n\r\n")
-            # an alert of TLS is no answer
-            return b"" if context is None and speaking.recv(1000)[:1] in (b"\x15", b"") else speaking.recv(1000)
+            stream = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
+            stream.sendall(b"GET /v1/kv/account HTTP/1.0\r\n\r\n")
+            # A TLS alert does not count as a response.
+            return b"" if context is None and stream.recv(1000)[:1] in (b"\x15", b"") else stream.recv(1000)
     except OSError:
         return b""
 
 
-def test_nobody_without_a_certificate_of_the_authority_is_served(secured: Secured, tmp_path: Path) -> None:
+def test_client_without_trusted_certificate_is_rejected(secured: TlsCluster, tmp_path: Path) -> None:
     other = trustme.CA()
-    stranger = ssl.create_default_context(cafile=secured.folder / "ca.pem")
-    stranger.load_cert_chain(*issue(other, tmp_path, "stranger"))
-    nameless = ssl.create_default_context(cafile=secured.folder / "ca.pem")
-    for context in (stranger, nameless, None):
+    untrusted = ssl.create_default_context(cafile=secured.folder / "ca.pem")
+    untrusted.load_cert_chain(*issue(other, tmp_path, "stranger"))
+    anonymous = ssl.create_default_context(cafile=secured.folder / "ca.pem")
+    for context in (untrusted, anonymous, None):
         with Client(secured.cluster.addresses, timeout=1.0, tls=context) as client, pytest.raises(KvError):
             client.get("account")
-        assert [answer(port, context) for port in secured.cluster.ports[1]] == [b"", b"", b""]
+        assert [http_response(port, context) for port in secured.cluster.ports[1]] == [b"", b"", b""]
 
 
-def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> None:
+def test_certificates_are_reloaded_without_restart(secured: TlsCluster) -> None:
     def serial() -> object:
         with (
             socket.create_connection(("127.0.0.1", secured.cluster.ports[1][1]), TIMEOUT_S) as plain,
-            secured.context.wrap_socket(plain, server_hostname="127.0.0.1") as speaking,
+            secured.context.wrap_socket(plain, server_hostname="127.0.0.1") as stream,
         ):
-            shown = speaking.getpeercert()
+            shown = stream.getpeercert()
             assert shown is not None
             return shown["serialNumber"]
 
     before = serial()
-    # a certificate without its key is could not be reloaded
+    # A certificate whose key does not match is not loaded.
     kept = (secured.folder / "node.key").read_bytes()
     (secured.folder / "node.key").write_bytes(Path(secured.client_files[1]).read_bytes())
     wait_until(lambda: "could not be reloaded" in secured.cluster.log(1), TIMEOUT_S, "the member sees the wrong key")
     assert serial() == before
     (secured.folder / "node.key").write_bytes(kept)
     issue(secured.authority, secured.folder, "node")
-    wait_until(lambda: serial() != before, TIMEOUT_S, "the new certificate is shown")
-    # members find each other with it, too
+    wait_until(lambda: serial() != before, TIMEOUT_S, "the new certificate is served")
+    # Peer connections also work with the new certificate.
     leader = secured.cluster.leader()
     secured.cluster.kill(leader)
     secured.cluster.start(leader)
@@ -140,7 +140,7 @@ def test_new_certificates_are_taken_up_without_a_restart(secured: Secured) -> No
         client.put("after", b"new certificates")
 
 
-def test_a_missing_file_is_named(tmp_path: Path) -> None:
+def test_missing_tls_file_is_named_in_error(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, 1, started=False, tls=(TABLE, ssl.create_default_context()))
     cluster.start(1)
     assert cluster.processes[1].wait(TIMEOUT_S) == 2

@@ -1,6 +1,6 @@
-"""The retry helper where it is meant to be used: real databases, a real ensemble and our own store, each with several writers on one row.
+"""The retry helper against real databases, ZooKeeper and the key-value store, with several writers on one row.
 
-The isolation levels and options are those under which each of them reports a lost race instead of losing an update.
+Each system uses the isolation level and options under which it reports a conflict instead of losing an update.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ def connect(server: MariaDB) -> "pymysql.Connection[pymysql.cursors.Cursor]":
     return pymysql.connect(host="127.0.0.1", port=server.port, user="tester", database="test", autocommit=False)
 
 
-def together(work: Callable[[int], None]) -> None:
-    """``work(number)`` in WORKERS threads that begin at the same time; raises what any of them raised."""
+def run_concurrently(work: Callable[[int], None]) -> None:
+    """Run ``work(number)`` in WORKERS threads that start together, and raise the first exception of any of them."""
     failures: list[BaseException] = []
     barrier = threading.Barrier(WORKERS)
 
@@ -73,14 +73,14 @@ def together(work: Callable[[int], None]) -> None:
         raise failures[0]
 
 
-def lost_and_won(policy: Retry) -> None:
+def assert_retried(policy: Retry) -> None:
     metrics = policy.metrics
     assert metrics.calls == sum(metrics.successes) == WORKERS * EACH
-    assert metrics.conflicts > 0, "nobody lost a race, so nothing is shown"
+    assert metrics.conflicts > 0, "no conflict occurred, so retries were not exercised"
     assert metrics.given_up == 0
 
 
-def test_serializable_transactions_of_postgresql(postgres: Postgres) -> None:
+def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:
     with psycopg.connect(postgres.conninfo, autocommit=True) as connection:
         connection.execute("insert into counters values ('psycopg', 0)")
     policy = Retry(deadline=60)
@@ -99,13 +99,13 @@ def test_serializable_transactions_of_postgresql(postgres: Postgres) -> None:
             for _ in range(EACH):
                 increment()
 
-    together(work)
+    run_concurrently(work)
     with psycopg.connect(postgres.conninfo) as connection:
         assert connection.execute("select value from counters where name = 'psycopg'").fetchone() == (WORKERS * EACH,)
-    lost_and_won(policy)
+    assert_retried(policy)
 
 
-def test_asyncpg(postgres: Postgres) -> None:
+def test_asyncpg_serialization_failures_are_retried(postgres: Postgres) -> None:
     policy = Retry(deadline=60)
 
     async def run() -> int:
@@ -129,11 +129,11 @@ def test_asyncpg(postgres: Postgres) -> None:
             return int(await pool.fetchval("select value from counters where name = 'asyncpg'"))
 
     assert asyncio.run(run()) == WORKERS * EACH
-    lost_and_won(policy)
+    assert_retried(policy)
 
 
-def test_deadlocks_of_mariadb(mariadb: MariaDB) -> None:
-    """Two rows that are locked in either order: InnoDB ends one of the transactions."""
+def test_mariadb_deadlocks_are_retried(mariadb: MariaDB) -> None:
+    """Two rows are locked in opposite orders, so InnoDB aborts one of the transactions."""
     connection = connect(mariadb)
     connection.cursor().execute("insert into counters values ('one', 0), ('other', 0)")
     connection.commit()
@@ -161,12 +161,12 @@ def test_deadlocks_of_mariadb(mariadb: MariaDB) -> None:
             increment()
         connection.close()
 
-    together(work)
+    run_concurrently(work)
     with connection.cursor() as cursor:
         cursor.execute("select distinct value from counters where name in ('one', 'other')")
         assert cursor.fetchall() == ((WORKERS * EACH,),)
     connection.close()
-    lost_and_won(policy)
+    assert_retried(policy)
 
 
 class Base(DeclarativeBase):
@@ -178,12 +178,12 @@ class Account(Base):
     name: Mapped[str] = mapped_column(String(20), primary_key=True)
     value: Mapped[int]
     version: Mapped[int] = mapped_column()
-    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012 (SQLAlchemy is told so)
+    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012 (SQLAlchemy's declarative API)
 
 
 @pytest.mark.parametrize("kind", ["postgres", "mariadb"])
-def test_version_counters_of_sqlalchemy(kind: str, request: pytest.FixtureRequest) -> None:
-    """StaleDataError, and what the database itself reports, wrapped in SQLAlchemy's own exceptions."""
+def test_sqlalchemy_version_conflicts_are_retried(kind: str, request: pytest.FixtureRequest) -> None:
+    """Covers StaleDataError and the database's own errors, wrapped in SQLAlchemy exceptions."""
     server: Postgres | MariaDB = request.getfixturevalue(kind)
     engine = create_engine(server.url, pool_size=WORKERS)
     Base.metadata.create_all(engine)
@@ -201,15 +201,15 @@ def test_version_counters_of_sqlalchemy(kind: str, request: pytest.FixtureReques
         for _ in range(EACH):
             increment()
 
-    together(work)
+    run_concurrently(work)
     with Session(engine) as session:
         account = session.get_one(Account, "shared")
         assert (account.value, account.version) == (WORKERS * EACH, WORKERS * EACH + 1)
     engine.dispose()
-    lost_and_won(policy)
+    assert_retried(policy)
 
 
-def test_what_is_no_conflict_is_not_tried_again(postgres: Postgres) -> None:
+def test_unique_violation_is_not_retried(postgres: Postgres) -> None:
     calls = []
 
     @retry
@@ -223,8 +223,8 @@ def test_what_is_no_conflict_is_not_tried_again(postgres: Postgres) -> None:
     assert len(calls) == 1
 
 
-def test_a_transaction_that_always_loses_gives_up(postgres: Postgres) -> None:
-    """Each attempt is overtaken by another writer; the last conflict is told as the cause."""
+def test_always_conflicting_transaction_exhausts_retries(postgres: Postgres) -> None:
+    """Another writer overtakes every attempt. The last conflict is the cause of the final error."""
     with psycopg.connect(postgres.conninfo, autocommit=True) as other:
         other.execute("insert into counters values ('lost', 0)")
 
@@ -243,7 +243,7 @@ def test_a_transaction_that_always_loses_gives_up(postgres: Postgres) -> None:
         assert other.execute("select value from counters where name = 'lost'").fetchone() == (3,)
 
 
-def test_versions_of_zookeeper(tmp_path: Path) -> None:
+def test_zookeeper_version_conflicts_are_retried(tmp_path: Path) -> None:
     policy = Retry(deadline=60)
     with Ensemble([OURS], tmp_path) as ensemble:
         hosts = f"{ensemble.members[0].host}:{ensemble.members[0].client_port}"
@@ -265,14 +265,14 @@ def test_versions_of_zookeeper(tmp_path: Path) -> None:
             client.stop()
             client.close()
 
-        together(work)
+        run_concurrently(work)
         assert first.get("/counter")[0] == b"%d" % (WORKERS * EACH)
         first.stop()
         first.close()
-    lost_and_won(policy)
+    assert_retried(policy)
 
 
-def test_our_own_store(tmp_path: Path) -> None:
+def test_kv_version_conflicts_are_retried(tmp_path: Path) -> None:
     policy = Retry(deadline=60)
     with KvCluster(tmp_path, 1) as cluster:
 
@@ -289,9 +289,9 @@ def test_our_own_store(tmp_path: Path) -> None:
                 for _ in range(EACH):
                     increment()
 
-        together(work)
+        run_concurrently(work)
         with cluster.client() as client:
             item = client.get("counter")
             assert item is not None
             assert (int(item.value), item.version) == (WORKERS * EACH, WORKERS * EACH)
-    lost_and_won(policy)
+    assert_retried(policy)

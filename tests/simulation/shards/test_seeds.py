@@ -1,11 +1,11 @@
-"""Transactions over shards by whole members and coordinators under faults. See ``support.simulating``."""
+"""Simulates cross-shard transactions with full members and coordinators under faults. See ``support.simulating``."""
 
 from tests.support.simulating import passed
 
 from quorate.simulation.shards.run import SIMULATION
 
 FIXED = (*range(1, 25), 35)
-"""The last one comes across what is rare."""
+"""The last seed covers rare events."""
 
 PROBES = (
     "prepared",
@@ -22,10 +22,10 @@ PROBES = (
     "txn ok",
     "told fail",
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""Events that the seeds must reach for the run to be meaningful."""
 
 
-def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+def test_fixed_seeds_pass_and_reach_all_probes() -> None:
     totals = passed("shards", FIXED)
     assert totals.seeds == len(FIXED)
     assert [name for name in PROBES if name not in totals.probes] == []
@@ -34,7 +34,7 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
     assert totals.operations > 20 * len(FIXED)
 
 
-def test_one_seed_gives_one_run() -> None:
+def test_same_seed_gives_same_run() -> None:
     for seed in (1, 2, 3):
         traced = SIMULATION.run(seed, None, True)
-        assert traced.digest == SIMULATION.run(seed).digest, "a trace changes the run"
+        assert traced.digest == SIMULATION.run(seed).digest, "tracing changed the run"

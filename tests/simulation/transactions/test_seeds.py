@@ -1,4 +1,4 @@
-"""Two-phase commit under faults. See ``support.simulating``."""
+"""Simulates two-phase commit under faults. See ``support.simulating``."""
 
 import pytest
 from tests.mutation.bugs import bugs
@@ -7,7 +7,7 @@ from tests.support.simulating import found_again, passed
 from quorate.simulation.transactions.run import SIMULATION
 
 FIXED = (*range(1, 51), 65, 72, 73, 112)
-"""The last ones come across what is rare."""
+"""The last seeds cover rare events."""
 
 PROBES = (
     "prepared and committed",
@@ -24,16 +24,16 @@ PROBES = (
     *[f"fault: {fault}" for fault in ("die", "sleep", "crash", "store_away", "by_hand")],
     *[f"{what} {point}" for what in ("die", "sleep") for point in ("before decide", "after commit", "before prepare")],
 )
-"""What a batch of seeds must have come across, or it shows little."""
+"""Events that the seeds must reach for the run to be meaningful."""
 
 
-def test_fixed_seeds_are_all_or_nothing_and_come_across_everything() -> None:
+def test_fixed_seeds_are_atomic_and_reach_all_probes() -> None:
     totals = passed("txn", FIXED)
     missing = [probe for probe in PROBES if probe not in totals.probes]
     assert not missing
 
 
-def test_found_runs_pass_and_still_meet_their_bug() -> None:
+def test_regression_runs_pass_and_still_detect_their_bug() -> None:
     found_again("txn")
     with (
         bugs("txn")["forgotten-means-aborted"].applied(),
@@ -42,7 +42,7 @@ def test_found_runs_pass_and_still_meet_their_bug() -> None:
         found_again("txn")
 
 
-def test_a_seed_gives_one_run() -> None:
+def test_same_seed_gives_same_run() -> None:
     first, second = SIMULATION.run(7), SIMULATION.run(7)
     assert (first.digest, first.events, dict(first.probes)) == (second.digest, second.events, dict(second.probes))
     scheduled = SIMULATION.run(7, dict(first.options))

@@ -1,4 +1,4 @@
-"""A node's file: what it says, and every mistake told with the file and the key."""
+"""The ``[kv]`` table of a node's configuration file. Every error names the file and the key."""
 
 from pathlib import Path
 
@@ -36,7 +36,7 @@ def load(file: str) -> KvConfig:
     return config
 
 
-def test_what_a_file_says(tmp_path: Path) -> None:
+def test_valid_file_is_parsed(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(GOOD)
     config = load(str(path))
@@ -52,17 +52,29 @@ def test_what_a_file_says(tmp_path: Path) -> None:
         ("id = 2\npeer", "id = 1\npeer", "two members have the same id"),
         ('["", "m"]', '["m", ""]', "kv.shards: expected 1 to"),
         ('["", "m"]', '["a"]', "kv.shards: expected 1 to"),
-        ('["", "m"]', '["", "quorate/txn/shop"]', "kv.shards: 'quorate/txn/shop' would split the decisions of transactions"),
+        (
+            '["", "m"]',
+            '["", "quorate/txn/shop"]',
+            "kv.shards: 'quorate/txn/shop' would split the decisions of transactions",
+        ),
         ("[kv]", "[kv]\nhistroy = 3", "kv.histroy is not known; the keys here are"),
         ("[kv]", "[kv]\nelection_timeout_ms = 100", "is too short for a heartbeat every 50 ms"),
         ('"10.0.0.2:8500"', '"10.0.0.2"', 'kv.members[1].http: expected "host:port"'),
-        ("[kv]", '[kv]\nconsul.session_ttl_min = "10"', 'kv.consul.session_ttl_min: expected a duration up to 24 hours, for example "10s"'),
-        ("[kv]", "[kv]\nconsul.kv_max_value_size = 2000000", "kv.consul.kv_max_value_size: expected a number from 1 to 1048576"),
+        (
+            "[kv]",
+            '[kv]\nconsul.session_ttl_min = "10"',
+            'kv.consul.session_ttl_min: expected a duration up to 24 hours, for example "10s"',
+        ),
+        (
+            "[kv]",
+            "[kv]\nconsul.kv_max_value_size = 2000000",
+            "kv.consul.kv_max_value_size: expected a number from 1 to 1048576",
+        ),
         ("[kv]", "[kv]\nconsul.txn_max = 1", "kv.consul.txn_max is not known; the keys here are"),
         ("[node]", "[node", "invalid TOML"),
     ],
-)  # fmt: skip
-def test_mistakes(old: str, new: str, message: str, tmp_path: Path) -> None:
+)
+def test_invalid_setting_names_file_and_key(old: str, new: str, message: str, tmp_path: Path) -> None:
     assert old in GOOD
     path = tmp_path / "node.toml"
     path.write_text(GOOD.replace(old, new, 1))
@@ -72,13 +84,13 @@ def test_mistakes(old: str, new: str, message: str, tmp_path: Path) -> None:
     assert message in str(raised.value)
 
 
-def test_decisions_may_have_a_shard_of_their_own(tmp_path: Path) -> None:
+def test_decision_keys_may_have_their_own_shard(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(GOOD.replace('["", "m"]', '["", "quorate/txn/", "quorate/txn0"]'))
     assert load(str(path)).shards == (b"", b"quorate/txn/", b"quorate/txn0")
 
 
-def test_settings_of_consul_have_its_names_and_defaults(tmp_path: Path) -> None:
+def test_consul_settings_use_consul_names_and_defaults(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(GOOD)
     consul = load(str(path)).consul

@@ -1,4 +1,4 @@
-"""Clients of the store that say nothing, or never end what they say."""
+"""Client connections of the key-value server: stalled, slow and expensive requests."""
 
 import tracemalloc
 
@@ -14,45 +14,45 @@ LATE = 2 * STALLED_SECONDS * 1000
 STATUS = wire.request(1, wire.STATUS, b"")
 
 
-@pytest.mark.parametrize("said", [b"", b"\0", STATUS[:-1], STATUS + STATUS[:6]])
-def test_a_client_that_leaves_a_request_unfinished_is_hung_up_on(said: bytes) -> None:
+@pytest.mark.parametrize("data", [b"", b"\0", STATUS[:-1], STATUS + STATUS[:6]])
+def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     clock = Clock()
-    front = KvServer(clock, lambda: {"id": 1})
-    handler = front.accept()
+    server = KvServer(clock, lambda: {"id": 1})
+    handler = server.accept()
     line = Line(clock, handler)
-    if said:
-        handler.received(said)
+    if data:
+        handler.received(data)
     clock.go(STALLED_SECONDS * 1000 // 2)
     assert line.is_open()
     clock.go(LATE)
     assert not line.is_open()
-    assert front.connections == 0
+    assert server.connections == 0
 
 
-def test_dear_requests_of_one_client_leave_room_for_others() -> None:
+def test_expensive_requests_do_not_starve_other_clients() -> None:
     clock = Clock()
-    asked: list[int] = []
+    requests: list[int] = []
 
     def describe() -> dict[str, object]:
         clock.spend(8)
-        asked.append(0)
+        requests.append(0)
         return {"id": 1}
 
     handler = KvServer(clock, describe).accept()
     line = Line(clock, handler)
     beats: list[int] = []
-    clock.call_soon(lambda: beats.append(len(asked)))
+    clock.call_soon(lambda: beats.append(len(requests)))
     handler.received(STATUS * 50)
     assert not line.is_reading()
     clock.go()
     assert beats[0] <= 3
     clock.go(1000)
-    assert len(asked) == 50
+    assert len(requests) == 50
     assert line.sent.count(b'"id": 1') == 50
     assert line.is_reading()
 
 
-def test_requests_that_wait_are_not_copied_for_each_slice_of_time() -> None:
+def test_queued_requests_are_not_copied_per_time_slice() -> None:
     clock = Clock()
     peaks: list[int] = []
 
@@ -72,13 +72,13 @@ def test_requests_that_wait_are_not_copied_for_each_slice_of_time() -> None:
         clock.go()
     finally:
         tracemalloc.stop()
-    assert peaks[0] < 4 * count, "a copy takes 8 bytes for each request"
+    assert peaks[0] < 4 * count, "a copy would take 8 bytes per request"
 
 
-def test_a_client_that_is_idle_or_slow_stays() -> None:
+def test_idle_or_slow_client_stays_connected() -> None:
     clock = Clock()
-    front = KvServer(clock, lambda: {"id": 1})
-    idle, slow = front.accept(), front.accept()
+    server = KvServer(clock, lambda: {"id": 1})
+    idle, slow = server.accept(), server.accept()
     lines = Line(clock, idle), Line(clock, slow)
     idle.received(STATUS)
     for byte in STATUS:

@@ -1,4 +1,4 @@
-"""How decisions lie in the store: what is read there is what the decision log writes, and nothing is written anywhere else."""
+"""Decision records in the store: their format matches the decision log's, and only valid decision keys are used."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def item(value: bytes, modified: int = 3) -> StoredItem:
     return StoredItem(b"k", value, 1, modified, modified)
 
 
-def test_the_place_of_a_decision() -> None:
+def test_decision_keys_are_derived_from_locker() -> None:
     place = decisions.decision_keys_of(Locker(f"{GTID.text}/kv".encode(), KEY.encode(), 0))
     assert place is not None
     assert (place.key, place.horizon, place.gtid) == (KEY.encode(), b"quorate/txn/shop/horizon", GTID.text)
@@ -31,17 +31,26 @@ def test_the_place_of_a_decision() -> None:
 
 @pytest.mark.parametrize(
     "decision",
-    ["", "x", KEY[:-1], KEY + "x", f"quorate/txn//d/{GTID.text}", f"quorate/txn/a/b/d/{GTID.text}", f"other/d/{GTID.text}", f"quorate/txn/shop/{GTID.text}"],
-)  # fmt: skip
-def test_what_is_no_place_of_this_decision(decision: str) -> None:
+    [
+        "",
+        "x",
+        KEY[:-1],
+        KEY + "x",
+        f"quorate/txn//d/{GTID.text}",
+        f"quorate/txn/a/b/d/{GTID.text}",
+        f"other/d/{GTID.text}",
+        f"quorate/txn/shop/{GTID.text}",
+    ],
+)
+def test_invalid_decision_key_is_ignored(decision: str) -> None:
     assert decisions.decision_keys_of(Locker(f"{GTID.text}/kv".encode(), decision.encode(), 0)) is None
 
 
-def test_a_key_that_is_no_text_is_no_place() -> None:
+def test_non_utf8_decision_key_is_ignored() -> None:
     assert decisions.decision_keys_of(Locker(b"\xff/kv", b"quorate/txn/shop/d/\xff", 0)) is None
 
 
-def test_an_abort_is_a_record_of_the_decision_log() -> None:
+def test_abort_is_a_valid_decision_record() -> None:
     write = decisions.abort(decisions.DecisionKeys("quorate/txn/shop/", GTID.text), 1_700_000_009.25, "h:1")
     record = unpack(write.value)
     assert (write.kind, write.key) == (commands.PUT, KEY.encode())
@@ -49,7 +58,7 @@ def test_an_abort_is_a_record_of_the_decision_log() -> None:
     assert (record.reason, record.branches, record.done) == ("undecided, and its time is up", [], False)
 
 
-def test_records_of_the_decision_log_are_understood() -> None:
+def test_decision_log_records_are_parsed() -> None:
     branches = [Branch(GTID, "kv", "1,2")]
     for decision in Decision:
         assert decisions.is_commit(item(DecisionRecord(GTID, decision, branches, 1.0, "h:1").pack())) is (
@@ -60,12 +69,12 @@ def test_records_of_the_decision_log_are_understood() -> None:
 @pytest.mark.parametrize(
     "value", [b"", b"{}", b"[]", b"\xff", b'{"v":2,"decision":"commit"}', b'{"v":1,"decision":"x"}']
 )
-def test_what_is_no_record_is_told(value: bytes) -> None:
+def test_malformed_record_is_rejected(value: bytes) -> None:
     with pytest.raises(RemoteProtocolError, match="holds no decision of version 1"):
         decisions.is_commit(item(value))
 
 
-def test_the_horizon() -> None:
+def test_horizon_is_parsed() -> None:
     assert decisions.horizon_of(None) == (0, 0.0)
     assert decisions.horizon_of(item(b"12.5")) == (3, 12.5)
     with pytest.raises(RemoteProtocolError, match="is not a valid horizon"):

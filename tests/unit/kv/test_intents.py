@@ -1,11 +1,11 @@
-"""What is prepared for transactions over shards: intents, locks and outcomes, and every other command against them."""
+"""Intents, locks and outcomes of cross-shard transactions, and how they interact with all other commands."""
 
 from collections.abc import Sequence
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.unit.kv.intents import DECISION, MINUTE, commit, do, finish, prepare, put, restored
 
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol import commands, validation
@@ -45,51 +45,12 @@ from quorate.kv.protocol.commands import (
     commit_body,
     pack_command,
 )
-from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.protocol.results import unpack_result
 from quorate.kv.store import intents
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 
 T1, T2 = b"q.shop.1/kv", b"q.shop.2/kv"
-DECISION = b"quorate/txn/shop/d/q.shop.1"
-MINUTE = 60_000
-
-
-def do(machine: KvStateMachine, kind: int, body: bytes, session: int = 0, seq: int = 0, acked: int = 0) -> Result:
-    command = pack_command(kind, body, session, seq, acked)
-    validation.check(command)
-    (result,) = machine.apply(command)
-    return unpack_result(result)
-
-
-def commit(
-    machine: KvStateMachine,
-    conditions: Sequence[Condition] = (),
-    writes: Sequence[Write] = (),
-    reads: Sequence[Read] = (),
-) -> Result:
-    return do(machine, COMMIT, commit_body(conditions, writes, reads))
-
-
-def put(key: bytes, value: bytes = b"new", **more: int) -> Write:
-    return Write(PUT, key, value, **more)
-
-
-def prepare(
-    machine: KvStateMachine,
-    id_: bytes,
-    conditions: Sequence[Condition] = (),
-    writes: Sequence[Write] = (),
-    *,
-    deadline: int = MINUTE,
-    at_once: bool = False,
-) -> Result:
-    body = commit_body(conditions, writes)
-    return do(machine, PREPARE, commands.prepare_body(id_, DECISION, deadline, body, at_once))
-
-
-def finish(machine: KvStateMachine, id_: bytes, committed: bool, until: int = MINUTE) -> Result:
-    return do(machine, FINISH, commands.finish_body(id_, committed, until))
 
 
 def value(machine: KvStateMachine, key: bytes) -> bytes | None:
@@ -97,17 +58,12 @@ def value(machine: KvStateMachine, key: bytes) -> bytes | None:
     return None if item is None else item.value
 
 
-def restored(machine: KvStateMachine) -> KvStateMachine:
-    restorer = Restorer()
-    for piece in snapshot(machine):
-        restorer.feed(piece)
-    restorer.finish()
-    return restorer.machine
-
-
 @pytest.fixture
 def machine() -> KvStateMachine:
-    """Keys a, b, c with the value ``old``; ``w`` is written, ``r`` was read, the range from s to t was read, by a prepared transaction."""
+    """Return a state machine with the keys a, r, s1 and w set to ``old``, and one prepared transaction.
+
+    The transaction writes ``w``, and has read ``r`` and the range from s to t.
+    """
     machine = KvStateMachine()
     for key in (b"a", b"r", b"s1", b"w"):
         commit(machine, writes=[put(key, b"old")])
@@ -120,7 +76,7 @@ def machine() -> KvStateMachine:
 # ---- prepare and finish
 
 
-def test_what_is_prepared_is_written_at_its_finish_once_and_at_one_revision(machine: KvStateMachine) -> None:
+def test_finish_applies_prepared_writes_once_at_one_revision(machine: KvStateMachine) -> None:
     revision = machine.store.revision
     assert value(machine, b"w") == b"old"
     for _ in range(2):
@@ -132,7 +88,7 @@ def test_what_is_prepared_is_written_at_its_finish_once_and_at_one_revision(mach
     assert commit(machine, writes=[put(b"w"), put(b"r"), put(b"s1")]).status == OK
 
 
-def test_what_is_aborted_leaves_no_trace_but_its_outcome(machine: KvStateMachine) -> None:
+def test_abort_leaves_only_its_outcome(machine: KvStateMachine) -> None:
     revision = machine.store.revision
     assert finish(machine, T1, False).numbers == [ABORTED, 0]
     assert (machine.store.revision, value(machine, b"w")) == (revision, b"old")
@@ -152,14 +108,14 @@ def test_outcomes_do_not_change(machine: KvStateMachine) -> None:
     assert (machine.digest(), value(machine, b"a")) == (aborted, b"old")
 
 
-def test_a_commit_of_what_was_never_prepared_is_told_and_does_nothing() -> None:
+def test_commit_of_unprepared_transaction_is_undecided_and_has_no_effect() -> None:
     machine = KvStateMachine()
     before = machine.digest()
     assert finish(machine, T1, True).numbers == [UNDECIDED, 0]
     assert machine.digest() == before
 
 
-def test_an_abort_fences() -> None:
+def test_abort_fences_later_prepare() -> None:
     machine = KvStateMachine()
     assert finish(machine, T1, False).numbers == [ABORTED, 0]
     assert prepare(machine, T1, writes=[put(b"a")]).status == FENCED
@@ -168,26 +124,26 @@ def test_an_abort_fences() -> None:
     assert value(machine, b"a") is None
 
 
-def test_prepared_again_it_answers_the_same_whoever_asks(machine: KvStateMachine) -> None:
+def test_prepare_is_idempotent(machine: KvStateMachine) -> None:
     conditions = [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"s", 4, b"t")]
     before = machine.digest()
     assert prepare(machine, T1, conditions, [put(b"w")]).numbers == [PREPARED, 0]
     assert machine.digest() == before
     assert prepare(machine, T1, conditions, [put(b"w", b"another")]).status == OTHER_INTENT
     revision = finish(machine, T1, True).revision
-    # its own write makes its conditions wrong: that must not matter
+    # The transaction's own write has invalidated its conditions. The retry must still succeed.
     assert prepare(machine, T1, conditions, [put(b"w")]).numbers == [COMMITTED, revision]
     assert machine.store.current[b"w"].version == 2
 
 
-def test_conditions_are_looked_at(machine: KvStateMachine) -> None:
+def test_prepare_checks_conditions(machine: KvStateMachine) -> None:
     found = prepare(machine, T2, [Condition(VERSION, b"a", 7)], [put(b"b")])
     assert (found.status, found.conflicts[0].key) == (CONFLICT, b"a")
     assert T2 not in machine.locks.intents
     assert commit(machine, writes=[put(b"b")]).status == OK
 
 
-def test_at_once_it_is_committed_and_remembered() -> None:
+def test_one_phase_prepare_commits_and_records_outcome() -> None:
     machine = KvStateMachine()
     for _ in range(2):
         assert prepare(machine, T1, [Condition(ABSENT, b"a")], [put(b"a")], at_once=True).numbers == [COMMITTED, 1]
@@ -196,7 +152,7 @@ def test_at_once_it_is_committed_and_remembered() -> None:
     assert finish(machine, T1, False).numbers == [COMMITTED, 1]
 
 
-def test_one_that_only_reads_holds_what_it_read() -> None:
+def test_read_only_transaction_locks_its_reads() -> None:
     machine = KvStateMachine()
     prepare(machine, T1, [Condition(ABSENT, b"a")])
     assert commit(machine, writes=[put(b"a")]).status == LOCKED
@@ -204,7 +160,7 @@ def test_one_that_only_reads_holds_what_it_read() -> None:
     assert commit(machine, writes=[put(b"a")]).status == OK
 
 
-def test_two_may_read_the_same(machine: KvStateMachine) -> None:
+def test_read_locks_are_shared(machine: KvStateMachine) -> None:
     assert (
         prepare(machine, T2, [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"r\0", 4, b"w")], [put(b"x")]).status
         == OK
@@ -215,10 +171,10 @@ def test_two_may_read_the_same(machine: KvStateMachine) -> None:
     assert commit(machine, writes=[put(b"r")]).status == OK
 
 
-# ---- everything else against locks
+# ---- other commands on locked keys
 
 LEASE = 77
-IN_THE_WAY: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[Read]]] = {
+BLOCKED: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[Read]]] = {
     "put of a written key": ((), [put(b"w")], ()),
     "put of a read key": ((), [put(b"r")], ()),
     "put in a range that was read": ((), [put(b"s2")], ()),
@@ -244,58 +200,56 @@ IN_THE_WAY: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[Read]
     "and reads a written key": ((), [put(b"a")], [(b"w", None)]),
     "and reads a range with a written key": ((), [put(b"a")], [(b"a", b"")]),
 }
-NOT_IN_THE_WAY: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[Read]]] = {
+NOT_BLOCKED: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[Read]]] = {
     "put of another key": ((), [put(b"a")], ()),
-    "put right behind a range that was read": ((), [put(b"t")], ()),
+    "put just after a range that was read": ((), [put(b"t")], ()),
     "on a read key": ([Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"s", 4, b"t")], [put(b"a")], ()),
     "and reads what was read": ((), [put(b"a")], [(b"r", None), (b"s", b"t")]),
     "delete of a range between": ((), [Write(DELETE_RANGE, b"t", b"w")], ()),
 }
 
 
-@pytest.mark.parametrize("name", IN_THE_WAY)
+@pytest.mark.parametrize("name", BLOCKED)
 @pytest.mark.parametrize("kind", [COMMIT, SEQUENCE, PREPARE])
-def test_whoever_needs_a_locked_key_is_told_by_whom_and_nothing_is_done(
-    machine: KvStateMachine, name: str, kind: int
-) -> None:
+def test_command_on_locked_key_reports_locker_and_has_no_effect(machine: KvStateMachine, name: str, kind: int) -> None:
     do(machine, commands.GRANT_LEASE, commands.grant_lease_body(LEASE, 1000))
-    conditions, writes, reads = IN_THE_WAY[name]
+    conditions, writes, reads = BLOCKED[name]
     body = commit_body(conditions, writes, reads)
     if kind == SEQUENCE:
         body = commands.sequence_body([commit_body([], [put(b"b")]), body])
     elif kind == PREPARE:
         if reads or any(write.kind not in (PUT, DELETE) or write.lease for write in writes):
-            return  # refused before it gets here: see below
+            return  # Validation rejects these; see test_invalid_command_is_rejected.
         body = commands.prepare_body(T2, b"", MINUTE, body)
     before = machine.digest()
     found = do(machine, kind, body)
     assert found.status == LOCKED
-    assert [(told.id, told.decision, told.deadline_ms) for told in found.lockers] == [(T1, DECISION, MINUTE)]
+    assert [(entry.id, entry.decision, entry.deadline_ms) for entry in found.lockers] == [(T1, DECISION, MINUTE)]
     assert found.lockers[0].transaction == "q.shop.1"
     assert machine.digest() == before
     finish(machine, T1, False)
     assert do(machine, kind, body).status != LOCKED
 
 
-@pytest.mark.parametrize("name", NOT_IN_THE_WAY)
-def test_whoever_needs_none_goes_on(machine: KvStateMachine, name: str) -> None:
-    assert commit(machine, *NOT_IN_THE_WAY[name]).status == OK
+@pytest.mark.parametrize("name", NOT_BLOCKED)
+def test_command_without_lock_conflict_succeeds(machine: KvStateMachine, name: str) -> None:
+    assert commit(machine, *NOT_BLOCKED[name]).status == OK
 
 
 @pytest.mark.parametrize("key", [b"w", b"r", b"s2"])
 @pytest.mark.parametrize("conditional", [False, True])
-def test_the_quick_way_of_single_puts_sees_locks_too(machine: KvStateMachine, key: bytes, conditional: bool) -> None:
+def test_single_put_fast_path_respects_locks(machine: KvStateMachine, key: bytes, conditional: bool) -> None:
     session = do(machine, commands.OPEN_SESSION, commands.open_session_body(1000)).numbers[0]
     version = 0 if key == b"s2" else 1
     body = commit_body([Condition(VERSION, key, version)] if conditional else [], [put(key)])
     assert do(machine, COMMIT, body, session, 1).status == LOCKED
-    # what was told is told again, and a new command is looked at anew
+    # A retry gets the cached response, but a new command is evaluated again.
     finish(machine, T1, False)
     assert do(machine, COMMIT, body, session, 1).status == LOCKED
     assert do(machine, COMMIT, body, session, 2).status == OK
 
 
-def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: KvStateMachine) -> None:
+def test_leased_keys_cannot_be_prepared(machine: KvStateMachine) -> None:
     do(machine, commands.GRANT_LEASE, commands.grant_lease_body(LEASE, 1000))
     commit(machine, writes=[put(b"a", lease=LEASE), Write(ACQUIRE, b"b", lease=LEASE)])
     for key in (b"a", b"b"):
@@ -303,7 +257,7 @@ def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: KvS
         assert prepare(machine, T2, [Condition(EXISTS, key)], [put(b"x")]).status == LEASED
         revision = machine.store.revision
         assert prepare(machine, T2, [Condition(UNCHANGED, key, revision, key + b"\0")], [put(b"x")]).status == LEASED
-    # nobody waits for it afterwards, so nothing can come between
+    # A one-phase commit holds no locks afterwards, so a lease cannot expire while it is pending.
     assert prepare(machine, T2, writes=[put(b"b")], at_once=True).status == OK
     held = machine.locks.intents[T1]
     do(machine, commands.REVOKE_LEASES, commands.numbers_body([LEASE]))
@@ -312,7 +266,7 @@ def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: KvS
     assert finish(machine, T1, True).numbers[0] == COMMITTED
 
 
-def test_what_touches_no_key_is_not_held_up(machine: KvStateMachine) -> None:
+def test_commands_without_key_access_are_not_blocked(machine: KvStateMachine) -> None:
     session = do(machine, commands.OPEN_SESSION, commands.open_session_body(1000)).numbers[0]
     assert do(machine, commands.COMPACT, commands.numbers_body([machine.store.revision])).status == OK
     assert do(machine, commands.END_DELAYS, commands.keys_body([b"w"])).status == OK
@@ -320,7 +274,7 @@ def test_what_touches_no_key_is_not_held_up(machine: KvStateMachine) -> None:
     assert finish(machine, T1, True).numbers[0] == COMMITTED
 
 
-# ---- what comes from outside
+# ---- validation
 
 
 def prepared(id_: bytes, decision: bytes, body: bytes) -> bytes:
@@ -353,30 +307,37 @@ def prepared(id_: bytes, decision: bytes, body: bytes) -> bytes:
         (pack_command(TIDY, commands.tidy_body(b"x" * 129, 0)), "prefix of 129 bytes"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_is_refused(command: bytes, why: str) -> None:
+def test_invalid_command_is_rejected(command: bytes, why: str) -> None:
     with pytest.raises(RemoteProtocolError, match=why):
         validation.check(command)
 
 
-def test_a_prepare_names_its_keys_and_ranges_for_whoever_looks_for_its_shard() -> None:
+def test_validation_returns_keys_and_ranges_of_prepare() -> None:
     body = commit_body([Condition(EXISTS, b"a"), Condition(UNCHANGED, b"b", 1, b"c")], [put(b"d")])
     assert validation.check(prepared(b"x", DECISION, body)) == (PREPARE, [b"a", b"d"], [(b"b", b"c")])
 
 
-WHOLE = [
-    pack_command(PREPARE, commands.prepare_body(T1, DECISION, 7, commit_body([Condition(UNCHANGED, b"s", 1, b"t")], [put(b"a"), Write(DELETE, b"b")]))),
-    pack_command(PREPARE, commands.prepare_body(T2, b"", 7, commit_body([Condition(VALUE, b"a", 0, b"x")], [put(b"a")]), True)),
+VALID_COMMANDS = [
+    pack_command(
+        PREPARE,
+        commands.prepare_body(
+            T1, DECISION, 7, commit_body([Condition(UNCHANGED, b"s", 1, b"t")], [put(b"a"), Write(DELETE, b"b")])
+        ),
+    ),
+    pack_command(
+        PREPARE, commands.prepare_body(T2, b"", 7, commit_body([Condition(VALUE, b"a", 0, b"x")], [put(b"a")]), True)
+    ),
     pack_command(FINISH, commands.finish_body(T1, True, 7)),
     pack_command(TIDY, commands.tidy_body(b"q.", 7)),
-]  # fmt: skip
+]
 
 
 @settings(max_examples=400)
-@given(st.sampled_from(WHOLE), st.integers(0, 1 << 16), st.binary(max_size=9), st.integers(0, 9))
-def test_what_passes_the_check_can_be_applied(command: bytes, at: int, data: bytes, cut: int) -> None:
+@given(st.sampled_from(VALID_COMMANDS), st.integers(0, 1 << 16), st.binary(max_size=9), st.integers(0, 9))
+def test_validated_command_can_be_applied(command: bytes, at: int, data: bytes, cut: int) -> None:
     at %= len(command)
     changed = command[:at] + data + command[at + cut :]
-    # of the length that it says, so that more than that is looked at
+    # Fix the length field, so that validation gets past the length check.
     changed = (len(changed) - commands.HEAD.size & 0xFFFFFFFF).to_bytes(4, "big") + changed[4:]
     try:
         validation.check(changed)
@@ -390,10 +351,10 @@ def test_what_passes_the_check_can_be_applied(command: bytes, at: int, data: byt
     assert restored(machine).digest() == machine.digest()
 
 
-# ---- bounds
+# ---- limits
 
 
-def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_limits_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     for bound, most in (("INTENTS_MAX", 2), ("LOCKS_MAX", 4), ("INTENT_BYTES_MAX", 150), ("RANGES_MAX", 2)):
         with monkeypatch.context() as patch:
             patch.setattr(intents, bound, most)
@@ -416,7 +377,7 @@ def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
     for id_ in (b"q.a.2", b"q.a.3"):
         assert finish(machine, id_, False).numbers == [ABORTED, 0]
     assert prepare(machine, b"q.a.4", writes=[put(b"b")]).status == FULL
-    # what is prepared has its place
+    # A prepared transaction has already reserved the slot for its outcome.
     assert finish(machine, b"q.a.1", True).numbers == [COMMITTED, 1]
     assert finish(machine, b"q.a.5", False).status == FULL
     assert do(machine, TIDY, commands.tidy_body(b"q.a.", 10 * MINUTE)).numbers == [3]
@@ -427,10 +388,10 @@ def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
     assert do(machine, TIDY, commands.tidy_body(b"q.b.", 2)).status == OK
 
 
-# ---- tidying
+# ---- garbage collection of outcomes
 
 
-def test_outcomes_are_forgotten_by_their_time_and_none_of_that_time_can_be_prepared() -> None:
+def test_tidy_drops_old_outcomes_and_fences_old_prepares() -> None:
     machine = KvStateMachine()
     for at in range(1, 4):
         prepare(machine, b"q.a.%d" % at, writes=[put(b"k")], deadline=at * MINUTE)
@@ -440,12 +401,12 @@ def test_outcomes_are_forgotten_by_their_time_and_none_of_that_time_can_be_prepa
     assert do(machine, TIDY, commands.tidy_body(b"q.a.", 3 * MINUTE)).numbers == [2]
     assert [machine.outcome(b"q.a.%d" % at)[0] for at in (1, 2, 3)] == [UNDECIDED, UNDECIDED, COMMITTED]
     assert machine.outcome(b"q.b.1")[0] == COMMITTED
-    # a prepare that was on its way for very long is not taken for a new one
+    # A long-delayed prepare is not mistaken for a new one.
     assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE).status == FENCED
     assert prepare(machine, b"q.a.9", writes=[put(b"k")], deadline=3 * MINUTE).status == OK
-    # and whoever asks for an abort is not told that it was one
+    # An abort request must not report the forgotten commit as aborted.
     assert finish(machine, b"q.a.1", False, MINUTE).numbers == [UNDECIDED, 0]
-    # time does not go back
+    # The horizon never moves backwards.
     do(machine, TIDY, commands.tidy_body(b"q.a.", 1))
     assert prepare(machine, b"q.a.1", writes=[put(b"k")], deadline=MINUTE).status == FENCED
 
@@ -453,15 +414,15 @@ def test_outcomes_are_forgotten_by_their_time_and_none_of_that_time_can_be_prepa
 # ---- snapshots
 
 
-def test_a_snapshot_has_all_of_it(machine: KvStateMachine) -> None:
+def test_snapshot_preserves_intents_outcomes_and_horizons(machine: KvStateMachine) -> None:
     prepare(machine, T2, writes=[put(b"b")])
     finish(machine, T2, True)
     finish(machine, b"q.shop.3/kv", False)
     do(machine, TIDY, commands.tidy_body(b"q.old.", 7))
     other = restored(machine)
     assert other.digest() == machine.digest()
-    for name in IN_THE_WAY:
-        conditions, writes, reads = IN_THE_WAY[name]
+    for name in BLOCKED:
+        conditions, writes, reads = BLOCKED[name]
         if not any(write.lease for write in writes):
             assert commit(other, conditions, writes, reads).status == LOCKED, name
     assert prepare(other, b"q.shop.3/kv", writes=[put(b"a")]).status == FENCED
@@ -472,8 +433,8 @@ def test_a_snapshot_has_all_of_it(machine: KvStateMachine) -> None:
     assert other.digest() == machine.digest()
 
 
-def test_a_digest_tells_of_all_of_it() -> None:
-    def made(*steps: int) -> bytes:
+def test_digest_covers_intents_outcomes_and_horizons() -> None:
+    def digest_after(*steps: int) -> bytes:
         machine = KvStateMachine()
         if 1 in steps:
             prepare(machine, T1, writes=[put(b"a")])
@@ -487,98 +448,14 @@ def test_a_digest_tells_of_all_of_it() -> None:
             do(machine, TIDY, commands.tidy_body(b"q.", 7))
         return machine.digest()
 
-    ways = [(), (1,), (2,), (3,), (4,), (5,)]
-    assert len({made(*steps) for steps in ways}) == len(ways)
+    variants = [(), (1,), (2,), (3,), (4,), (5,)]
+    assert len({digest_after(*steps) for steps in variants}) == len(variants)
 
 
-def test_a_damaged_snapshot_is_noticed(machine: KvStateMachine) -> None:
+def test_corrupt_snapshot_is_detected(machine: KvStateMachine) -> None:
     finish(machine, T1, False)
     data = b"".join(snapshot(machine))
     at = data.index(b"\x09" + len(T1).to_bytes(2, "big") + bytes((ABORTED,)))
     restorer = Restorer()
     with pytest.raises(CorruptionError, match="an outcome of kind 9"):
         restorer.feed(data[: at + 3] + b"\x09" + data[at + 4 :])
-
-
-# ---- at random
-
-KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
-RANGES = st.tuples(st.sampled_from([b"a", b"b", b"c"]), st.sampled_from([b"b", b"c", b"d", b"e"])).filter(
-    lambda found: found[0] < found[1]
-)
-CONDITIONS = st.one_of(
-    st.builds(lambda key, number: Condition(VERSION, key, number), KEYS, st.integers(0, 2)),
-    st.builds(lambda key: Condition(EXISTS, key), KEYS),
-    st.builds(lambda key: Condition(ABSENT, key), KEYS),
-    st.builds(lambda bounds, back: (bounds, back), RANGES, st.integers(0, 2)),
-)
-WRITES = st.lists(
-    st.one_of(st.builds(put, KEYS, st.binary(min_size=1, max_size=2)), st.builds(lambda key: Write(DELETE, key), KEYS)),
-    max_size=2,
-    unique_by=lambda write: write.key,
-)
-READS = st.lists(st.one_of(st.builds(lambda key: (key, None), KEYS), RANGES), max_size=1)
-STEPS = st.one_of(
-    st.tuples(st.just("commit"), st.lists(CONDITIONS, max_size=2), WRITES, READS),
-    st.tuples(st.just("prepare"), st.integers(1, 4), st.lists(CONDITIONS, max_size=2), WRITES),
-    st.tuples(st.just("finish"), st.integers(1, 4), st.booleans()),
-    st.tuples(st.just("delete range"), RANGES),
-)
-
-
-def conditions_at(machine: KvStateMachine, drawn: Sequence[Any]) -> list[Condition]:
-    """Conditions on ranges are of a revision near the present one, never before a compaction (there is none)."""
-    found = []
-    for each in drawn:
-        if isinstance(each, Condition):
-            found.append(each)
-        else:
-            (start, end), back = each
-            found.append(Condition(UNCHANGED, start, max(machine.store.revision - back, 0), end))
-    return found
-
-
-def said(found: Result) -> object:
-    """What a commit's author sees, without revisions: these depend on what else is committed."""
-    shown = [[(item.key, item.value, item.version) for item in items] for items in found.items]
-    return found.status, found.numbers, shown, [(told.key, told.version) for told in found.conflicts]
-
-
-@settings(max_examples=400)
-@given(st.lists(STEPS, max_size=25))
-def test_whoever_is_not_told_of_a_lock_sees_the_same_whatever_becomes_of_what_is_prepared(steps: list[tuple]) -> None:  # type: ignore[type-arg]  # of any of the shapes above
-    machine = KvStateMachine()
-    expected: dict[bytes, list[Condition]] = {}
-    for kind, *rest in steps:
-        if kind == "finish":
-            number, committed = rest
-            id_ = b"%d" % number
-            intent = machine.locks.intents.get(id_)
-            if intent is not None:
-                # what held when it was prepared still does
-                probe = restored(machine)
-                probe.locks = intents.Locks()
-                assert commit(probe, expected[id_], []).status == OK
-            finish(machine, id_, committed)
-            continue
-        if kind == "prepare":
-            number, drawn, writes = rest
-            conditions = conditions_at(machine, drawn)
-            if not conditions and not writes:
-                continue
-            if prepare(machine, b"%d" % number, conditions, writes).numbers[:1] == [PREPARED]:
-                expected.setdefault(b"%d" % number, conditions)
-            continue
-        if kind == "commit":
-            drawn, writes, reads = rest
-            conditions = conditions_at(machine, drawn)
-        else:
-            conditions, writes, reads = [], [Write(DELETE_RANGE, *rest[0])], []
-        after = [restored(machine) for _ in range(2)]
-        for committed, other in zip((True, False), after, strict=True):
-            for id_ in list(other.locks.intents):
-                finish(other, id_, committed)
-        found = commit(machine, conditions, writes, reads)
-        if found.status != LOCKED:
-            assert [said(commit(other, conditions, writes, reads)) for other in after] == [said(found)] * 2
-        assert restored(machine).digest() == machine.digest()

@@ -1,11 +1,11 @@
-"""Watches: each change of a range after a revision once and in order, whoever is slow and whatever is compacted."""
+"""Watches deliver each change once and in order, also to slow readers, and report compaction."""
 
 from collections.abc import Sequence
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.virtual_consul import VirtualConsul
-from tests.unit.kv.test_machine import commit
+from tests.unit.kv.machines import commit
 
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
@@ -16,7 +16,7 @@ KEYS = [b"a", b"b", b"c", b"d"]
 
 
 class Reader:
-    """Takes ``room`` deliveries at a time."""
+    """A watcher that accepts ``room`` more deliveries."""
 
     def __init__(self, start: bytes, end: bytes, after: int) -> None:
         self.seen: list[StoredItem] = []
@@ -28,7 +28,7 @@ class Reader:
     def deliver(self, revision: int, changes: Sequence[StoredItem]) -> bool:
         if not self.room:
             return False
-        assert revision >= self.revision, "it goes forward only"
+        assert revision >= self.revision, "revisions must not decrease"
         assert all(self.revision < item.modified <= revision for item in changes)
         self.seen += changes
         self.revision = revision
@@ -47,7 +47,7 @@ def put(store: MvccStore, key: bytes) -> StoredItem:
     return item
 
 
-def wanted(changes: list[StoredItem], reader: Reader, after: int) -> list[StoredItem]:
+def expected_changes(changes: list[StoredItem], reader: Reader, after: int) -> list[StoredItem]:
     watch = reader.watch
     return [
         item
@@ -63,7 +63,7 @@ def wanted(changes: list[StoredItem], reader: Reader, after: int) -> list[Stored
     st.sampled_from([b"", *KEYS]),
     st.integers(0, 10),
 )
-def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes, end: bytes, begins: int) -> None:
+def test_every_change_is_delivered_once(steps: list[tuple[bytes, int]], start: bytes, end: bytes, begins: int) -> None:
     store, watches = MvccStore(), Watches()
     changes: list[StoredItem] = []
     readers: list[tuple[Reader, int]] = []
@@ -78,7 +78,7 @@ def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes,
         watches.publish(store.revision, [item])
         for reader, _ in readers:
             if what == 8:
-                reader.room = 1  # it takes one more, and then nothing
+                reader.room = 1  # Accept one more delivery, then block.
             elif what == 9:
                 reader.room = 1 << 30
                 if reader.watch.behind:
@@ -87,10 +87,10 @@ def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes,
         reader.room = 1 << 30
         if reader.watch.behind:
             watches.catch_up(store, reader.watch)
-        assert reader.seen == wanted(changes, reader, after)
+        assert reader.seen == expected_changes(changes, reader, after)
 
 
-def test_who_lags_behind_a_compaction_is_told_so_and_watches_no_more() -> None:
+def test_watch_behind_compaction_is_notified_and_removed() -> None:
     store, watches = MvccStore(), Watches()
     reader = Reader(b"a", b"", 0)
     reader.room = 1
@@ -108,7 +108,7 @@ def test_who_lags_behind_a_compaction_is_told_so_and_watches_no_more() -> None:
     assert late.compacted == 3
 
 
-def test_who_hears_of_nothing_is_told_how_far_the_store_is() -> None:
+def test_idle_watch_receives_progress_notifications() -> None:
     store, watches = MvccStore(), Watches()
     reader = Reader(b"quiet", b"quiet\0", 0)
     watches.add(store, reader.watch)
@@ -120,22 +120,22 @@ def test_who_hears_of_nothing_is_told_how_far_the_store_is() -> None:
     assert reader.revision == 2 * PROGRESS
 
 
-def test_changes_that_one_entry_makes_and_compacts_are_not_left_out_in_silence() -> None:
+def test_change_compacted_in_same_entry_is_reported_as_compaction() -> None:
     with VirtualConsul() as cluster:
         leader = cluster.world.leader()
         service = cluster.world.service(leader, 1)
         assert service is not None
         revision = service.machine.store.revision
         reader = Reader(b"", b"", revision)
-        answers: list[bytes | None] = []
+        responses: list[bytes | None] = []
 
-        def in_one_turn() -> None:
+        def in_one_batch() -> None:
             service.watch(reader.watch)
-            service.submit(commit([], [commands.Write(commands.PUT, b"a", b"v")]), answers.append)
+            service.submit(commit([], [commands.Write(commands.PUT, b"a", b"v")]), responses.append)
             service.submit(
-                commands.pack_command(commands.COMPACT, commands.numbers_body([revision + 1])), answers.append
+                commands.pack_command(commands.COMPACT, commands.numbers_body([revision + 1])), responses.append
             )
 
-        cluster.world.enter(leader, in_one_turn)
-        cluster.until(lambda: len(answers) == 2, "both are applied")
+        cluster.world.enter(leader, in_one_batch)
+        cluster.until(lambda: len(responses) == 2, "both commands are applied")
         assert (reader.seen, reader.compacted) == ([], revision + 1)

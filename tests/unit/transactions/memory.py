@@ -1,8 +1,7 @@
-"""A participant and a decision log in memory that implement the real interface, with faults at any call; and a shell that keeps a trace and a clock.
+"""An in-memory participant and decision log with fault injection at any call, and a virtual-time executor.
 
-store = Store("a")              what survives
-participant = Memory(store)     one process's view of it
-world = World()                 the clock; runs flows to their end, and keeps what they came across
+``Store`` is a participant's durable state, and ``Memory(store)`` is one process's participant on top of it. ``World``
+runs flows to completion and records their calls.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,23 +18,27 @@ EPOCH = 1_700_000_000.0
 
 
 class Store:
-    """What a participant has on its disk: branch → "active", "prepared", "committed" or "rolled back"."""
+    """A participant's durable state. Each branch is "active", "prepared", "committed" or "rolled back"."""
 
-    def __init__(self, name: str, tells: bool = True) -> None:
+    def __init__(self, name: str, reports_outcomes: bool = True) -> None:
         self.name = name
-        self.tells = tells
-        """Whether it can tell outcomes without a token."""
+        self.reports_outcomes = reports_outcomes
+        """Whether the participant can report outcomes without a token."""
         self.branches: dict[str, str] = {}
         self.tidied: list[float] = []
 
-    def by_hand(self, gtid: Gtid, what: str) -> None:
-        """An operator ends a prepared branch."""
+    def end_manually(self, gtid: Gtid, what: str) -> None:
+        """End a prepared branch manually, as an operator would."""
         assert self.branches[gtid.text] == "prepared", self.branches
         self.branches[gtid.text] = what
 
 
 class Memory(Participant):
-    """``fails``: method → the error that it raises; ``after``: it is raised when the work is done."""
+    """An in-memory participant.
+
+    ``fails`` maps a method name to an error that is raised before the method takes effect. Errors in ``after`` are
+    raised after it takes effect.
+    """
 
     def __init__(self, store: Store, vote: Vote = Vote.YES) -> None:
         self.store = store
@@ -110,7 +113,7 @@ class Memory(Participant):
         state = self.store.branches.get(branch.gtid.text)
         if state == "prepared":
             return Outcome.PREPARED
-        if state == "active" or not (self.store.tells or branch.token):
+        if state == "active" or not (self.store.reports_outcomes or branch.token):
             return Outcome.UNKNOWN
         return Outcome.COMMITTED if state == "committed" else Outcome.ABORTED
 
@@ -129,7 +132,10 @@ class OnePhaseMemory(Memory):
 
 
 class MemoryLog:
-    """``loses``: how many answers of ``decide`` are lost, after it was written ("after") or before."""
+    """An in-memory decision log.
+
+    Each entry of ``loses`` fails one call of ``decide``, either "before" or "after" the record is written.
+    """
 
     def __init__(self) -> None:
         self.kept: dict[str, DecisionRecord] = {}
@@ -150,14 +156,14 @@ class MemoryLog:
         self._called("decide")
         lost = self.loses.pop(0) if self.loses else ""
         if lost == "before":
-            raise ParticipantError("no answer")
+            raise ParticipantError("no response")
         if attached_writes is not None and record.gtid.text not in self.kept:
             attached_writes()
         if record.gtid.text not in self.kept and record.gtid.deadline < self.horizon:
             return presumed_abort(record.gtid, record.at, record.by)
         stands = self.kept.setdefault(record.gtid.text, amended(record))
         if lost == "after":
-            raise ParticipantError("no answer")
+            raise ParticipantError("no response")
         return amended(stands)
 
     def read(self, gtid: Gtid) -> DecisionRecord | None:
@@ -194,7 +200,7 @@ class MemoryLog:
 
 
 class World:
-    """Flows in virtual time, one step after the other. ``points``: what was called, in order."""
+    """Runs flows sequentially in virtual time. ``points`` lists the calls in order."""
 
     def __init__(self) -> None:
         self.time = EPOCH

@@ -1,4 +1,4 @@
-"""What a program is told, and what each participant ends as: every vote, with every failure, at every place."""
+"""The commit protocol: the caller's result and each participant's final state, for every vote and failure point."""
 
 import itertools
 from typing import Any
@@ -24,7 +24,7 @@ LOST = ConnectionBrokenError("lost")
 
 
 class Case:
-    """Two participants, ``a`` and ``b``, whose branches are at work."""
+    """A transaction with active branches on two participants, ``a`` and ``b``."""
 
     def __init__(self, votes: tuple[Vote, Vote] = (Vote.YES, Vote.YES), timeout: float = 5.0) -> None:
         self.world = World()
@@ -38,7 +38,7 @@ class Case:
             self.parts.append(EnlistedBranch(branch, participant))
 
     def commit(self, **more: Any) -> str:
-        """What the program is told."""
+        """Commit, and return the outcome that the caller sees."""
         try:
             self.world.run(commit(self.gtid, self.parts, self.log, "me", **more))
         except AbortedError:
@@ -51,11 +51,11 @@ class Case:
             return "in doubt"
         return "committed"
 
-    def ends(self) -> tuple[str, str]:
+    def states(self) -> tuple[str, str]:
         return self.a.store.branches[self.gtid.text], self.b.store.branches[self.gtid.text]
 
     def recover(self, after: float = 10.0, times: int = 2) -> Any:
-        """Sweeps of another process, that comes later."""
+        """Run recovery sweeps from another process, ``after`` seconds later."""
         self.world.time += after
         others = {one.name: Memory(one.store) for one in (self.a, self.b)}
         for _ in range(times):
@@ -64,25 +64,25 @@ class Case:
 
 
 @pytest.mark.parametrize("votes", list(itertools.product(Vote, repeat=2)))
-def test_votes(votes: tuple[Vote, Vote]) -> None:
+def test_outcome_follows_votes(votes: tuple[Vote, Vote]) -> None:
     case = Case(votes)
-    told = case.commit()
+    result = case.commit()
     if Vote.NO in votes:
-        assert told == "aborted"
-        assert "committed" not in case.ends()
+        assert result == "aborted"
+        assert "committed" not in case.states()
         assert case.log.kept == {}
     else:
-        assert told == "committed"
-        assert case.ends() == tuple("read only" if vote is Vote.READ_ONLY else "committed" for vote in votes)
+        assert result == "committed"
+        assert case.states() == tuple("read only" if vote is Vote.READ_ONLY else "committed" for vote in votes)
         assert len(case.log.kept) == (votes != (Vote.READ_ONLY, Vote.READ_ONLY))
-    assert "prepared" not in case.ends()
+    assert "prepared" not in case.states()
 
 
-def test_what_only_holds_locks_is_committed_after_the_others() -> None:
-    """Or somebody takes the lock, and reads what the others are just about to change."""
+def test_guard_participant_commits_last() -> None:
+    """Otherwise another client could take the lock and read data that the other participants are about to change."""
     case = Case((Vote.GUARDS, Vote.YES))
     seen: list[str] = []
-    case.a.hook = lambda method: seen.extend(case.ends() if method == "commit" else ())
+    case.a.hook = lambda method: seen.extend(case.states() if method == "commit" else ())
     assert case.commit() == "committed"
     assert seen == ["prepared", "committed"]
 
@@ -94,54 +94,54 @@ FAILING = [
 
 
 @pytest.mark.parametrize(("method", "when", "error"), FAILING)
-def test_a_failure_is_all_or_nothing_and_recovery_ends_it(method: str, when: str, error: Exception) -> None:
-    """It goes on failing until another process recovers."""
+def test_participant_failure_is_atomic_after_recovery(method: str, when: str, error: Exception) -> None:
+    """The participant keeps failing until another process runs recovery."""
     case = Case()
     (case.a.fails if when == "before" else case.a.after)[method] = error
-    told = case.commit()
-    assert told == ("aborted" if method == "prepare" else "committed")
+    result = case.commit()
+    assert result == ("aborted" if method == "prepare" else "committed")
     assert not case.recover().heuristic
-    assert case.ends() == (("committed",) * 2 if told == "committed" else (case.ends()[0], "rolled back"))
-    assert case.ends()[0] in (("active", "rolled back") if told == "aborted" else ("committed",))
+    assert case.states() == (("committed",) * 2 if result == "committed" else (case.states()[0], "rolled back"))
+    assert case.states()[0] in (("active", "rolled back") if result == "aborted" else ("committed",))
 
 
 @pytest.mark.parametrize("lost", [["before"], ["after"], ["after", "before"], ["before", "after"]])
-def test_a_decision_is_asked_for_until_it_is_known(lost: list[str]) -> None:
+def test_decide_is_retried_until_decision_is_known(lost: list[str]) -> None:
     case = Case()
     case.log.loses = list(lost)
     assert case.commit() == "committed"
-    assert case.ends() == ("committed", "committed")
+    assert case.states() == ("committed", "committed")
     (record,) = case.log.kept.values()
     assert record.decision is Decision.COMMIT
 
 
 @pytest.mark.parametrize("written", ["before", "after"])
-def test_whoever_does_not_know_the_decision_tells_nobody_anything(written: str) -> None:
+def test_unknown_decision_leaves_branches_prepared(written: str) -> None:
     case = Case()
     case.log.loses = [written, *["before"] * 100]
     assert case.commit() == "in doubt"
-    assert case.ends() == ("prepared", "prepared")
+    assert case.states() == ("prepared", "prepared")
     case.log.loses = []
     case.recover()
-    assert set(case.ends()) == {"committed" if written == "after" else "rolled back"}
+    assert set(case.states()) == {"committed" if written == "after" else "rolled back"}
 
 
-def test_what_is_decided_against_is_rolled_back_whoever_decided() -> None:
+def test_existing_abort_decision_rolls_back_all_branches() -> None:
     case = Case()
-    case.log.hook = lambda method: case.log.kept.update(stands) if method == "decide" else None
+    case.log.hook = lambda method: case.log.kept.update(existing) if method == "decide" else None
     other = Case()
     other.log.loses = ["before"] * 100
-    stands: dict[str, Any] = {}
+    existing: dict[str, Any] = {}
     other.commit()
     other.log.loses = []
     other.recover(times=1)
-    stands.update(other.log.kept)
+    existing.update(other.log.kept)
     assert other.gtid == case.gtid
     assert case.commit() == "aborted"
-    assert case.ends() == ("rolled back", "rolled back")
+    assert case.states() == ("rolled back", "rolled back")
 
 
-def test_the_deadline_is_looked_at_before_the_decision_and_not_after() -> None:
+def test_deadline_is_checked_only_before_decision() -> None:
     def late(at: str) -> Case:
         case = Case()
 
@@ -155,78 +155,81 @@ def test_the_deadline_is_looked_at_before_the_decision_and_not_after() -> None:
     assert late("prepare").commit() == "aborted"
     case = late("decide")
     assert case.commit() == "committed"
-    assert case.ends() == ("committed", "committed")
+    assert case.states() == ("committed", "committed")
 
 
-def test_a_condition_that_does_not_hold_is_a_no() -> None:
-    def refused() -> None:
+def test_failed_condition_in_attached_writes_aborts() -> None:
+    def rejects() -> None:
         raise VotedNoError("changed meanwhile")
 
     case = Case()
-    assert case.commit(attached_writes=refused) == "aborted"
-    assert case.ends() == ("rolled back", "rolled back")
+    assert case.commit(attached_writes=rejects) == "aborted"
+    assert case.states() == ("rolled back", "rolled back")
 
 
 # ---- heuristics
 
 
-def test_a_branch_that_was_committed_by_hand_while_it_was_aborted_is_told_and_written_down() -> None:
-    """The vote of ``b`` is no; an operator was faster with ``a``."""
+def test_manual_commit_during_abort_is_reported_and_recorded() -> None:
+    """``b`` votes no, but an operator commits ``a`` before the rollback reaches it."""
     case = Case((Vote.YES, Vote.NO))
-    case.a.hook = lambda method: case.a.store.by_hand(case.gtid, "committed") if method == "rollback" else None
-    with pytest.raises(HeuristicOutcomeError, match="decided to abort, but a committed") as told:
+    case.a.hook = lambda method: case.a.store.end_manually(case.gtid, "committed") if method == "rollback" else None
+    with pytest.raises(HeuristicOutcomeError, match="decided to abort, but a committed") as result:
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
-    assert told.value.recorded
+    assert result.value.recorded
     (record,) = case.log.kept.values()
     assert (record.decision, record.heuristic) == (Decision.ABORT, {"a": "committed"})
     case.recover(after=1000.0)
     assert [record.heuristic for record in case.log.kept.values()] == [{"a": "committed"}]
 
 
-def test_a_branch_that_was_rolled_back_by_hand_is_told_and_written_down_at_once() -> None:
+def test_manual_rollback_during_commit_is_reported_and_recorded() -> None:
     case = Case()
-    case.a.hook = lambda method: case.a.store.by_hand(case.gtid, "rolled back") if method == "commit" else None
+    case.a.hook = lambda method: case.a.store.end_manually(case.gtid, "rolled back") if method == "commit" else None
     with pytest.raises(HeuristicOutcomeError, match="decided to commit, but a rolled back"):
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
     (record,) = case.log.kept.values()
     assert (record.decision, record.heuristic) == (Decision.COMMIT, {"a": "rolled back"})
 
 
-def test_what_cannot_be_written_down_is_told_all_the_same() -> None:
+def test_heuristic_outcome_is_reported_even_if_log_is_down() -> None:
     case = Case((Vote.YES, Vote.NO))
 
-    def strike(method: str) -> None:
+    def inject(method: str) -> None:
         if method == "rollback":
-            case.a.store.by_hand(case.gtid, "committed")
+            case.a.store.end_manually(case.gtid, "committed")
             case.log.down = True
 
-    case.a.hook = strike
-    with pytest.raises(HeuristicOutcomeError, match="the decision log could not be updated") as told:
+    case.a.hook = inject
+    with pytest.raises(HeuristicOutcomeError, match="the decision log could not be updated") as result:
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
-    assert not told.value.recorded
+    assert not result.value.recorded
 
 
-def test_an_abort_that_did_not_get_through_is_written_down_so_that_recovery_need_not_wait() -> None:
-    """An hour's transaction: its branch would stay prepared for an hour."""
+def test_incomplete_abort_is_recorded_for_prompt_recovery() -> None:
+    """The transaction has a timeout of one hour, for which its branch would otherwise stay prepared."""
     case = Case((Vote.YES, Vote.NO), timeout=3600.0)
     case.a.fails["rollback"] = LOST
     assert case.commit() == "aborted"
-    assert case.ends()[0] == "prepared"
+    assert case.states()[0] == "prepared"
     case.recover(after=1.0, times=1)
-    assert case.ends()[0] == "rolled back"
+    assert case.states()[0] == "rolled back"
 
 
-def test_nothing_is_written_of_an_abort_that_got_through() -> None:
+def test_complete_abort_is_not_recorded() -> None:
     case = Case((Vote.YES, Vote.NO))
     assert case.commit() == "aborted"
     assert case.log.calls == []
 
 
-def test_whoever_slept_until_all_was_over_sees_no_heuristic_outcome_in_what_is_forgotten() -> None:
-    """Recovery commits, closes and forgets it, and the participant tidies up, while its coordinator sleeps before its first commit."""
+def test_paused_coordinator_reports_no_heuristic_for_forgotten_transaction() -> None:
+    """The coordinator pauses before its first commit call.
+
+    Meanwhile, recovery commits, closes and forgets the transaction, and the participants discard its outcome.
+    """
     case = Case()
 
-    def sleeps(method: str) -> None:
+    def pauses(method: str) -> None:
         if method == "commit" and case.log.kept:
             case.a.hook = lambda method: None
             case.recover(after=100.0)
@@ -234,7 +237,7 @@ def test_whoever_slept_until_all_was_over_sees_no_heuristic_outcome_in_what_is_f
             for one in (case.a, case.b):
                 one.store.branches[case.gtid.text] = "forgotten"
 
-    case.a.hook = sleeps
+    case.a.hook = pauses
     assert case.commit() == "committed"
 
 
@@ -254,7 +257,7 @@ class Single:
         self.world.run(commit(self.gtid, [EnlistedBranch(self.branch, self.one)], self.log, "me"))
 
 
-def test_one_participant_commits_in_one_phase() -> None:
+def test_single_participant_commits_in_one_phase() -> None:
     single = Single()
     single.commit()
     assert single.one.calls == ["one phase"]
@@ -262,7 +265,7 @@ def test_one_participant_commits_in_one_phase() -> None:
 
 
 @pytest.mark.parametrize("error", [LOST, ValueError("odd"), ParticipantError("of a statement after the commit")])
-def test_an_error_after_a_commit_in_one_phase_is_not_taken_for_an_abort(error: Exception) -> None:
+def test_error_after_one_phase_commit_is_not_an_abort(error: Exception) -> None:
     single = Single()
     single.one.after["one phase"] = error
     single.commit()
@@ -270,7 +273,7 @@ def test_an_error_after_a_commit_in_one_phase_is_not_taken_for_an_abort(error: E
 
 
 @pytest.mark.parametrize("error", [ValueError("odd"), ParticipantError("refused"), VotedNoError("no")])
-def test_an_error_before_it_rolls_back(error: Exception) -> None:
+def test_error_before_one_phase_commit_rolls_back(error: Exception) -> None:
     single = Single()
     single.one.fails["one phase"] = error
     with pytest.raises(AbortedError):
@@ -279,7 +282,7 @@ def test_an_error_before_it_rolls_back(error: Exception) -> None:
     assert single.world.time < single.gtid.deadline
 
 
-def test_a_lost_answer_in_one_phase_is_asked_for() -> None:
+def test_lost_one_phase_response_is_resolved_by_outcome_query() -> None:
     single = Single()
     single.one.fails["one phase"] = LOST
     single.one.hook = lambda method: single.one.store.branches.update({single.gtid.text: "rolled back"})
@@ -287,23 +290,23 @@ def test_a_lost_answer_in_one_phase_is_asked_for() -> None:
         single.commit()
 
 
-def test_an_outcome_that_cannot_be_told_is_in_doubt() -> None:
+def test_unknown_one_phase_outcome_is_in_doubt() -> None:
     single = Single()
     single.one.fails["one phase"] = LOST
     with pytest.raises(InDoubtError):
         single.commit()
 
 
-def test_who_asks_for_an_outcome_after_a_long_sleep_does_not_believe_an_abort() -> None:
-    """What became of it is not remembered for ever: there is no record of it."""
+def test_aborted_outcome_after_long_pause_is_in_doubt() -> None:
+    """Participants do not keep outcomes forever, and a one-phase commit has no decision record."""
     single = Single()
     single.one.after["one phase"] = LOST
 
-    def sleeps(method: str) -> None:
+    def pauses(method: str) -> None:
         if method == "outcome":
             single.world.time += 3600.0
             single.one.store.branches[single.gtid.text] = "forgotten"
 
-    single.one.hook = sleeps
+    single.one.hook = pauses
     with pytest.raises(InDoubtError):
         single.commit()

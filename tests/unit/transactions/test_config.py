@@ -1,4 +1,4 @@
-"""The file that tells of participants and decisions: what it makes, and every mistake told with the file and the key."""
+"""The configuration file for participants and the decision log. Every error names the file and the key."""
 
 from pathlib import Path
 
@@ -42,7 +42,7 @@ def written(folder: Path, text: str) -> Path:
     return path
 
 
-def test_what_a_file_says(tmp_path: Path) -> None:
+def test_valid_file_is_parsed(tmp_path: Path) -> None:
     found = config.load(written(tmp_path, GOOD))
     assert (found.space, found.decisions) == ("shop", tmp_path / "decisions")
     assert (found.timeout, found.acknowledge, found.sweep_every, found.keep) == (5.0, "applied", 10.0, 60.0)
@@ -65,7 +65,7 @@ def test_what_a_file_says(tmp_path: Path) -> None:
     assert orders._options == {"prepare_threshold": None}
 
 
-def test_a_coordinator_is_made_of_it(tmp_path: Path) -> None:
+def test_coordinator_is_built_from_file(tmp_path: Path) -> None:
     text = GOOD.replace("[[participants]]", 'timeout = 2\nacknowledge = "decided"\nkeep = 5.5\n[[participants]]', 1)
     with Coordinator.from_file(written(tmp_path, text), sweep_every=None, keep=7.0) as coordinator:
         engine = coordinator.engine
@@ -78,7 +78,7 @@ def test_a_coordinator_is_made_of_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "decisions", ["10.0.0.1:7002", "a:1,b:2,[::1]:3", "zookeeper://a:2181,b:2181", "zookeeper://a:2181/chroot"]
 )
-def test_where_decisions_may_lie(decisions: str, tmp_path: Path) -> None:
+def test_decision_log_addresses_are_accepted(decisions: str, tmp_path: Path) -> None:
     assert config.load(written(tmp_path, GOOD.replace("./decisions", decisions))).decisions == decisions
 
 
@@ -100,24 +100,52 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
         ('"./decisions"', '"db1"', 'transactions.decisions: expected "host:port"'),
         ('"./decisions"', '"zk://bob:secret@db1:2181"', "found 'zk://***@db1:2181'"),
         ('"./decisions"', '"db1:70000"', "which begins with / or ./, found 'db1:70000'"),
-        ('space = "shop"', 'space = "shop"\nsweep = 3', "transactions.sweep is not known; the keys here are: acknowledge, decisions"),
-        ('space = "shop"', 'space = "shop"\ntimeout = "5s"', "transactions.timeout: expected a number of seconds from 0.001 to 86400, found '5s'"),
+        (
+            'space = "shop"',
+            'space = "shop"\nsweep = 3',
+            "transactions.sweep is not known; the keys here are: acknowledge, decisions",
+        ),
+        (
+            'space = "shop"',
+            'space = "shop"\ntimeout = "5s"',
+            "transactions.timeout: expected a number of seconds from 0.001 to 86400, found '5s'",
+        ),
         ('space = "shop"', 'space = "shop"\ntimeout = true', "transactions.timeout: expected a number of seconds"),
-        ('space = "shop"', 'space = "shop"\nacknowledge = "soon"', "transactions.acknowledge: expected one of applied, decided, found 'soon'"),
+        (
+            'space = "shop"',
+            'space = "shop"\nacknowledge = "soon"',
+            "transactions.acknowledge: expected one of applied, decided, found 'soon'",
+        ),
         ('name = "stock"', 'name = "orders"', "participants[1].name: there are two participants named 'orders'"),
         ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is not a valid participant name"),
         ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, kv"),
         ('kind = "mariadb"', "", "participants[1].kind is missing, expected one of postgres, mariadb, kv"),
-        ('conninfo = "host=db1', 'connifo = "host=db1', "participants[0].conninfo is missing, expected a non-empty string"),
-        ('dbname=shop user=app"', 'dbname=shop"\nprepare_statements = "no"', "participants[0].prepare_statements: expected true or false, found 'no'"),
+        (
+            'conninfo = "host=db1',
+            'connifo = "host=db1',
+            "participants[0].conninfo is missing, expected a non-empty string",
+        ),
+        (
+            'dbname=shop user=app"',
+            'dbname=shop"\nprepare_statements = "no"',
+            "participants[0].prepare_statements: expected true or false, found 'no'",
+        ),
         ('host = "db2"', 'hots = "db2"', "participants[1].hots is not known"),
         ('host = "db2"', "port = 0", "participants[1].port: expected a number from 1 to 65535, found 0"),
         ('"stock.password"', '"nowhere"', "participants[1].password_file: "),
-        ('user = "app"\npassword', 'user = "app"\npassword = "x"\npassword', "participants[1].password: a password_file is given too"),
-        ('"10.0.1.1:7002,10.0.1.2:7002"', '"10.0.1.1"', "participants[2].addresses: expected \"host:port\" or several of them"),
+        (
+            'user = "app"\npassword',
+            'user = "app"\npassword = "x"\npassword',
+            "participants[1].password: a password_file is given too",
+        ),
+        (
+            '"10.0.1.1:7002,10.0.1.2:7002"',
+            '"10.0.1.1"',
+            'participants[2].addresses: expected "host:port" or several of them',
+        ),
     ],
-)  # fmt: skip
-def test_mistakes(old: str, new: str, message: str, tmp_path: Path) -> None:
+)
+def test_invalid_setting_names_file_and_key(old: str, new: str, message: str, tmp_path: Path) -> None:
     assert old in GOOD
     path = written(tmp_path, GOOD.replace(old, new, 1))
     with pytest.raises(ConfigError) as raised:
@@ -126,19 +154,19 @@ def test_mistakes(old: str, new: str, message: str, tmp_path: Path) -> None:
     assert message in str(raised.value)
 
 
-def test_a_wrong_conninfo_names_the_participant(tmp_path: Path) -> None:
+def test_invalid_conninfo_names_the_participant(tmp_path: Path) -> None:
     path = written(tmp_path, GOOD.replace("host=db1", "hosst=db1"))
     with pytest.raises(ConfigError, match="orders: ") as raised:
         config.load(path).participants()
     assert str(raised.value).startswith(f"{path}: ")
 
 
-def test_autocommit_is_not_the_users_choice() -> None:
+def test_autocommit_option_is_rejected() -> None:
     with pytest.raises(UsageError, match="orders: autocommit is the coordinator's"):
         transactions.Postgres("orders", "host=db1", autocommit=False)
 
 
-def test_no_file_and_no_toml(tmp_path: Path) -> None:
+def test_missing_invalid_or_incomplete_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: no such file or directory"):
         config.load(tmp_path / "none.toml")
     with pytest.raises(ConfigError, match="invalid TOML"):

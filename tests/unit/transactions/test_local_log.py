@@ -1,34 +1,21 @@
-"""The decision log in a file: what several processes and threads make of it, and what is left of it after whatever may happen to a disk."""
+"""The file-based decision log: its interface, concurrent threads, crashes, disk errors and compaction."""
 
 import os
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.unit.transactions.local_logs import NOW, decisions, entries, fill, gtid, record
 
 from quorate.errors import CorruptionError, QuorateError, StorageError
-from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.decision_log import TOO_LATE
-from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.records import Decision
 
-NOW = 1_700_000_000.0
 PAGE = 4096
-
-
-def gtid(number: int, at: float = NOW) -> Gtid:
-    return new("unit", at, 5.0, number)
-
-
-def record(number: int, decision: Decision = Decision.COMMIT, reason: str = "") -> DecisionRecord:
-    named = gtid(number)
-    return DecisionRecord(named, decision, [Branch(named, "a", "1"), Branch(named, "b")], NOW, "me", reason)
 
 
 @pytest.fixture
@@ -36,14 +23,10 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "decisions"
 
 
-def decisions(log: LocalLog) -> dict[str, str]:
-    return {found.gtid.text: found.decision.value for found in log.records()}
-
-
 # ---- the interface
 
 
-def test_the_first_decision_stands(path: Path) -> None:
+def test_first_decision_wins(path: Path) -> None:
     log = LocalLog(path)
     assert log.decide(record(1)).decision is Decision.COMMIT
     assert log.decide(record(1, Decision.ABORT)).decision is Decision.COMMIT
@@ -54,40 +37,40 @@ def test_the_first_decision_stands(path: Path) -> None:
     assert log.read(gtid(2)) is None
 
 
-def test_what_is_forgotten_cannot_be_decided_again_nor_amended(path: Path) -> None:
+def test_forgotten_transaction_cannot_be_decided_or_amended(path: Path) -> None:
     log, other = LocalLog(path), LocalLog(path)
     log.decide(record(1))
     other.forget([gtid(1)], gtid(1).deadline + 0.001)
     for one in (log, other, LocalLog(path)):
-        stands = one.decide(record(1))
-        assert (stands.decision, stands.reason) == (Decision.ABORT, TOO_LATE)
+        stored = one.decide(record(1))
+        assert (stored.decision, stored.reason) == (Decision.ABORT, TOO_LATE)
         one.amend([record(1)])
         assert one.records() == []
 
 
-def test_one_of_two_sweeps(path: Path) -> None:
+def test_only_one_sweeper_claims_each_interval(path: Path) -> None:
     log, other = LocalLog(path), LocalLog(path)
     assert log.claim_sweep("one", NOW, 10.0)
     assert not other.claim_sweep("two", NOW + 9.0, 10.0)
     assert other.claim_sweep("two", NOW + 10.0, 10.0)
-    assert log.claim_sweep("one", NOW - 3600.0, 10.0), "a clock was put back"
+    assert log.claim_sweep("one", NOW - 3600.0, 10.0), "the clock was set back"
 
 
-# ---- several at once
+# ---- concurrency
 
 
-def test_threads_share_flushes_and_lose_nothing(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushes = 0
-    genuine = os.fdatasync
+    original = os.fdatasync
     gate = threading.Event()
 
     def counted(descriptor: int) -> None:
         nonlocal flushes
         flushes += 1
         if flushes == 1:
-            # until all others have written
+            # Block the first flush until all other threads have written.
             assert gate.wait(10.0)
-        genuine(descriptor)
+        original(descriptor)
 
     monkeypatch.setattr(os, "fdatasync", counted)
     log = LocalLog(path)
@@ -99,7 +82,7 @@ def test_threads_share_flushes_and_lose_nothing(path: Path, monkeypatch: pytest.
         first = pool.submit(decide, 0)
         others = [pool.submit(decide, number) for number in range(1, 8)]
         while len(log._records) < 8:
-            """They write while the first one flushes."""
+            """The other threads write while the first one flushes."""
         gate.set()
         for done in (first, *others):
             done.result()
@@ -107,78 +90,7 @@ def test_threads_share_flushes_and_lose_nothing(path: Path, monkeypatch: pytest.
     assert len(LocalLog(path).records()) == 8
 
 
-_CHILD = """
-import sys
-from quorate.transactions.logs.local import LocalLog
-from tests.unit.transactions.test_local_log import record
-from quorate.transactions.protocol.records import Decision
-log = LocalLog(sys.argv[1])
-won = 0
-for number in range(200):
-    mine = record(number, reason=sys.argv[2])
-    won += log.decide(mine).reason == sys.argv[2]
-print(won)
-"""
-
-
-def test_processes_decide_each_transaction_once(path: Path) -> None:
-    root = Path(__file__).parents[3]
-    children = [
-        subprocess.Popen(
-            [sys.executable, "-c", _CHILD, str(path), name],
-            stdout=subprocess.PIPE,
-            env={**os.environ, "PYTHONPATH": f"{root / 'src'}:{root}"},
-        )
-        for name in ("one", "two")
-    ]
-    won = [int(child.communicate(timeout=120)[0]) for child in children]
-    assert sum(won) == 200
-    assert len(LocalLog(path).records()) == 200
-
-
-def test_a_child_of_a_fork_takes_turns_with_its_parent(path: Path) -> None:
-    """The lock on the file belongs to what both have open: they would write over one another."""
-    log = LocalLog(path)
-    log.decide(record(1000))
-    child = os.fork()
-    if not child:
-        code = 1
-        try:
-            for number in range(100):
-                log.decide(record(number, reason="child"))
-            code = 0
-        finally:
-            os._exit(code)
-    for number in range(100):
-        log.decide(record(number, reason="parent"))
-    _, status = os.waitpid(child, 0)
-    assert status == 0
-    assert len(LocalLog(path).records()) == 101
-    assert len(log.records()) == 101
-
-
-def test_a_child_that_was_forked_while_a_thread_had_the_lock_can_go_on(path: Path) -> None:
-    log = LocalLog(path)
-    with log._locked():
-        child = os.fork()
-        if not child:
-            os._exit(0 if log._lock.acquire(timeout=5.0) else 1)
-    _, status = os.waitpid(child, 0)
-    assert status == 0
-
-
 # ---- crashes
-
-
-def entries(path: Path) -> list[int]:
-    """Where each begins, and where the last one ends."""
-    data = path.read_bytes()
-    at = len(local._MAGIC)
-    found = [at]
-    while (entry := local._entry(data, at)) is not None:
-        at = entry[3]
-        found.append(at)
-    return found
 
 
 def overwrite(path: Path, at: int, data: bytes) -> None:
@@ -187,22 +99,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
         file.write(data)
 
 
-def test_a_torn_end_is_cut_at_each_byte_of_it(path: Path, tmp_path: Path) -> None:
-    log = LocalLog(path)
-    log.decide(record(1))
-    log.decide(record(2))
-    *_, start, end = entries(path)
-    whole = path.read_bytes()
-    for cut in range(start, end):
-        torn = tmp_path / f"torn{cut}"
-        torn.write_bytes(whole[:cut] + bytes(len(whole) - cut))
-        reopened = LocalLog(torn)
-        assert list(decisions(reopened)) == [gtid(1).text]
-        reopened.decide(record(3))
-        assert list(decisions(LocalLog(torn))) == [gtid(1).text, gtid(3).text]
-
-
-def test_a_file_that_ends_exactly_behind_an_entry_is_whole(path: Path, tmp_path: Path) -> None:
+def test_file_ending_at_entry_boundary_is_valid(path: Path, tmp_path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(1))
     short = tmp_path / "short"
@@ -212,22 +109,22 @@ def test_a_file_that_ends_exactly_behind_an_entry_is_whole(path: Path, tmp_path:
     assert len(LocalLog(short).records()) == 2
 
 
-def test_a_read_that_ends_among_the_zeros_of_an_entry_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What others have written since is read piece by piece, and none of it is taken for torn."""
+def test_read_ending_in_zero_bytes_of_entry_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Entries from other writers are read in pieces, and none is mistaken for a torn write."""
     for size in range(1, 40):
         monkeypatch.setattr(local, "_READ", size)
         path = tmp_path / f"{size}"
         reader, writer = LocalLog(path), LocalLog(path)
         late = record(1)
         for horizon in (1.0, late.gtid.deadline + 1):
-            # not flushed, nor is anything before it
+            # Neither this entry nor any before it is flushed.
             writer.forget([], horizon)
         assert reader.decide(late).reason == TOO_LATE, size
         reader.close()
         writer.close()
 
 
-def test_every_length_that_could_be_one_is_not_believed(path: Path) -> None:
+def test_garbage_tail_is_ignored_for_any_length_field(path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(1))
     end = entries(path)[-1]
@@ -236,9 +133,12 @@ def test_every_length_that_could_be_one_is_not_believed(path: Path) -> None:
         assert list(decisions(LocalLog(path))) == [gtid(1).text]
 
 
-def test_pages_that_were_not_flushed_come_in_any_order_and_none_is_believed(path: Path) -> None:
-    """Of what was written and not flushed, a machine that went down had a later page on its disk, and not the earlier one. Those entries are whole. When the gap is
-    filled by as many of the same size, they must not come back to life: theirs are decisions that nobody was ever told."""
+def test_unflushed_entries_after_gap_are_discarded(path: Path) -> None:
+    """After a crash, a later unflushed page is on disk but an earlier one is not.
+
+    The entries in the later page are intact, but their decisions were never acknowledged. They must not reappear when
+    new entries fill the gap.
+    """
     log = LocalLog(path)
     log.decide(record(0))
     flushed = entries(path)[-1]
@@ -258,7 +158,7 @@ def test_pages_that_were_not_flushed_come_in_any_order_and_none_is_believed(path
     assert all(found.gtid == gtid(0) or found.reason == "again" for found in LocalLog(path).records())
 
 
-def test_the_same_after_the_gap_is_filled_to_the_byte(path: Path) -> None:
+def test_unflushed_entries_stay_discarded_when_gap_is_filled_exactly(path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(0))
     flushed = entries(path)[-1]
@@ -275,7 +175,7 @@ def test_the_same_after_the_gap_is_filled_to_the_byte(path: Path) -> None:
     assert list(decisions(LocalLog(path))) == [gtid(0).text, gtid(1).text]
 
 
-def test_damage_to_what_was_flushed_is_an_error_and_nothing_is_changed(path: Path) -> None:
+def test_corrupt_flushed_entry_raises_and_leaves_file_unchanged(path: Path) -> None:
     log = LocalLog(path)
     for number in range(4):
         log.decide(record(number))
@@ -288,7 +188,7 @@ def test_damage_to_what_was_flushed_is_an_error_and_nothing_is_changed(path: Pat
     assert path.read_bytes() == damaged
 
 
-def test_zeros_where_something_was_flushed_are_an_error(path: Path) -> None:
+def test_zeroed_flushed_entry_raises(path: Path) -> None:
     log = LocalLog(path)
     for number in range(4):
         log.decide(record(number))
@@ -298,17 +198,17 @@ def test_zeros_where_something_was_flushed_are_an_error(path: Path) -> None:
         LocalLog(path)
 
 
-def test_something_else_is_no_log(path: Path) -> None:
+def test_unrelated_file_is_rejected(path: Path) -> None:
     path.write_bytes(b"#!/bin/sh\nrm -rf /\n")
     with pytest.raises(CorruptionError, match="not a decision log"):
         LocalLog(path)
     assert path.read_bytes().startswith(b"#!")
 
 
-# ---- disks
+# ---- disk errors
 
 
-def test_after_a_flush_that_failed_nothing_is_promised_any_more(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_flush_fails_all_later_calls(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = LocalLog(path)
     log.decide(record(1))
 
@@ -326,17 +226,17 @@ def test_after_a_flush_that_failed_nothing_is_promised_any_more(path: Path, monk
         log.read(gtid(2))
 
 
-def test_a_full_disk_is_said_and_nothing_is_torn(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It gets full in the middle of an entry."""
+def test_full_disk_raises_and_log_stays_usable(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The disk fills up in the middle of an entry."""
     log = LocalLog(path)
     log.decide(record(1))
-    genuine = os.pwrite
+    original = os.pwrite
     full = True
 
     def half(descriptor: int, data: bytes, at: int) -> int:
         if full and any(data):
-            return genuine(descriptor, data[: len(data) // 2], at)
-        return genuine(descriptor, data, at)
+            return original(descriptor, data[: len(data) // 2], at)
+        return original(descriptor, data, at)
 
     monkeypatch.setattr(os, "pwrite", half)
     with pytest.raises(StorageError, match="No space left"):
@@ -348,7 +248,7 @@ def test_a_full_disk_is_said_and_nothing_is_torn(path: Path, monkeypatch: pytest
     assert list(decisions(other)) == [gtid(1).text, gtid(3).text]
 
 
-def test_whoever_is_interrupted_in_a_flush_leaves_it_to_others(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_flush_does_not_block_other_threads(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = LocalLog(path)
 
     def interrupted(descriptor: int) -> None:
@@ -364,7 +264,7 @@ def test_whoever_is_interrupted_in_a_flush_leaves_it_to_others(path: Path, monke
     assert not thread.is_alive()
 
 
-def test_a_log_that_was_taken_away_is_an_error_and_not_an_empty_one(path: Path) -> None:
+def test_deleted_log_raises_and_is_not_recreated(path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(1))
     path.unlink()
@@ -373,7 +273,7 @@ def test_a_log_that_was_taken_away_is_an_error_and_not_an_empty_one(path: Path) 
     assert not path.exists()
 
 
-def test_nor_is_one_that_another_has_taken_the_place_of(path: Path, tmp_path: Path) -> None:
+def test_replaced_log_raises(path: Path, tmp_path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(1))
     path.unlink()
@@ -382,7 +282,7 @@ def test_nor_is_one_that_another_has_taken_the_place_of(path: Path, tmp_path: Pa
         log.decide(record(3))
 
 
-def test_operating_system_errors_come_as_ours(path: Path) -> None:
+def test_os_errors_are_wrapped(path: Path) -> None:
     log = LocalLog(path)
     os.close(log._descriptor)
     with pytest.raises(QuorateError):
@@ -390,25 +290,14 @@ def test_operating_system_errors_come_as_ours(path: Path) -> None:
     log._descriptor = -1
 
 
-# ---- written anew
-
-
-def fill(log: LocalLog, count: int, name: str = "me", first: int = 0) -> None:
-    """Decided and forgotten."""
-    for start in range(first, first + count, 50):
-        numbers = range(start, min(start + 50, first + count))
-        with log._locked():
-            log._catch_up()
-            for number in numbers:
-                log._append([(local._RECORD, record(number, reason=name).pack(), None)])
-        log.forget([gtid(number) for number in numbers], 0.0)
+# ---- compaction
 
 
 @pytest.mark.parametrize("size", [1, 1000])
-def test_a_file_that_is_mostly_of_removed_records_is_written_anew(
+def test_file_with_mostly_forgotten_records_is_compacted(
     path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """However long its records are."""
+    """This holds for any record size."""
     monkeypatch.setattr(local, "_REWRITE_BYTES", 100_000)
     monkeypatch.setattr(local, "_AHEAD", 10_000)
     log = LocalLog(path)
@@ -424,19 +313,19 @@ def test_a_file_that_is_mostly_of_removed_records_is_written_anew(
     assert reopened._live_bytes == log._live_bytes == len(record(10_000).pack())
 
 
-def test_others_follow_to_the_new_file(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also those that have written to the old one and flush only now: what they wrote was flushed with the new one."""
+def test_other_writers_switch_to_compacted_file(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This includes a writer that flushes the old file only afterwards: the new file has made its entry durable."""
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
     log, other = LocalLog(path), LocalLog(path)
     old = path.stat().st_ino
-    genuine = os.fdatasync
+    original = os.fdatasync
     rewritten: list[int] = []
 
     def rewrites_first(descriptor: int) -> None:
         if not rewritten:
             rewritten.append(1)
             fill(other, 20, first=100)
-        genuine(descriptor)
+        original(descriptor)
 
     monkeypatch.setattr(os, "fdatasync", rewrites_first)
     log.decide(record(1))
@@ -448,7 +337,7 @@ def test_others_follow_to_the_new_file(path: Path, monkeypatch: pytest.MonkeyPat
         assert list(decisions(one)) == [gtid(1).text, gtid(2).text, gtid(3).text]
 
 
-def test_damage_to_what_was_written_anew_is_an_error(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corrupt_compacted_file_raises(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
     log = LocalLog(path)
     log.decide(record(1))
@@ -462,7 +351,7 @@ def test_damage_to_what_was_written_anew_is_an_error(path: Path, monkeypatch: py
         LocalLog(path)
 
 
-def test_a_rewrite_that_was_broken_off_changes_nothing(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_compaction_changes_nothing(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
     log = LocalLog(path)
     log.decide(record(1))

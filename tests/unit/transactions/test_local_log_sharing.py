@@ -1,4 +1,6 @@
-"""The local decision log as several processes use it: each takes what the others have written, whatever its size, and damage is told from what is merely torn."""
+"""Several writers share one local decision log. Each reads the others' entries, and tells corruption from torn
+writes.
+"""
 
 import random
 import threading
@@ -26,20 +28,20 @@ def names(log: LocalLog) -> set[str]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_each_sees_what_others_wrote_since_its_last_turn(tmp_path: Path, seed: int) -> None:
-    """Few and many, short and long, so that every way to end a read is met: in an entry's head, in its body, right behind it."""
-    chance = random.Random(seed)
+def test_each_instance_sees_entries_of_the_other(tmp_path: Path, seed: int) -> None:
+    """Entry counts and sizes vary, so that reads end in an entry's header, in its body and just after it."""
+    rng = random.Random(seed)
     one, other = LocalLog(tmp_path / "log"), LocalLog(tmp_path / "log")
     written: dict[str, DecisionRecord] = {}
     number = 0
     for _ in range(20):
-        writer, reader = chance.choice([(one, other), (other, one)])
-        for _ in range(chance.choice([1, 2, 15, 16, 17, 40])):
+        writer, reader = rng.choice([(one, other), (other, one)])
+        for _ in range(rng.choice([1, 2, 15, 16, 17, 40])):
             number += 1
-            made = record(number, chance.choice([1, 1, 1, 30]))
+            made = record(number, rng.choice([1, 1, 1, 30]))
             written[made.gtid.text] = made
             assert writer.decide(made) is made
-        gtid = chance.choice(list(written.values())).gtid
+        gtid = rng.choice(list(written.values())).gtid
         found = reader.decide(DecisionRecord(gtid, Decision.ABORT, [], NOW, "too late"))
         assert found.decision is Decision.COMMIT
         assert names(reader) == set(written)
@@ -50,10 +52,10 @@ def test_each_sees_what_others_wrote_since_its_last_turn(tmp_path: Path, seed: i
     again.close()
 
 
-def test_threads_that_decide_at_once(tmp_path: Path) -> None:
-    """Half of them contend for the same transactions: one record stands for each, and all are told of that one, by whichever of two logs."""
+def test_concurrent_threads_agree_on_each_decision(tmp_path: Path) -> None:
+    """Half of the threads contend for the same transactions. All get the winning record from either log instance."""
     logs = [LocalLog(tmp_path / "log"), LocalLog(tmp_path / "log")]
-    answers: list[tuple[int, DecisionRecord]] = []
+    results: list[tuple[int, DecisionRecord]] = []
     start = threading.Barrier(12)
 
     def work(worker: int) -> None:
@@ -61,30 +63,30 @@ def test_threads_that_decide_at_once(tmp_path: Path) -> None:
         for number in range(15):
             mine = number if worker % 2 else 1000 * (worker + 1) + number
             proposed = DecisionRecord(record(mine).gtid, Decision.COMMIT, [], NOW, f"worker {worker}")
-            answers.append((mine, logs[worker % 3 % 2].decide(proposed)))
+            results.append((mine, logs[worker % 3 % 2].decide(proposed)))
 
     threads = [threading.Thread(target=work, args=(worker,)) for worker in range(12)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert len(answers) == 12 * 15
-    stands: dict[int, str] = {}
-    for mine, found in answers:
-        assert stands.setdefault(mine, found.by) == found.by
-    assert len(stands) == 6 * 15 + 15
+    assert len(results) == 12 * 15
+    winners: dict[int, str] = {}
+    for mine, found in results:
+        assert winners.setdefault(mine, found.by) == found.by
+    assert len(winners) == 6 * 15 + 15
     for log in logs:
-        assert names(log) == {record(mine).gtid.text for mine in stands}
+        assert names(log) == {record(mine).gtid.text for mine in winners}
         log.close()
     again = LocalLog(tmp_path / "log")
-    for mine, by in stands.items():
+    for mine, by in winners.items():
         kept = again.read(record(mine).gtid)
         assert kept is not None
         assert kept.by == by
     again.close()
 
 
-def test_who_is_answered_by_another_thread_hears_of_its_failure(tmp_path: Path) -> None:
+def test_all_batched_threads_get_the_failure(tmp_path: Path) -> None:
     log = LocalLog(tmp_path / "log")
     log.close()
     errors: list[BaseException] = []
@@ -112,7 +114,7 @@ def fill(path: Path, count: int) -> list[Gtid]:
     return [one.gtid for one in made]
 
 
-def test_a_torn_end_is_cut(tmp_path: Path) -> None:
+def test_torn_tail_is_truncated(tmp_path: Path) -> None:
     gtids = fill(tmp_path / "log", 50)
     data = bytearray((tmp_path / "log").read_bytes())
     end = len(data.rstrip(b"\0"))
@@ -126,8 +128,8 @@ def test_a_torn_end_is_cut(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("hole", [64, 2048, 5000])
-def test_what_was_not_flushed_may_be_on_the_disk_in_part(tmp_path: Path, hole: int) -> None:
-    """A crash kept a page from the disk, and the next ones got there: nothing of it was promised to anybody."""
+def test_partially_persisted_unflushed_data_is_tolerated(tmp_path: Path, hole: int) -> None:
+    """A crash lost one page but kept later ones. None of that data had been acknowledged."""
     gtids = fill(tmp_path / "log", 60)
     log = LocalLog(tmp_path / "log")
     flushed = len((tmp_path / "log").read_bytes().rstrip(b"\0"))
@@ -145,8 +147,8 @@ def test_what_was_not_flushed_may_be_on_the_disk_in_part(tmp_path: Path, hole: i
 
 
 @pytest.mark.parametrize("hole", [64, 4096, 9000])
-def test_something_that_is_missing_is_an_error(tmp_path: Path, hole: int) -> None:
-    """Zeros where entries were, with whole ones behind: a page that a crash kept from the disk."""
+def test_hole_in_flushed_data_raises(tmp_path: Path, hole: int) -> None:
+    """Flushed entries are zeroed and intact entries follow, as if the disk had lost a page."""
     fill(tmp_path / "log", 200)
     data = bytearray((tmp_path / "log").read_bytes())
     data[5000 : 5000 + hole] = bytes(hole)

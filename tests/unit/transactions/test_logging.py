@@ -1,4 +1,4 @@
-"""The lines of the log: one for each transaction's end, with fields that a program can read."""
+"""Log records: one per finished transaction, with structured fields."""
 
 import logging
 import time
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.transactions.shelf import NO, Shelf
+from tests.unit.transactions.fake_participant import NO, FakeParticipant
 
 from quorate.transactions import AbortedError, Branch
 from quorate.transactions import gtid as gtids
@@ -24,22 +24,22 @@ def fields(line: logging.LogRecord, *names: str) -> list[Any]:
     return [getattr(line, name) for name in names]
 
 
-def test_every_end_is_one_line(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
-    one, other, against = Shelf("one"), Shelf("other"), Shelf("against", NO)
+def test_each_finished_transaction_logs_one_record(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    one, other, dissenter = FakeParticipant("one"), FakeParticipant("other"), FakeParticipant("against", NO)
     names: list[str] = []
 
-    def move(*shelves: Shelf, fails: bool = False) -> None:
+    def move(*participants: FakeParticipant, fails: bool = False) -> None:
         with coordinator.transaction() as tx:
             names.append(tx.gtid)
-            for shelf in shelves:
-                tx.enlist(shelf)
+            for participant in participants:
+                tx.enlist(participant)
             if fails:
                 raise ZeroDivisionError
 
-    with Coordinator(tmp_path / "decisions", [one, other, against], sweep_every=None) as coordinator:
+    with Coordinator(tmp_path / "decisions", [one, other, dissenter], sweep_every=None) as coordinator:
         move(one, other)
         with pytest.raises(AbortedError):
-            move(one, against)
+            move(one, dissenter)
         with pytest.raises(ZeroDivisionError):
             move(other, fails=True)
     committed, aborted, rolled_back = lines.records
@@ -50,7 +50,7 @@ def test_every_end_is_one_line(lines: pytest.LogCaptureFixture, tmp_path: Path) 
         ["one", "other"],
     ]
     assert committed.getMessage() == f"transaction {names[0]}: committed"
-    assert committed.seconds > 0  # type: ignore[attr-defined]  # a field of ours
+    assert committed.seconds > 0  # type: ignore[attr-defined]  # an extra field of the log record
     assert fields(aborted, "levelname", "gtid", "outcome", "participants") == [
         "INFO",
         names[1],
@@ -61,18 +61,19 @@ def test_every_end_is_one_line(lines: pytest.LogCaptureFixture, tmp_path: Path) 
     assert fields(rolled_back, "levelname", "gtid", "outcome", "seconds") == ["DEBUG", names[2], "aborted", None]
 
 
-def test_what_recovery_does_is_told_with_the_same_fields(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
-    one, gone = Shelf("one"), Shelf("gone")
+def test_recovery_logs_the_same_fields(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    one, gone = FakeParticipant("one"), FakeParticipant("gone")
 
     def unreachable() -> list[Any]:
         raise OSError("connection refused")
 
-    gone.recover = unreachable  # type: ignore[method-assign]  # it is down
+    gone.recover = unreachable  # type: ignore[method-assign]  # simulates an outage
     old = gtids.new("default", time.time() - 100, 1.0, 5)
     one.prepared[old.text] = Branch(old, "one")
     with Coordinator(tmp_path / "decisions", [one, gone], sweep_every=None) as coordinator:
         coordinator.sweep()
     (ended,) = (line for line in lines.records if "rolled" in line.getMessage())
     assert fields(ended, "levelname", "gtid", "participant") == ["WARNING", old.text, "one"]
-    told = [line for line in lines.records if "cannot reach" in line.getMessage()]
-    assert {(line.levelname, line.participant) for line in told} == {("WARNING", "gone")}  # type: ignore[attr-defined]  # a field of ours
+    warnings = [line for line in lines.records if "cannot reach" in line.getMessage()]
+    # an extra field of the log record
+    assert {(line.levelname, line.participant) for line in warnings} == {("WARNING", "gone")}  # type: ignore[attr-defined]

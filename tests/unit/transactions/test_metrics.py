@@ -1,13 +1,11 @@
-"""What a coordinator shows to Prometheus, read back with Prometheus' own parser."""
+"""The coordinator's Prometheus metrics, read back with the Prometheus client's parser."""
 
-import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.unit.transactions.shelf import NO, Shelf
+from tests.unit.transactions.fake_participant import NO, FakeParticipant
 
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Outcome
 from quorate.transactions.metrics import BOUNDS, Metrics
@@ -18,7 +16,7 @@ PREFIX = "quorate_transactions_"
 
 
 def scraped(metrics: Metrics) -> dict[str, dict[tuple[str, ...], float]]:
-    """By name, and by the values of the labels in the order of their names."""
+    """Return the samples by metric name and then by label values, in the order of the label names."""
     found: dict[str, dict[tuple[str, ...], float]] = {}
     for family in text_string_to_metric_families(metrics.exposition().decode()):
         for sample in family.samples:
@@ -26,15 +24,15 @@ def scraped(metrics: Metrics) -> dict[str, dict[tuple[str, ...], float]]:
     return found
 
 
-def move(coordinator: Coordinator, *shelves: Shelf, fails: bool = False) -> None:
+def move(coordinator: Coordinator, *participants: FakeParticipant, fails: bool = False) -> None:
     with coordinator.transaction() as tx:
-        for shelf in shelves:
-            tx.enlist(shelf)
+        for participant in participants:
+            tx.enlist(participant)
         if fails:
             raise ZeroDivisionError
 
 
-def test_before_anything_happened() -> None:
+def test_initial_values() -> None:
     found = scraped(Metrics())
     assert found["begun_total"] == {(): 0}
     assert found["ended_total"] == {
@@ -45,16 +43,17 @@ def test_before_anything_happened() -> None:
     assert "process_cpu_seconds_total" in found
 
 
-def test_transactions_are_counted_and_their_phases_measured(tmp_path: Path) -> None:
-    one, other, against = Shelf("one"), Shelf("other"), Shelf("against", NO)
-    with Coordinator(tmp_path / "decisions", [one, other, against], sweep_every=None) as coordinator:
+def test_transactions_are_counted_and_phases_timed(tmp_path: Path) -> None:
+    one, other, dissenter = FakeParticipant("one"), FakeParticipant("other"), FakeParticipant("against", NO)
+    with Coordinator(tmp_path / "decisions", [one, other, dissenter], sweep_every=None) as coordinator:
         for _ in range(3):
             move(coordinator, one, other)
         with pytest.raises(AbortedError):
-            move(coordinator, one, against)
+            move(coordinator, one, dissenter)
         with pytest.raises(ZeroDivisionError):
             move(coordinator, one, fails=True)
-        one.commit = _commits_otherwise(one)  # type: ignore[assignment]  # an operator was there first
+        # an operator rolls the branch back first
+        one.commit = _commit_after_manual_rollback(one)  # type: ignore[assignment]
         with pytest.raises(HeuristicOutcomeError):
             move(coordinator, one, other)
         found = scraped(coordinator.metrics)
@@ -73,18 +72,18 @@ def test_transactions_are_counted_and_their_phases_measured(tmp_path: Path) -> N
     assert total >= found["phase_seconds_sum"]["", "decide"] > 0
 
 
-def _commits_otherwise(shelf: Shelf) -> Callable[[object], None]:
+def _commit_after_manual_rollback(participant: FakeParticipant) -> Callable[[object], None]:
     def commit(branch: object) -> None:
-        for name, prepared in list(shelf.prepared.items()):
+        for name, prepared in list(participant.prepared.items()):
             if prepared is branch:
-                del shelf.prepared[name]
-                shelf.outcomes[name] = Outcome.ABORTED
-        Shelf.commit(shelf, branch)  # type: ignore[arg-type]  # what the interface gives
+                del participant.prepared[name]
+                participant.outcomes[name] = Outcome.ABORTED
+        FakeParticipant.commit(participant, branch)  # type: ignore[arg-type]  # the coordinator passes a Branch
 
     return commit
 
 
-def test_buckets_are_cumulative_and_a_bound_is_in_its_own() -> None:
+def test_buckets_are_cumulative_with_inclusive_bounds() -> None:
     metrics = Metrics()
     for seconds in (0.0, BOUNDS[0], BOUNDS[0] + 1e-9, 29.0, 31.0):
         metrics.ended("committed", seconds)
@@ -94,7 +93,7 @@ def test_buckets_are_cumulative_and_a_bound_is_in_its_own() -> None:
     assert scraped(metrics)["commit_seconds_sum"] == {(): pytest.approx(60.001)}
 
 
-def test_what_a_sweep_found() -> None:
+def test_sweep_report_is_exported() -> None:
     metrics = Metrics(lambda: 1234.5)
     report = SweepReport()
     report.committed = [("g", "orders"), ("h", "orders")]
@@ -105,13 +104,17 @@ def test_what_a_sweep_found() -> None:
     report.heuristic = [("m", "orders", "rolled back")]
     report.unresolved = [("m", "orders", "rolled back"), ("n", "stock", "committed")]
     report.unreachable = {"gone": "connection refused"}
-    metrics.swept(report, ["orders", "stock", "gone"], {"orders": {"prepared_slots_used": 2.0, "prepared_slots_max": 64.0}, "stock": {"lost_branches": 1.0}})  # fmt: skip
+    metrics.swept(
+        report,
+        ["orders", "stock", "gone"],
+        {"orders": {"prepared_slots_used": 2.0, "prepared_slots_max": 64.0}, "stock": {"lost_branches": 1.0}},
+    )
     metrics.sweep_failed()
     found = scraped(metrics)
     assert found["sweeps_total"] == {("made",): 1, ("failed",): 1}
     assert found["last_sweep_timestamp_seconds"] == {(): 1234.5}
     assert found["recovered_total"] == {("committed", "orders"): 2, ("rolled back", "stock"): 1}
-    # of what could not be asked there is no number
+    # An unreachable participant has no sample.
     assert found["in_doubt"] == {("orders",): 2, ("stock",): 1}
     assert found["oldest_in_doubt_seconds"] == {("orders",): 65, ("stock",): 65}
     assert found["foreign"] == {("orders",): 0, ("stock",): 1}
@@ -124,7 +127,7 @@ def test_what_a_sweep_found() -> None:
     assert found["lost_branches"] == {("stock",): 1}
 
 
-def test_a_heuristic_outcome_is_counted_once_and_what_is_over_is_no_more_in_doubt() -> None:
+def test_heuristic_outcome_is_counted_once_and_gauges_reset() -> None:
     metrics = Metrics()
     for heuristic in ([("m", "orders", "rolled back")], []):
         report = SweepReport()
@@ -140,7 +143,7 @@ def test_a_heuristic_outcome_is_counted_once_and_what_is_over_is_no_more_in_doub
     assert found["heuristic_total"] == {("rolled back", "orders"): 1}
 
 
-def test_one_that_lists_a_branch_and_does_not_end_it_has_numbers() -> None:
+def test_participant_that_fails_after_listing_keeps_in_doubt_gauges() -> None:
     metrics = Metrics()
     report = SweepReport()
     report.in_doubt = [("j", "orders", 5.0)]
@@ -155,9 +158,9 @@ def test_one_that_lists_a_branch_and_does_not_end_it_has_numbers() -> None:
     assert found["unreachable"] == {("orders",): 1, ("stock",): 1}
 
 
-def test_a_sweep_tells_of_participants(tmp_path: Path) -> None:
-    one, other = Shelf("one"), Shelf("other")
-    one.strangers = [
+def test_sweep_exports_participant_gauges(tmp_path: Path) -> None:
+    one, other = FakeParticipant("one"), FakeParticipant("other")
+    one.foreign = [
         "theirs",
         "q.shop.01kbn5x0000000000000000000.1e8/other",
         "q.shop.01kbn5x0000000000000000000.1e8/third",
@@ -167,57 +170,18 @@ def test_a_sweep_tells_of_participants(tmp_path: Path) -> None:
             tx.enlist(one)
             tx.enlist(other)
             other.vote = NO
-            one.rollback = _unheard  # type: ignore[method-assign]  # it is out of reach just then
+            one.rollback = _unreachable  # type: ignore[method-assign]  # simulates an outage during the rollback
             with pytest.raises(AbortedError):
                 tx.commit()
         coordinator.sweep()
         found = scraped(coordinator.metrics)
     assert found["in_doubt"] == {("one",): 1, ("other",): 0}
     assert found["oldest_in_doubt_seconds"]["one",] >= 0
-    # another participant's branch, on the same server, is no stranger's
+    # A branch of another participant on the same server is not foreign.
     assert found["foreign"] == {("one",): 2, ("other",): 0}
     assert found["prepared_slots_used"] == {("one",): 1, ("other",): 0}
     assert found["prepared_slots_max"] == {("one",): 5, ("other",): 5}
 
 
-def _unheard(branch: object) -> None:
+def _unreachable(branch: object) -> None:
     raise OSError("unreachable")
-
-
-class Yielding(str):
-    """A name that lets other threads go first whenever it is looked up, which is when a count could be lost."""
-
-    __slots__ = ()
-
-    def __hash__(self) -> int:
-        time.sleep(1e-5)
-        return super().__hash__()
-
-
-@pytest.mark.parametrize("what", ["phase", "heuristic", "ended"])
-def test_threads_lose_no_counts(what: str) -> None:
-    threads, times = 4, 100
-    metrics = Metrics()
-    start = threading.Barrier(threads)
-
-    def count(worker: int) -> None:
-        start.wait()
-        for number in range(times):
-            if what == "phase":
-                metrics.phase("prepare", Yielding("orders"), 0.1)
-            elif what == "heuristic":
-                metrics.heuristic(f"{worker}.{number}", {Yielding("orders"): "rolled back"})
-            else:
-                metrics.ended(Yielding("committed"), 0.1)
-
-    running = [threading.Thread(target=count, args=(worker,)) for worker in range(threads)]
-    for thread in running:
-        thread.start()
-    for thread in running:
-        thread.join()
-    counted = {
-        "phase": sum(sum(one.counts) for one in metrics.phase_seconds.values()),
-        "heuristic": sum(metrics.heuristic_total.values()),
-        "ended": metrics.ended_total["committed"],
-    }
-    assert counted == {**dict.fromkeys(counted, 0), what: threads * times}

@@ -1,4 +1,4 @@
-"""Recovery, over small participants and a log in memory: who is ended how, when, by whose clock, and what is written down of it."""
+"""Recovery sweeps with in-memory participants and log: how and when branches are resolved, and what is recorded."""
 
 from typing import Any
 
@@ -15,12 +15,12 @@ from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport, sw
 
 
 class Scene:
-    """Participants ``a`` and ``b``; of each process its own views."""
+    """Two participants, ``a`` and ``b``, and a decision log. Each simulated process gets its own views of them."""
 
-    def __init__(self, *, tells: bool = True) -> None:
+    def __init__(self, *, reports_outcomes: bool = True) -> None:
         self.world = World()
         self.log = MemoryLog()
-        self.stores = {name: Store(name, tells) for name in "ab"}
+        self.stores = {name: Store(name, reports_outcomes) for name in "ab"}
 
     def views(self, names: str = "ab") -> dict[str, Memory]:
         return {name: Memory(self.stores[name]) for name in names}
@@ -46,7 +46,7 @@ class Scene:
         return report
 
     def commits(self, gtid: Gtid) -> str:
-        """A coordinator that has all prepared comes to its decision now."""
+        """Run the commit of a coordinator whose branches are all prepared, and return its outcome."""
         parts = [EnlistedBranch(Branch(gtid, name, "7"), view) for name, view in self.views().items()]
         for part in parts:
             part.participant.prepare = lambda branch: Vote.YES
@@ -62,10 +62,10 @@ def scene() -> Scene:
     return Scene()
 
 
-# ---- what is ended how
+# ---- resolving branches
 
 
-def test_the_undecided_are_left_alone_until_their_time_is_up(scene: Scene) -> None:
+def test_undecided_transaction_is_aborted_only_after_deadline(scene: Scene) -> None:
     gtid = scene.world.gtid(5.0)
     scene.prepared(gtid)
     scene.world.time += 6.0
@@ -81,7 +81,7 @@ def test_the_undecided_are_left_alone_until_their_time_is_up(scene: Scene) -> No
 
 
 @pytest.mark.parametrize(("decision", "end"), [(Decision.COMMIT, "committed"), (Decision.ABORT, "rolled back")])
-def test_the_decided_follow_at_once(scene: Scene, decision: Decision, end: str) -> None:
+def test_decided_transaction_is_resolved_immediately(scene: Scene, decision: Decision, end: str) -> None:
     gtid = scene.world.gtid(3600.0)
     scene.prepared(gtid)
     scene.decided(gtid, decision)
@@ -90,14 +90,14 @@ def test_the_decided_follow_at_once(scene: Scene, decision: Decision, end: str) 
 
 
 @pytest.mark.parametrize(("decision", "end"), [(Decision.COMMIT, "committed"), (Decision.ABORT, "rolled back")])
-def test_what_its_coordinator_ends_during_a_sweep_is_not_told_as_recovered(
+def test_branch_ended_by_coordinator_during_sweep_is_not_reported(
     scene: Scene, decision: Decision, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gtid = scene.world.gtid(3600.0)
     scene.prepared(gtid)
     scene.decided(gtid, decision)
     views = scene.views()
-    # after the list was made, and before recovery ends the branch
+    # The coordinator ends the branch after recovery has listed it, but before recovery ends it.
     monkeypatch.setattr(views["a"], "fence", lambda _: scene.stores["a"].branches.update({gtid.text: end}))
     report = scene.sweep(views)
     assert scene.state(gtid) == f"{end} {end}"
@@ -105,7 +105,7 @@ def test_what_its_coordinator_ends_during_a_sweep_is_not_told_as_recovered(
     assert (report.in_doubt, report.heuristic) == ([], [])
 
 
-def test_a_participant_that_was_down_for_an_hour_is_finished_when_it_returns(scene: Scene) -> None:
+def test_participant_is_recovered_after_long_outage(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.decided(gtid)
@@ -124,7 +124,7 @@ def test_a_participant_that_was_down_for_an_hour_is_finished_when_it_returns(sce
     assert scene.log.kept == {}
 
 
-def test_others_are_left_alone_and_reported(scene: Scene) -> None:
+def test_foreign_branches_are_reported_and_left_alone(scene: Scene) -> None:
     gtid = scene.world.gtid(space="other")
     scene.prepared(gtid)
     scene.stores["a"].branches["by hand"] = "prepared"
@@ -134,7 +134,7 @@ def test_others_are_left_alone_and_reported(scene: Scene) -> None:
     assert sorted(report.foreign) == [("a", "by hand"), ("a", gtid.text), ("b", gtid.text)]
 
 
-def test_a_commit_at_a_participant_that_nobody_here_knows_is_told_and_kept(scene: Scene) -> None:
+def test_commit_with_unknown_participant_is_reported_and_kept(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.decided(gtid)
@@ -148,8 +148,8 @@ def test_a_commit_at_a_participant_that_nobody_here_knows_is_told_and_kept(scene
     assert scene.state(gtid) == "committed committed"
 
 
-def test_a_sweep_that_dies_anywhere_is_taken_up_by_the_next() -> None:
-    """At each call to a participant or to the log."""
+def test_next_sweep_completes_a_crashed_sweep() -> None:
+    """The sweep crashes at each call to a participant or the log in turn."""
     for decision in (None, Decision.COMMIT, Decision.ABORT):
         at = 0
         while True:
@@ -159,7 +159,7 @@ def test_a_sweep_that_dies_anywhere_is_taken_up_by_the_next() -> None:
             if decision is not None:
                 scene.decided(gtid, decision)
             scene.world.time += 100.0
-            if not _dies(scene, at):
+            if not _crashes(scene, at):
                 break
             at += 1
             for _ in range(3):
@@ -170,34 +170,34 @@ def test_a_sweep_that_dies_anywhere_is_taken_up_by_the_next() -> None:
         assert at > 8
 
 
-class _Dies(BaseException):
+class _Crash(BaseException):
     pass
 
 
-def _dies(scene: Scene, at: int) -> bool:
+def _crashes(scene: Scene, at: int) -> bool:
     left = at
 
-    def strike(method: str) -> None:
+    def inject(method: str) -> None:
         nonlocal left
         left -= 1
         if left < 0:
-            raise _Dies
+            raise _Crash
 
     views = scene.views()
-    scene.log.hook = strike
+    scene.log.hook = inject
     for view in views.values():
-        view.hook = strike
+        view.hook = inject
     try:
         scene.sweep(views)
-    except _Dies:
+    except _Crash:
         return True
     finally:
         scene.log.hook = lambda method: None
     return False
 
 
-def test_two_sweeps_at_once_end_the_same() -> None:
-    """The second makes a whole round at each call of the first."""
+def test_concurrent_sweeps_reach_the_same_outcome() -> None:
+    """A second, complete sweep runs at each call of the first one in turn."""
     for decision in (None, Decision.COMMIT, Decision.ABORT):
         for at in range(40):
             scene = Scene()
@@ -228,10 +228,10 @@ def _interrupted(scene: Scene, at: int) -> SweepReport:
     return scene.sweep(views)
 
 
-# ---- coordinators that sleep, records that are forgotten, clocks
+# ---- paused coordinators, forgotten records and clock skew
 
 
-def test_a_coordinator_that_slept_loses_against_recovery(scene: Scene) -> None:
+def test_paused_coordinator_loses_to_recovery(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.world.time += 10.0
@@ -241,7 +241,7 @@ def test_a_coordinator_that_slept_loses_against_recovery(scene: Scene) -> None:
     assert scene.state(gtid) == "rolled back rolled back"
 
 
-def test_and_so_it_does_when_all_of_it_is_forgotten(scene: Scene) -> None:
+def test_paused_coordinator_loses_after_record_is_forgotten(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.world.time += 10.0
@@ -254,7 +254,7 @@ def test_and_so_it_does_when_all_of_it_is_forgotten(scene: Scene) -> None:
     assert scene.log.kept == {}
 
 
-def test_what_is_not_finished_or_has_to_be_seen_is_not_forgotten(scene: Scene) -> None:
+def test_record_with_heuristic_outcome_is_not_forgotten(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.decided(gtid)
     scene.stores["a"].branches[gtid.text] = "rolled back"
@@ -268,8 +268,8 @@ def test_what_is_not_finished_or_has_to_be_seen_is_not_forgotten(scene: Scene) -
     assert scene.log.kept[gtid.text].heuristic == {"a": "rolled back"}
 
 
-def test_a_clock_that_is_a_day_ahead_does_not_stop_those_that_are_right(scene: Scene) -> None:
-    """It forgets what is finished before its time; the horizon rises no higher than that."""
+def test_sweeper_with_fast_clock_does_not_block_new_transactions(scene: Scene) -> None:
+    """The sweep forgets finished transactions early, but raises the horizon only as far as their deadlines."""
     gtid = scene.world.gtid()
     scene.decided(gtid)
     for store in scene.stores.values():
@@ -282,14 +282,14 @@ def test_a_clock_that_is_a_day_ahead_does_not_stop_those_that_are_right(scene: S
     assert scene.commits(later) == "committed"
 
 
-def test_a_transaction_of_a_clock_that_was_years_ahead_does_not_stay_prepared_for_years(scene: Scene) -> None:
+def test_transaction_from_far_future_is_aborted(scene: Scene) -> None:
     gtid = new("unit", scene.world.time + 5e7, 5.0, 3)
     scene.prepared(gtid)
     scene.sweep()
     assert scene.state(gtid) == "rolled back rolled back"
 
 
-def test_what_has_been_prepared_for_longer_than_it_was_to_last_is_late_whatever_the_clock_says(scene: Scene) -> None:
+def test_branch_older_than_its_timeout_is_aborted_despite_clock_skew(scene: Scene) -> None:
     gtid = new("unit", scene.world.time + 30.0, 5.0, 4)
     scene.prepared(gtid)
     views = scene.views()
@@ -302,13 +302,13 @@ def test_what_has_been_prepared_for_longer_than_it_was_to_last_is_late_whatever_
                 prepared.age = 8.0
             return found
 
-        view.recover = aged  # type: ignore[method-assign]  # of this one
+        view.recover = aged  # type: ignore[method-assign]  # patches this instance
     scene.sweep(views)
     assert scene.state(gtid) == "rolled back rolled back"
 
 
-def test_participants_tidy_only_below_what_nobody_can_decide_any_more(scene: Scene) -> None:
-    """A coordinator whose clock is slow decides between the sweep's look at the decisions and its end: its witnesses are asked for yet."""
+def test_tidy_spares_transaction_decided_during_sweep(scene: Scene) -> None:
+    """A coordinator with a slow clock decides after the sweep has read the log. Its outcomes are still needed."""
     old, slow = scene.world.gtid(random=5), new("unit", scene.world.time - 1.0, 5.0, 6)
     scene.decided(old).done = True
     views = scene.views()
@@ -323,69 +323,69 @@ def test_participants_tidy_only_below_what_nobody_can_decide_any_more(scene: Sce
     assert scene.stores["a"].tidied == [slow.deadline]
 
 
-def test_nobody_tidies_by_the_clock_alone(scene: Scene) -> None:
+def test_tidy_does_not_rely_on_clock_alone(scene: Scene) -> None:
     scene.sweep(skew=1e6)
     assert scene.stores["a"].tidied == [0.0]
 
 
-def test_a_participant_that_cannot_tidy_is_told_of(scene: Scene) -> None:
+def test_tidy_failure_is_reported(scene: Scene) -> None:
     views = scene.views()
 
     def tidy(before: float, space: str) -> None:
         raise QuorateError("no room")
 
-    views["a"].tidy = tidy  # type: ignore[method-assign]  # of this one
+    views["a"].tidy = tidy  # type: ignore[method-assign]  # patches this instance
     report = scene.sweep(views)
     assert report.unreachable == {"a": "its outcomes of old transactions cannot be deleted: no room"}
     assert scene.stores["b"].tidied == [0.0]
 
 
-def test_nobody_tidies_while_a_decision_cannot_be_read(scene: Scene) -> None:
-    """It may be of a commit that is not finished."""
+def test_unreadable_record_prevents_tidy(scene: Scene) -> None:
+    """The unreadable record could be an unfinished commit."""
     scene.log.unreadable = ["one: no decision record"]
     report = scene.sweep()
     assert report.unreadable == scene.log.unreadable
     assert scene.stores["a"].tidied == []
 
 
-# ---- what somebody did by hand
+# ---- manual intervention
 
 
 @pytest.mark.parametrize("when", ["recover", "rollback", "fence"])
-def test_a_branch_that_is_committed_by_hand_while_recovery_aborts_is_written_down(when: str) -> None:
-    scene = Scene(tells=False)
+def test_manual_commit_during_recovery_abort_is_recorded(when: str) -> None:
+    scene = Scene(reports_outcomes=False)
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.world.time += 10.0
     views = scene.views()
 
-    def by_hand(method: str) -> None:
+    def end_manually(method: str) -> None:
         if method == when:
             views["a"].hook = lambda method: None
-            views["a"].store.by_hand(gtid, "committed")
+            views["a"].store.end_manually(gtid, "committed")
 
-    views["a"].hook = by_hand if when != "recover" else lambda method: None
+    views["a"].hook = end_manually if when != "recover" else lambda method: None
     if when == "recover":
-        # after it was listed, before its turn comes
+        # Commit the branch after it is listed, but before recovery handles it.
         listed = views["a"].recover
 
         def lists() -> Any:
             found = listed()
             if scene.stores["a"].branches[gtid.text] == "prepared":
-                scene.stores["a"].by_hand(gtid, "committed")
+                scene.stores["a"].end_manually(gtid, "committed")
             return found
 
-        views["a"].recover = lists  # type: ignore[method-assign]  # of this one
+        views["a"].recover = lists  # type: ignore[method-assign]  # patches this instance
     report = scene.sweep(views)
     assert report.heuristic == [(gtid.text, "a", "committed")]
     assert scene.log.kept[gtid.text].heuristic == {"a": "committed"}
 
 
-def test_before_an_abort_is_closed_everybody_who_can_tell_is_asked(scene: Scene) -> None:
-    """A branch was committed by hand before anybody looked; another's branch shows that it was to be aborted."""
+def test_outcomes_are_checked_before_abort_is_closed(scene: Scene) -> None:
+    """One branch was committed manually before any sweep. The other branch leads recovery to decide on abort."""
     gtid = scene.world.gtid()
     scene.prepared(gtid)
-    scene.stores["a"].by_hand(gtid, "committed")
+    scene.stores["a"].end_manually(gtid, "committed")
     scene.world.time += 10.0
     for _ in range(2):
         report = scene.sweep()
@@ -398,10 +398,12 @@ def test_before_an_abort_is_closed_everybody_who_can_tell_is_asked(scene: Scene)
 
 
 @pytest.mark.parametrize("named", ["b", "ab"])
-def test_a_branch_that_could_not_be_ended_is_asked_after_by_what_its_list_told(named: str) -> None:
-    """Its participant broke off in the middle of recovery, and somebody committed it by hand before the next. Its coordinator has not named it, or did not know its
-    token."""
-    scene = Scene(tells=False)
+def test_unresolved_branch_is_checked_later_with_its_listed_token(named: str) -> None:
+    """The participant fails during a sweep, and an operator commits the branch before the next one.
+
+    The coordinator's record either omits the branch or lacks its token.
+    """
+    scene = Scene(reports_outcomes=False)
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     for branch in scene.decided(gtid, Decision.ABORT, named).branches:
@@ -411,12 +413,12 @@ def test_a_branch_that_could_not_be_ended_is_asked_after_by_what_its_list_told(n
     views["a"].fails["rollback"] = QuorateError("broken off")
     scene.sweep(views)
     assert not scene.log.kept[gtid.text].done
-    scene.stores["a"].by_hand(gtid, "committed")
+    scene.stores["a"].end_manually(gtid, "committed")
     scene.sweep()
     assert scene.log.kept[gtid.text].heuristic == {"a": "committed"}
 
 
-def test_a_heuristic_that_could_not_be_written_down_is_written_down_by_the_next_sweep(scene: Scene) -> None:
+def test_next_sweep_records_heuristic_after_log_failure(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.decided(gtid)
     scene.stores["a"].branches[gtid.text] = "rolled back"
@@ -435,7 +437,7 @@ def test_a_heuristic_that_could_not_be_written_down_is_written_down_by_the_next_
     assert scene.log.kept[gtid.text].heuristic == {"a": "rolled back"}
 
 
-def test_a_prepared_branch_that_its_commit_does_not_name_is_written_down_and_left_alone(scene: Scene) -> None:
+def test_branch_missing_from_commit_record_is_recorded_and_left_prepared(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
     scene.decided(gtid, names="a")
@@ -445,22 +447,22 @@ def test_a_prepared_branch_that_its_commit_does_not_name_is_written_down_and_lef
     assert scene.log.kept[gtid.text].heuristic == {"b": "prepared, though the decision does not name it"}
 
 
-# ---- damage
+# ---- corruption
 
 
-def test_a_record_that_cannot_be_read_stops_nobody_elses_recovery(scene: Scene) -> None:
+def test_unreadable_record_does_not_block_other_transactions(scene: Scene) -> None:
     bad, good = scene.world.gtid(random=8), scene.world.gtid(random=9)
     scene.prepared(bad)
     scene.prepared(good)
     scene.world.time += 10.0
-    genuine = scene.log.read
+    original = scene.log.read
 
     def read(gtid: Gtid) -> DecisionRecord | None:
         if gtid == bad:
             raise RemoteProtocolError("no decision record: b'hello'")
-        return genuine(gtid)
+        return original(gtid)
 
-    scene.log.read = read  # type: ignore[method-assign]  # of this one
+    scene.log.read = read  # type: ignore[method-assign]  # patches this instance
     report = scene.sweep()
     assert scene.state(good) == "rolled back rolled back"
     assert scene.state(bad) == "prepared prepared"

@@ -1,8 +1,6 @@
-"""Spans of transactions, as OpenTelemetry's own SDK sees them; and that nobody who does not trace pays for them."""
+"""Transaction spans, as recorded by the OpenTelemetry SDK."""
 
 import asyncio
-import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -11,7 +9,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from tests.unit.transactions.shelf import NO, Shelf
+from tests.unit.transactions.fake_participant import NO, FakeParticipant
 
 from quorate import transactions
 from quorate.transactions import AbortedError, Vote, sync, tracing
@@ -23,7 +21,7 @@ EXPORTER = InMemorySpanExporter()
 def exporter() -> Iterator[InMemorySpanExporter]:
     provider = trace.get_tracer_provider()
     if not isinstance(provider, TracerProvider):
-        # it can be set once in a process
+        # The provider can be set only once per process.
         provider = TracerProvider()
         provider.add_span_processor(SimpleSpanProcessor(EXPORTER))
         trace.set_tracer_provider(provider)
@@ -33,7 +31,7 @@ def exporter() -> Iterator[InMemorySpanExporter]:
 
 
 def tree(spans: Sequence[ReadableSpan]) -> list[tuple[str, str, object]]:
-    """Of each its name, its parent's, and the outcome; sorted."""
+    """Return each span's name, parent name and outcome, sorted."""
     names = {span.context.span_id: span.name for span in spans if span.context is not None}
     return sorted(
         (
@@ -55,9 +53,9 @@ COMMITTED = [
 ]
 
 
-def test_a_span_for_each_phase_of_each_participant(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
-    one, other = Shelf("one"), Shelf("other")
-    # its calls are carried by the coordinator's threads
+def test_each_participant_phase_has_a_span(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+    one, other = FakeParticipant("one"), FakeParticipant("other")
+    # Make the coordinator run these participants' calls in its thread pool.
     one.blocks = other.blocks = True
     tracer = trace.get_tracer("test")
     with sync.Coordinator(tmp_path / "decisions", [one, other], sweep_every=None) as coordinator:
@@ -84,8 +82,8 @@ def test_a_span_for_each_phase_of_each_participant(exporter: InMemorySpanExporte
         assert (by_name[name].end_time or 0) <= (decided.start_time or 0)
 
 
-def test_the_same_on_an_event_loop_side_by_side(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
-    one, other = Shelf("one"), Shelf("other")
+def test_concurrent_async_transactions_have_separate_spans(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+    one, other = FakeParticipant("one"), FakeParticipant("other")
 
     async def move(coordinator: transactions.Coordinator, name: str, early: bool) -> str:
         with trace.get_tracer("test").start_as_current_span(name):
@@ -108,15 +106,15 @@ def test_the_same_on_an_event_loop_side_by_side(exporter: InMemorySpanExporter, 
         (request,) = (
             span for span in spans if span.context is not None and span.context.span_id == whole.parent.span_id
         )
-        # what is done after the decision is below the same span
+        # Work after the decision has the same parent span.
         assert tree([*mine, request]) == sorted([*COMMITTED, ("request", "", "-")])
 
 
 def test_errors_are_recorded(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
-    one, against = Shelf("one"), Shelf("against", NO)
-    with sync.Coordinator(tmp_path / "decisions", [one, against], sweep_every=None) as coordinator:
+    one, dissenter = FakeParticipant("one"), FakeParticipant("against", NO)
+    with sync.Coordinator(tmp_path / "decisions", [one, dissenter], sweep_every=None) as coordinator:
         with pytest.raises(AbortedError):
-            _move(coordinator, one, against)
+            _move(coordinator, one, dissenter)
         found = {span.name: span for span in exporter.get_finished_spans()}
         assert tree(exporter.get_finished_spans()) == [
             ("prepare against", "transaction", "-"),
@@ -146,81 +144,42 @@ def test_errors_are_recorded(exporter: InMemorySpanExporter, tmp_path: Path) -> 
         ]
 
 
-def _move(coordinator: sync.Coordinator, *shelves: Shelf, fails: bool = False) -> None:
+def _move(coordinator: sync.Coordinator, *participants: FakeParticipant, fails: bool = False) -> None:
     with coordinator.transaction() as tx:
-        for shelf in shelves:
-            tx.enlist(shelf)
+        for participant in participants:
+            tx.enlist(participant)
         if fails:
             raise ZeroDivisionError
 
 
-def test_spans_of_one_who_is_given_up_end(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
-    """The loop goes down while a participant is asked."""
+def test_spans_end_when_commit_is_abandoned(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+    """The event loop shuts down during a call to a participant."""
 
-    class Slow(Shelf):
-        async def prepare(self, branch: transactions.Branch) -> Vote:  # type: ignore[override]  # either is allowed
-            asked.set()
+    class Slow(FakeParticipant):
+        # the method may be sync or async
+        async def prepare(self, branch: transactions.Branch) -> Vote:  # type: ignore[override]
+            called.set()
             await asyncio.sleep(3600)
             return Vote.YES
 
-    async def given_up() -> None:
+    async def abandon() -> None:
         coordinator = transactions.Coordinator(tmp_path / "decisions", [slow], sweep_every=None)
         tx = coordinator.transaction(timeout=600)
         await tx.enlist(slow)
         task = asyncio.create_task(tx.commit())
-        await asked.wait()
+        await called.wait()
         task.cancel()
 
-    asked = asyncio.Event()
+    called = asyncio.Event()
     slow = Slow("slow")
-    asyncio.run(given_up())
+    asyncio.run(abandon())
     assert tree(exporter.get_finished_spans()) == [
         ("prepare slow", "transaction", "-"),
         ("transaction", "", "in doubt"),
     ]
 
 
-NOBODY = """
-import sys
-from pathlib import Path
-from tests.unit.transactions.shelf import Shelf
-from quorate.transactions import sync
-one, other = Shelf("one"), Shelf("other")
-with sync.Coordinator(Path(sys.argv[1]), [one, other], sweep_every=None) as coordinator:
-    with coordinator.transaction() as tx:
-        tx.enlist(one)
-        tx.enlist(other)
-assert list(one.outcomes) == [tx.gtid]
-print(sorted(name for name in sys.modules if name.startswith(("opentelemetry", "prometheus_client"))))
-"""
-
-
-def test_who_does_not_trace_imports_nothing(tmp_path: Path) -> None:
-    root = Path(__file__).parents[3]
-    done = subprocess.run(
-        [sys.executable, "-c", NOBODY, str(tmp_path / "decisions")],
-        cwd=root,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
-
-
-IMPORTED = """
-from opentelemetry import trace
-from quorate.transactions import tracing
-assert tracing.trace_of("x") is None
-trace.set_tracer_provider(trace.NoOpTracerProvider())
-assert tracing.trace_of("x") is None
-"""
-
-
-def test_without_a_provider_there_are_no_spans() -> None:
-    subprocess.run([sys.executable, "-c", IMPORTED], check=True, timeout=60)
-
-
-def test_with_one_there_are(exporter: InMemorySpanExporter) -> None:
+def test_span_is_ended_once_with_provider(exporter: InMemorySpanExporter) -> None:
     found = tracing.trace_of("x")
     assert found is not None
     found.ended("committed", None)

@@ -1,5 +1,6 @@
-"""The conformance kit: a participant that keeps all rules passes, in whichever form its methods are, and each of many broken ones is found by the name of
-the rule that it breaks."""
+"""The conformance kit passes a correct participant in every method style, and names the rule that each defect
+breaks.
+"""
 
 import asyncio
 import inspect
@@ -28,10 +29,10 @@ FOREIGN = "somebody-elses"
 
 
 class FolderHarness(Harness):
-    """Files in a folder on a disk that loses what was not flushed."""
+    """A harness for the example participant, on a disk that loses unflushed data at a restart."""
 
     kind: type[Folder] = Folder
-    patience = 0.3
+    timeout = 0.3
 
     def open(self) -> None:
         self.folder = Path(tempfile.mkdtemp())
@@ -62,7 +63,7 @@ class FolderHarness(Harness):
         self.files(participant, branch).write("folder", b"")
 
     def seen(self, key: str) -> int:
-        """Copies that say what they should."""
+        """Count the copies of the file that have the expected content."""
         return len([path for path in self.root.glob(f"some/{key}*") if path.read_bytes() == key.encode()])
 
     def restart(self) -> None:
@@ -70,7 +71,7 @@ class FolderHarness(Harness):
         getattr(self.kind("restarted", self.root), "restarted", lambda: None)()
 
     def leave(self, participant: Any, branch: Branch) -> None:
-        """Nothing but the process itself remembers anything."""
+        """Do nothing: only the process itself holds any session state."""
 
     def foreign(self) -> str:
         (self.root / ".quorate" / "states" / FOREIGN).write_text('{"state": "prepared", "changes": []}')
@@ -78,7 +79,7 @@ class FolderHarness(Harness):
 
     @contextmanager
     def lose_response(self, participant: Any, method: str) -> Iterator[None]:
-        """The disk makes a state durable, and says that it could not."""
+        """Make the disk persist a state but report a failure."""
         self.power.failing = lambda path: path.name == "states"
         try:
             yield
@@ -87,7 +88,7 @@ class FolderHarness(Harness):
 
     @contextmanager
     def down(self) -> Iterator[None]:
-        """The disk is not mounted: its place is an empty folder."""
+        """Simulate an unmounted disk, whose mount point is an empty directory."""
         away = self.folder / "away"
         self.root.rename(away)
         self.root.mkdir()
@@ -106,7 +107,7 @@ class TestFolderOnAnEventLoop(TestFolder):
     asynchronous = True
 
 
-# ---- other forms of methods
+# ---- other method styles
 
 METHODS = ("prepare", "commit", "rollback", "recover", "fence", "outcome", "commit_one_phase", "tidy")
 
@@ -116,17 +117,17 @@ def with_methods(form: Any) -> type[Folder]:
 
 
 def as_coroutine(method: Any) -> Any:
-    async def asked(self: Any, *arguments: Any) -> Any:
+    async def wrapper(self: Any, *arguments: Any) -> Any:
         return await asyncio.to_thread(method, self, *arguments)
 
-    return asked
+    return wrapper
 
 
 def as_flow(method: Any) -> Any:
-    def asked(self: Any, *arguments: Any) -> Flow[Any]:
+    def wrapper(self: Any, *arguments: Any) -> Flow[Any]:
         return (yield from call("folder", method, self, *arguments, blocks=True))
 
-    return asked
+    return wrapper
 
 
 class CoroutineHarness(FolderHarness):
@@ -150,11 +151,11 @@ class TestFlowsOnAnEventLoop(TestFlows):
     asynchronous = True
 
 
-# ---- broken ones
+# ---- defective participants
 
 
 class ForgetsPreparedOnRestart(Folder):
-    """As MariaDB did before 10.5."""
+    """Loses prepared branches, as MariaDB did before 10.5."""
 
     def restarted(self) -> None:
         for name in self._names():
@@ -163,29 +164,29 @@ class ForgetsPreparedOnRestart(Folder):
 
 @contextmanager
 def no_flushes(of: Callable[[Path], bool] = lambda path: True) -> Iterator[None]:
-    genuine = os.fsync
+    original = os.fsync
 
     def fsync(descriptor: Any) -> None:
         if not of(Path(os.readlink(f"/proc/self/fd/{descriptor}"))):
-            genuine(descriptor)
+            original(descriptor)
 
     with mock.patch.object(os, "fsync", fsync):
         yield
 
 
-class SaysYesWithoutFlushingFiles(Folder):
+class VotesYesWithoutFlushingFiles(Folder):
     def _publish(self, branch: Branch, work: Any, state: str) -> None:
         with no_flushes(Path.is_file):
             super()._publish(branch, work, state)
 
 
-class SaysYesWithoutFlushingTheName(Folder):
+class VotesYesWithoutFlushingDirectory(Folder):
     def _publish(self, branch: Branch, work: Any, state: str) -> None:
         with no_flushes(lambda path: path == self.states):
             super()._publish(branch, work, state)
 
 
-class TakesUnknownForDone(Folder):
+class IgnoresUnknownBranchOnCommit(Folder):
     def commit(self, branch: Branch) -> None:
         try:
             super().commit(branch)
@@ -193,7 +194,7 @@ class TakesUnknownForDone(Folder):
             return
 
 
-class TakesUnknownForAborted(Folder):
+class IgnoresUnknownBranchOnRollback(Folder):
     def rollback(self, branch: Branch) -> None:
         try:
             super().rollback(branch)
@@ -206,7 +207,7 @@ class FencesNothing(Folder):
         return
 
 
-class FencesEverybody(Folder):
+class FencesAllBranches(Folder):
     def fence(self, branch: Branch) -> None:
         super().fence(branch)
         for name in os.listdir(self.staged):
@@ -216,26 +217,26 @@ class FencesEverybody(Folder):
 
 
 class FencesByRollingBack(Folder):
-    """It ends also what is prepared."""
+    """Its fence also rolls back prepared branches."""
 
     def fence(self, branch: Branch) -> None:
         if super().outcome(branch) is not Outcome.COMMITTED:
             super().rollback(branch)
 
 
-class GuessesThatWorkIsAborted(Folder):
+class ReportsActiveAsAborted(Folder):
     def outcome(self, branch: Branch) -> Outcome:
         found = super().outcome(branch)
         return Outcome.ABORTED if found is Outcome.UNKNOWN else found
 
 
-class GuessesThatWhatIsGoneIsCommitted(Folder):
+class ReportsMissingAsCommitted(Folder):
     def outcome(self, branch: Branch) -> Outcome:
         found = super().outcome(branch)
         return Outcome.COMMITTED if found is Outcome.ABORTED else found
 
 
-class TellsOutcomesToItsOwnProcess(Folder):
+class ReportsOutcomesOnlyLocally(Folder):
     def __init__(self, name: str, path: Path) -> None:
         super().__init__(name, path)
         self._mine: set[str] = set()
@@ -250,7 +251,7 @@ class TellsOutcomesToItsOwnProcess(Folder):
 
 
 class CommitsTwice(Folder):
-    """It does its work whenever it is asked to."""
+    """Applies the changes again on every call of ``commit``."""
 
     def commit(self, branch: Branch) -> None:
         done = self.path / ".quorate" / f"done-{branch.gtid.text}"
@@ -261,8 +262,8 @@ class CommitsTwice(Folder):
         done.touch()
 
 
-class CommitsOnlyOnce(Folder):
-    """Asked again, it finds nothing to do, and says that there never was anything."""
+class ReportsCommittedAsAborted(Folder):
+    """Reports a branch that is already committed as aborted."""
 
     def outcome(self, branch: Branch) -> Outcome:
         name = f"{branch.gtid.text}@{branch.participant}"
@@ -284,24 +285,24 @@ class ListsOthersAsItsOwn(Folder):
         return found
 
 
-class HidesWhatIsForeign(Folder):
+class HidesForeignBranches(Folder):
     def recover(self) -> Sequence[Prepared]:
         return [found for found in super().recover() if found.branch is not None]
 
 
-class ListsWhatIsCommitted(Folder):
+class ListsCommittedBranches(Folder):
     def recover(self) -> Sequence[Prepared]:
-        genuine = self._read
+        original = self._read
 
         def read(name: str) -> tuple[str, list[Any]] | None:
-            found = genuine(name)
+            found = original(name)
             return found and (PREPARED if found[0] == COMMITTED else found[0], found[1])
 
         self._read = read  # type: ignore[method-assign]  # the defect
         try:
             return super().recover()
         finally:
-            self._read = genuine  # type: ignore[method-assign]
+            self._read = original  # type: ignore[method-assign]
 
 
 class ListsNothingWhenItIsDown(Folder):
@@ -322,13 +323,13 @@ class HasNoBranchesWhenItIsDown(Folder):
         super().commit(branch)
 
 
-class WritesAtOnce(Folder):
+class WritesBeforeCommit(Folder):
     def begin(self, branch: Branch) -> Any:
         work = super().begin(branch)
-        genuine = work.write
+        original = work.write
 
         def write(path: str, data: bytes) -> None:
-            genuine(path, data)
+            original(path, data)
             (self.path / path).parent.mkdir(exist_ok=True)
             (self.path / path).write_bytes(data)
             for written in (path, ".", "some"):
@@ -348,7 +349,7 @@ class CommitsWhenItPrepares(Folder):
         return vote
 
 
-class CutsNames(Folder):
+class TruncatesNames(Folder):
     def prepare(self, branch: Branch) -> Vote:
         vote = super().prepare(branch)
         name = f"{branch.gtid.text}@{branch.participant}"
@@ -363,7 +364,7 @@ class VotesTrue(Folder):
 
 
 class ForgetsToReadTheVote(Folder):
-    """It says yes to what it cannot do: fact 1 of PostgreSQL."""
+    """Votes yes for a branch that it cannot commit, which is a known pitfall with PostgreSQL."""
 
     def prepare(self, branch: Branch) -> Vote:
         try:
@@ -392,8 +393,8 @@ class RollsBackNothing(Folder):
         self.let_go(branch)
 
 
-class RollsBackForGood(Folder):
-    """It undoes a commit, too."""
+class RollsBackCommittedBranches(Folder):
+    """Its rollback also undoes a commit."""
 
     def rollback(self, branch: Branch) -> None:
         found = self._read(f"{branch.gtid.text}@{branch.participant}")
@@ -403,7 +404,7 @@ class RollsBackForGood(Folder):
         super().rollback(branch)
 
 
-class RollsBackWhatIsLetGo(Folder):
+class RollsBackOnRelease(Folder):
     def let_go(self, branch: Branch) -> None:
         super().let_go(branch)
         found = self._read(f"{branch.gtid.text}@{branch.participant}")
@@ -411,7 +412,7 @@ class RollsBackWhatIsLetGo(Folder):
             self._replace(f"{branch.gtid.text}@{branch.participant}", ABORTED, [])
 
 
-class EndsOnlyWhatIsItsOwn(Folder):
+class CommitsOnlyOwnBranches(Folder):
     def commit(self, branch: Branch) -> None:
         if f"{branch.gtid.text}@{branch.participant}" not in self._works:
             raise OSError("the branch is another session's")
@@ -435,8 +436,8 @@ class TidiesTooEarly(Folder):
         super().tidy(before + 3600, space)
 
 
-class SaysNoWhenItDoesNotKnow(Folder):
-    """The answer to a commit in one phase was lost."""
+class VotesNoOnUnknownOutcome(Folder):
+    """Reports a no vote when the response to a one-phase commit is lost."""
 
     def commit_one_phase(self, branch: Branch) -> None:
         try:
@@ -451,7 +452,7 @@ class OnePhaseIsNotDurable(Folder):
             super().commit_one_phase(branch)
 
 
-class OnePhaseDoesNotLook(Folder):
+class OnePhaseSkipsValidation(Folder):
     def commit_one_phase(self, branch: Branch) -> None:
         work = self._work(branch)
         for path, name in work.changes.items():
@@ -466,7 +467,7 @@ class CommitsHalf(Folder):
 
 
 class OneTransactionAtATime(Folder):
-    """Two participants that share it get in each other's way."""
+    """Two participants that share the directory interfere with each other."""
 
     def rollback(self, branch: Branch) -> None:
         super().rollback(branch)
@@ -496,35 +497,35 @@ class CommitsWithoutFlushing(Folder):
 
 DEFECTS: list[tuple[type[Folder], str]] = [
     (ForgetsPreparedOnRestart, "a_yes_survives_a_restart"),
-    (SaysYesWithoutFlushingFiles, "a_yes_survives_a_restart"),
-    (SaysYesWithoutFlushingTheName, "a_yes_survives_a_restart"),
+    (VotesYesWithoutFlushingFiles, "a_yes_survives_a_restart"),
+    (VotesYesWithoutFlushingDirectory, "a_yes_survives_a_restart"),
     (CommitsWithoutFlushing, "a_commit_survives_a_restart"),
-    (TakesUnknownForDone, "commit_of_a_branch_that_never_was_is_refused"),
-    (TakesUnknownForDone, "commit_of_a_rolled_back_branch_is_refused"),
-    (TakesUnknownForAborted, "rollback_of_a_committed_branch_is_refused"),
+    (IgnoresUnknownBranchOnCommit, "commit_of_a_branch_that_never_was_is_refused"),
+    (IgnoresUnknownBranchOnCommit, "commit_of_a_rolled_back_branch_is_refused"),
+    (IgnoresUnknownBranchOnRollback, "rollback_of_a_committed_branch_is_refused"),
     (FencesNothing, "a_fenced_branch_cannot_prepare"),
     (FencesNothing, "a_fenced_branch_cannot_commit_in_one_phase"),
-    (FencesEverybody, "a_fence_is_for_one_branch"),
+    (FencesAllBranches, "a_fence_is_for_one_branch"),
     (FencesByRollingBack, "a_prepared_branch_ends_only_by_commit_or_rollback"),
-    (GuessesThatWorkIsAborted, "the_outcome_is_not_known_while_it_is_at_work"),
-    (GuessesThatWhatIsGoneIsCommitted, "commit_of_a_branch_that_never_was_is_refused"),
-    (TellsOutcomesToItsOwnProcess, "every_process_can_read_the_outcome"),
+    (ReportsActiveAsAborted, "the_outcome_is_not_known_while_it_is_at_work"),
+    (ReportsMissingAsCommitted, "commit_of_a_branch_that_never_was_is_refused"),
+    (ReportsOutcomesOnlyLocally, "every_process_can_read_the_outcome"),
     (CommitsTwice, "commit_again_commits_once"),
-    (CommitsOnlyOnce, "every_process_can_read_the_outcome"),
+    (ReportsCommittedAsAborted, "every_process_can_read_the_outcome"),
     (ListsItsOwnProcess, "recover_lists_what_is_prepared_and_nothing_else"),
     (ListsItsOwnProcess, "another_process_ends_it_while_its_owner_lives"),
     (ListsOthersAsItsOwn, "recover_leaves_other_participants_branches_alone"),
-    (HidesWhatIsForeign, "recover_lists_what_is_none_of_ours_as_foreign"),
-    (ListsWhatIsCommitted, "recover_lists_what_is_prepared_and_nothing_else"),
+    (HidesForeignBranches, "recover_lists_what_is_none_of_ours_as_foreign"),
+    (ListsCommittedBranches, "recover_lists_what_is_prepared_and_nothing_else"),
     (ListsNothingWhenItIsDown, "a_system_that_is_down_says_so"),
     (HasNoBranchesWhenItIsDown, "a_system_that_is_down_says_so"),
-    (WritesAtOnce, "work_is_not_seen_before_the_commit"),
-    (WritesAtOnce, "work_that_is_not_prepared_does_not_survive_a_restart"),
-    (WritesAtOnce, "work_of_a_process_that_died_goes_away"),
-    (WritesAtOnce, "rollback_before_prepare"),
+    (WritesBeforeCommit, "work_is_not_seen_before_the_commit"),
+    (WritesBeforeCommit, "work_that_is_not_prepared_does_not_survive_a_restart"),
+    (WritesBeforeCommit, "work_of_a_process_that_died_goes_away"),
+    (WritesBeforeCommit, "rollback_before_prepare"),
     (CommitsWhenItPrepares, "work_is_not_seen_before_the_commit"),
     (CommitsWhenItPrepares, "rollback_of_a_prepared_branch"),
-    (CutsNames, "the_longest_names_are_distinguished"),
+    (TruncatesNames, "the_longest_names_are_distinguished"),
     (VotesTrue, "the_vote_is_a_vote"),
     (ForgetsToReadTheVote, "a_branch_that_cannot_commit_votes_no"),
     (VotesReadOnlyForAll, "the_vote_is_a_vote"),
@@ -534,24 +535,24 @@ DEFECTS: list[tuple[type[Folder], str]] = [
     (RollsBackNothing, "rollback_again_rolls_back_once"),
     (RollsBackNothing, "a_prepared_branch_can_be_rolled_back_after_a_restart"),
     (RollsBackNothing, "prepare_with_a_lost_response_can_be_rolled_back"),
-    (RollsBackForGood, "rollback_of_a_committed_branch_is_refused"),
-    (RollsBackWhatIsLetGo, "a_prepared_branch_ends_only_by_commit_or_rollback"),
-    (EndsOnlyWhatIsItsOwn, "another_process_ends_it_when_its_owner_has_died"),
+    (RollsBackCommittedBranches, "rollback_of_a_committed_branch_is_refused"),
+    (RollsBackOnRelease, "a_prepared_branch_ends_only_by_commit_or_rollback"),
+    (CommitsOnlyOwnBranches, "another_process_ends_it_when_its_owner_has_died"),
     (TidiesAll, "a_prepared_branch_ends_only_by_commit_or_rollback"),
     (TidiesAll, "tidy_keeps_outcomes_that_are_still_needed"),
     (TidiesOtherSpaces, "tidy_keeps_outcomes_that_are_still_needed"),
     (TidiesTooEarly, "tidy_keeps_outcomes_that_are_still_needed"),
-    (SaysNoWhenItDoesNotKnow, "one_phase_with_a_lost_response_is_not_reported_as_rolled_back"),
+    (VotesNoOnUnknownOutcome, "one_phase_with_a_lost_response_is_not_reported_as_rolled_back"),
     (OnePhaseIsNotDurable, "one_phase_commits"),
-    (OnePhaseDoesNotLook, "one_phase_of_a_branch_that_cannot_commit_is_refused"),
+    (OnePhaseSkipsValidation, "one_phase_of_a_branch_that_cannot_commit_is_refused"),
     (CommitsHalf, "all_of_the_work_is_committed"),
-    (CommitsOnlyOnce, "commit_with_a_lost_response_can_be_repeated"),
+    (ReportsCommittedAsAborted, "commit_with_a_lost_response_can_be_repeated"),
     (OneTransactionAtATime, "recover_leaves_other_participants_branches_alone"),
     (MixesUpBranches, "concurrent_branches_are_independent"),
     (HasAnotherNameInEachProcess, "it_is_a_participant_and_has_its_name"),
 ]
-UNBROKEN = {"a_fence_can_be_set_again_and_for_what_never_was"}
-"""Rules for which there is a defect of another form below."""
+COVERED_SEPARATELY = {"a_fence_can_be_set_again_and_for_what_never_was"}
+"""Rules whose defect is covered by a separate test below."""
 
 
 def harness_of(kind: type[Folder]) -> type[FolderHarness]:
@@ -559,18 +560,18 @@ def harness_of(kind: type[Folder]) -> type[FolderHarness]:
 
 
 @pytest.mark.parametrize(("kind", "rule"), DEFECTS, ids=lambda value: getattr(value, "__name__", value))
-def test_it_finds_the_defect(kind: type[Folder], rule: str) -> None:
+def test_defect_is_detected(kind: type[Folder], rule: str) -> None:
     (found,) = [one for one in RULES if one.name == rule]
-    with pytest.raises(BrokenRuleError) as told:
+    with pytest.raises(BrokenRuleError) as raised:
         hold(found, harness_of(kind))
-    assert told.value.rule == rule
-    assert str(told.value).startswith(f"{rule}: ")
-    assert found.why in str(told.value)
-    if isinstance(told.value.__cause__, AttributeError | TypeError | NameError):
-        raise told.value.__cause__
+    assert raised.value.rule == rule
+    assert str(raised.value).startswith(f"{rule}: ")
+    assert found.why in str(raised.value)
+    if isinstance(raised.value.__cause__, AttributeError | TypeError | NameError):
+        raise raised.value.__cause__
 
 
-def test_it_finds_fences_that_can_be_set_once() -> None:
+def test_non_idempotent_fence_is_detected() -> None:
     class FencesOnce(Folder):
         def fence(self, branch: Branch) -> None:
             tombstone = self.staged / f"fence-{branch.gtid.text}"
@@ -581,20 +582,20 @@ def test_it_finds_fences_that_can_be_set_once() -> None:
 
 
 def test_every_rule_has_a_defect_that_breaks_it() -> None:
-    assert {rule for _, rule in DEFECTS} | UNBROKEN == {rule.name for rule in RULES}
+    assert {rule for _, rule in DEFECTS} | COVERED_SEPARATELY == {rule.name for rule in RULES}
 
 
 # ---- the kit itself
 
 
-def test_every_rule_is_a_test_and_says_why() -> None:
+def test_every_rule_has_a_test_and_a_rationale() -> None:
     tests = {name.removeprefix("test_") for name, _ in inspect.getmembers(Conformance) if name.startswith("test_")}
     assert tests == {rule.name for rule in RULES}
     assert all(len(rule.why) > 10 for rule in RULES)
 
 
-class Least(Harness):
-    """What has to be there, and no more."""
+class MinimalHarness(Harness):
+    """A harness with only the required methods."""
 
     def __init__(self) -> None:
         self.folder = FolderHarness()
@@ -618,28 +619,28 @@ class Least(Harness):
         self.folder.restart()
 
 
-def test_what_the_harness_does_not_offer_is_skipped() -> None:
+def test_rules_unsupported_by_harness_are_skipped() -> None:
     skipped = []
     for rule in RULES:
         try:
-            hold(rule, Least)
+            hold(rule, MinimalHarness)
         except SkipTest as reason:
             skipped.append((rule.name, str(reason).partition(" no ")[0]))
     assert skipped == [(rule.name, "the harness has") for rule in RULES if rule.needs]
     assert 0 < len(skipped) < len(RULES) / 2
 
 
-def test_rules_that_are_not_to_be_tried_have_no_test() -> None:
+def test_excluded_rules_have_no_test() -> None:
     class TestFew(TestFolder):
-        without = ["rollback_before_prepare"]  # noqa: RUF012  # never changed
+        without = ["rollback_before_prepare"]  # noqa: RUF012  # never mutated
 
-    assert not callable(TestFew.test_rollback_before_prepare)  # type: ignore[attr-defined]  # made from the rules
+    assert not callable(TestFew.test_rollback_before_prepare)  # type: ignore[attr-defined]  # generated from the rules
     assert callable(TestFolder.test_rollback_before_prepare)  # type: ignore[attr-defined]
     with pytest.raises(UsageError, match="no rule 'rollback'"):
         type("TestMistaken", (TestFolder,), {"without": ["rollback"]})
 
 
-def test_nobody_needs_pytest_for_it() -> None:
+def test_conformance_kit_works_without_pytest() -> None:
     program = (
         "import sys; sys.modules['pytest'] = None; from quorate.transactions.conformance import broken, Harness\n"
         "found = broken(Harness); assert len(found) > 10, found"
@@ -647,8 +648,8 @@ def test_nobody_needs_pytest_for_it() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_committing_is_the_point_of_no_return(tmp_path: Path) -> None:
-    """Of the example: a crash between two renames is carried on by whoever comes next."""
+def test_interrupted_commit_is_completed_by_next_process(tmp_path: Path) -> None:
+    """In the example participant, the next process completes a commit that crashed between two renames."""
     Folder.create(tmp_path)
     branch = Branch(new("space", 0.0, 1.0, 0), "folder")
     folder = Folder("folder", tmp_path)

@@ -1,4 +1,4 @@
-"""The names that earlier documentation showed still work."""
+"""Names from earlier versions of the documentation still work as aliases."""
 
 from typing import Any
 
@@ -26,11 +26,11 @@ from quorate.transactions.conformance.harness import Harness, offers
         (conformance, "Broken", "BrokenRuleError"),
     ],
 )
-def test_an_exception_keeps_its_earlier_name(package: Any, old: str, new: str) -> None:
+def test_exception_alias_is_kept(package: Any, old: str, new: str) -> None:
     assert getattr(package, old) is getattr(package, new)
 
 
-def test_a_harness_may_define_the_earlier_names() -> None:
+def test_harness_may_define_old_attribute_names() -> None:
     body = {"look": lambda *_: "read", "lose_answer": lambda *_: "lost", "patience": 0.5}
     kind: Any = type("Earlier", (Harness,), body)
     assert offers(kind, "read")

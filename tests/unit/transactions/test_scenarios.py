@@ -1,4 +1,4 @@
-"""Scripts with their expected traces (``testdata/courses.txt``), after etcd/raft's interaction tests."""
+"""Scripted scenarios with expected traces (``testdata/scenarios.txt``), modeled on etcd/raft's interaction tests."""
 
 import os
 from pathlib import Path
@@ -11,13 +11,13 @@ from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.participant import Branch, Vote
 from quorate.transactions.protocol.recovery import sweep
 
-FILE = Path(__file__).parent / "testdata" / "courses.txt"
-MARK = "    "
-"""Before the expected lines."""
+FILE = Path(__file__).parent / "testdata" / "scenarios.txt"
+OUTPUT_PREFIX = "    "
+"""The prefix of expected output lines."""
 
 
-class Course:
-    """One verb per method; each gives the lines that it shows."""
+class Scenario:
+    """Interprets the commands of one scenario. Each command returns its output lines."""
 
     def __init__(self) -> None:
         self.world = World()
@@ -35,7 +35,7 @@ class Course:
         match line.split():
             case ["vote", name, *vote]:
                 self.one[name].vote = Vote(" ".join(vote))
-            case ["lose", "the", "answer", "to", "decide"]:
+            case ["lose", "the", "response", "to", "decide"]:
                 self.log.loses.append("after")
             case ["log", state]:
                 self.log.down = state == "down"
@@ -48,7 +48,9 @@ class Course:
             case ["turn", "back", "the", "clock"]:
                 self.world.time = EPOCH
             case ["by", "hand", name, *what, "at", method]:
-                self.one[name].hook = lambda called: self._by_hand(name, " ".join(what)) if called == method else None
+                self.one[name].hook = lambda called: (
+                    self._end_manually(name, " ".join(what)) if called == method else None
+                )
             case ["prepare"]:
                 for part in self.parts:
                     part.participant.prepare(part.branch)
@@ -58,31 +60,31 @@ class Course:
             case ["sweep"]:
                 return [*self._sweep(), self.ends()]
             case _:
-                raise AssertionError(f"no such verb: {line}")
+                raise AssertionError(f"unknown command: {line}")
         return []
 
-    def _by_hand(self, name: str, what: str) -> None:
+    def _end_manually(self, name: str, what: str) -> None:
         self.one[name].hook = lambda called: None
-        self.one[name].store.by_hand(self.gtid, what)
+        self.one[name].store.end_manually(self.gtid, what)
 
     def _points(self) -> list[str]:
-        """Repetitions are shown once."""
+        """Return the recorded calls, with consecutive repetitions collapsed."""
         shown: list[str] = []
         for point in self.world.points:
-            if not shown or shown[-1].removesuffix(" (again and again)") != point:
+            if not shown or shown[-1].removesuffix(" (repeated)") != point:
                 shown.append(point)
             else:
-                shown[-1] = f"{point} (again and again)"
+                shown[-1] = f"{point} (repeated)"
         return shown
 
     def _commit(self) -> list[str]:
         try:
             self.world.run(commit(self.gtid, self.parts, self.log, "me"))
         except TransactionError as error:
-            told = f"told {type(error).__name__}: {str(error).partition(': ')[2]}"
+            result = f"raised {type(error).__name__}: {str(error).partition(': ')[2]}"
         else:
-            told = "told: committed"
-        return [*self._points(), told]
+            result = "result: committed"
+        return [*self._points(), result]
 
     def _sweep(self) -> list[str]:
         try:
@@ -97,28 +99,28 @@ class Course:
         record = self.log.kept.get(self.gtid.text)
         kept = "no record"
         if record is not None:
-            against = f" against {', '.join(f'{name} {what}' for name, what in record.heuristic.items())}"
-            kept = f"{record.decision.name}{' done' if record.done else ''}{against if record.heuristic else ''}"
+            heuristics = f" against {', '.join(f'{name} {what}' for name, what in record.heuristic.items())}"
+            kept = f"{record.decision.name}{' done' if record.done else ''}{heuristics if record.heuristic else ''}"
         return f"=> {states}; {kept}"
 
 
-def played(text: str) -> str:
-    course = Course()
+def replay(text: str) -> str:
+    scenario = Scenario()
     out: list[str] = []
     for line in text.splitlines():
-        if line.startswith(MARK):
+        if line.startswith(OUTPUT_PREFIX):
             continue
         out.append(line)
         if line.startswith("=="):
-            course = Course()
+            scenario = Scenario()
         elif line and not line.startswith("#"):
-            out += [MARK + shown for shown in course.run(line)]
+            out += [OUTPUT_PREFIX + shown for shown in scenario.run(line)]
     return "\n".join(out) + "\n"
 
 
-def test_courses() -> None:
+def test_scenarios_match_expected_traces() -> None:
     text = FILE.read_text()
-    found = played(text)
+    found = replay(text)
     if os.environ.get("QUORATE_REWRITE"):
         FILE.write_text(found)
     assert found == text

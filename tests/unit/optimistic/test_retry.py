@@ -1,4 +1,4 @@
-"""Retries without waiting: time, sleep and chance are the test's."""
+"""The retry helper, with a fake clock, sleep function and random source."""
 
 import asyncio
 import functools
@@ -14,7 +14,7 @@ from quorate.optimistic import RetriesExhaustedError, Retry, is_conflict, retry
 from quorate.transactions import VotedNoError
 
 
-class Time:
+class FakeTime:
     def __init__(self) -> None:
         self.now = 0.0
         self.pauses: list[float] = []
@@ -30,18 +30,18 @@ class Time:
         self.sleep(seconds)
 
 
-def retrying(time: Time, **settings: float | int | None) -> Retry:
+def retrying(time: FakeTime, **settings: float | int | None) -> Retry:
     return Retry(
         clock=time.clock,
         sleep=time.sleep,
         async_sleep=time.async_sleep,
         chance=lambda: 1.0,
-        **settings,  # type: ignore[arg-type]  # any of its numbers
+        **settings,  # type: ignore[arg-type]  # only numeric settings are passed
     )
 
 
-class Loses:
-    """Meets so many conflicts first."""
+class Conflicting:
+    """A callable that raises a conflict ``times`` times and then succeeds."""
 
     def __init__(self, times: int, error: Exception | None = None) -> None:
         self.left = times
@@ -60,8 +60,8 @@ class Loses:
         return self()
 
 
-def test_it_is_done_again_after_pauses_that_double() -> None:
-    time, seen = Time(), []
+def test_conflicts_are_retried_with_exponential_backoff() -> None:
+    time, seen = FakeTime(), []
     retry_ = Retry(
         clock=time.clock,
         sleep=time.sleep,
@@ -70,9 +70,9 @@ def test_it_is_done_again_after_pauses_that_double() -> None:
         longest_pause=0.05,
         on_conflict=lambda attempt, error, pause: seen.append((attempt, type(error), pause)),
     )
-    loses = Loses(5)
-    assert retry_.call(loses) == "done"
-    assert loses.calls == 6
+    conflicting = Conflicting(5)
+    assert retry_.call(conflicting) == "done"
+    assert conflicting.calls == 6
     assert time.pauses == [0.005, 0.01, 0.02, 0.025, 0.025]
     assert seen == [(number, ConflictError, pause) for number, pause in enumerate(time.pauses, 1)]
     metrics = retry_.metrics
@@ -80,36 +80,37 @@ def test_it_is_done_again_after_pauses_that_double() -> None:
     assert metrics.retries_per_success() == 5
 
 
-def test_it_ends_at_the_deadline_with_the_last_conflict() -> None:
-    time = Time()
+def test_deadline_raises_with_last_conflict_as_cause() -> None:
+    time = FakeTime()
     retry_ = retrying(time, deadline=1.0, first_pause=0.3, longest_pause=0.3)
     with pytest.raises(
-        RetriesExhaustedError, match=r"^Loses: gave up|gave up after 5 attempts in 1 s, each of which met a conflict$"
+        RetriesExhaustedError,
+        match=r"^Conflicting: gave up|gave up after 5 attempts in 1 s, each of which met a conflict$",
     ) as caught:
-        retry_.call(Loses(100))
+        retry_.call(Conflicting(100))
     assert isinstance(caught.value.__cause__, ConflictError)
     assert time.pauses == pytest.approx([0.3, 0.3, 0.3, 0.1])
     assert retry_.metrics.given_up == 1
 
 
-def test_it_ends_after_so_many_attempts() -> None:
-    loses = Loses(100)
+def test_attempt_limit_is_enforced() -> None:
+    conflicting = Conflicting(100)
     with pytest.raises(RetriesExhaustedError) as caught:
-        retrying(Time(), attempts=3).call(loses)
-    assert (loses.calls, caught.value.attempts) == (3, 3)
+        retrying(FakeTime(), attempts=3).call(conflicting)
+    assert (conflicting.calls, caught.value.attempts) == (3, 3)
 
 
-def test_what_is_no_conflict_passes_through_at_once() -> None:
-    loses = Loses(1, KeyError("of the user's"))
+def test_other_errors_are_not_retried() -> None:
+    conflicting = Conflicting(1, KeyError("of the user's"))
     with pytest.raises(KeyError, match="of the user's"):
-        retrying(Time()).call(loses)
-    assert loses.calls == 1
+        retrying(FakeTime()).call(conflicting)
+    assert conflicting.calls == 1
 
 
-def test_coroutines_are_awaited_and_cancellations_pass_through() -> None:
-    time = Time()
-    loses = Loses(2)
-    assert asyncio.run(retrying(time).acall(loses.later)) == "done"
+def test_coroutines_are_awaited_and_cancellation_propagates() -> None:
+    time = FakeTime()
+    conflicting = Conflicting(2)
+    assert asyncio.run(retrying(time).acall(conflicting.later)) == "done"
     assert len(time.pauses) == 2
 
     @retrying(time)
@@ -122,7 +123,7 @@ def test_coroutines_are_awaited_and_cancellations_pass_through() -> None:
 
 
 def counted(function: Callable[..., Any]) -> Callable[..., Any]:
-    """What metrics and tracing libraries do: the wrapper itself is no coroutine function."""
+    """Wrap a function as metrics and tracing libraries do: the wrapper is not a coroutine function."""
 
     @functools.wraps(function)
     def wrapper(*arguments: Any, **named: Any) -> Any:
@@ -131,40 +132,40 @@ def counted(function: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-class LosesLater(Loses):
-    async def __call__(self) -> str:  # type: ignore[override]  # that is what is tried
+class AsyncConflicting(Conflicting):
+    async def __call__(self) -> str:  # type: ignore[override]  # the async override is the case under test
         await asyncio.sleep(0)
         return super().__call__()
 
 
-RETURN_COROUTINES: dict[str, Callable[[Loses], Callable[..., Any]]] = {
-    "coroutine function": lambda loses: loses.later,
-    "partial": lambda loses: functools.partial(loses.later),
-    "lambda": lambda loses: lambda: loses.later(),
-    "decorated": lambda loses: counted(loses.later),
-    "object": lambda loses: LosesLater(loses.left),
-    "task": lambda loses: lambda: asyncio.ensure_future(loses.later()),
+RETURN_COROUTINES: dict[str, Callable[[Conflicting], Callable[..., Any]]] = {
+    "coroutine function": lambda conflicting: conflicting.later,
+    "partial": lambda conflicting: functools.partial(conflicting.later),
+    "lambda": lambda conflicting: lambda: conflicting.later(),
+    "decorated": lambda conflicting: counted(conflicting.later),
+    "object": lambda conflicting: AsyncConflicting(conflicting.left),
+    "task": lambda conflicting: lambda: asyncio.ensure_future(conflicting.later()),
 }
 
 
 @pytest.mark.parametrize("kind", RETURN_COROUTINES)
-def test_whatever_returns_an_awaitable_is_awaited_and_retried(kind: str) -> None:
+def test_any_callable_returning_an_awaitable_is_retried(kind: str) -> None:
     async def main() -> None:
-        time = Time()
+        time = FakeTime()
         retry_ = retrying(time)
-        decorated: Any = retry_(RETURN_COROUTINES[kind](Loses(2)))
+        decorated: Any = retry_(RETURN_COROUTINES[kind](Conflicting(2)))
         assert await decorated() == "done"
         assert len(time.pauses) == 2
         assert (retry_.metrics.calls, retry_.metrics.conflicts, retry_.metrics.successes[3]) == (1, 2, 1)
-        call: Any = retrying(time).call(RETURN_COROUTINES[kind](Loses(1)))
+        call: Any = retrying(time).call(RETURN_COROUTINES[kind](Conflicting(1)))
         assert await call == "done"
         with pytest.raises(RetriesExhaustedError, match="gave up after 2 attempts"):
-            await retrying(time, attempts=2)(RETURN_COROUTINES[kind](Loses(9)))()
+            await retrying(time, attempts=2)(RETURN_COROUTINES[kind](Conflicting(9)))()
 
     asyncio.run(main())
 
 
-def test_as_a_decorator_it_keeps_what_the_function_is() -> None:
+def test_decorator_preserves_function_metadata() -> None:
     attempts = []
 
     @retry
@@ -185,7 +186,7 @@ def test_as_a_decorator_it_keeps_what_the_function_is() -> None:
     assert asyncio.run(awaited()) == "done"
 
 
-def test_generators_and_impossible_settings_are_refused() -> None:
+def test_generators_and_invalid_settings_are_rejected() -> None:
     def generator() -> Iterator[int]:
         yield 1
 
@@ -208,8 +209,8 @@ def test_generators_and_impossible_settings_are_refused() -> None:
         Retry(first_pause=2, longest_pause=1)
 
 
-def of(module: str, name: str, *arguments: object, **attributes: object) -> Exception:
-    """An exception as a driver that is not installed here makes it."""
+def driver_error(module: str, name: str, *arguments: object, **attributes: object) -> Exception:
+    """Build an exception that imitates one from a driver, without importing the driver."""
     error: Exception = type(name, (Exception,), {"__module__": module})(*arguments)
     for attribute, value in attributes.items():
         setattr(error, attribute, value)
@@ -222,34 +223,43 @@ def of(module: str, name: str, *arguments: object, **attributes: object) -> Exce
         (ConflictError([]), True),
         (BadVersionError(), True),
         (NoNodeError(), False),
-        (of("sqlalchemy.orm.exc", "StaleDataError"), True),
-        (of("psycopg.errors", "SerializationFailure", sqlstate="40001"), True),
-        (of("psycopg.errors", "DeadlockDetected", sqlstate="40P01"), True),
-        (of("psycopg.errors", "UniqueViolation", sqlstate="23505"), False),
-        (of("psycopg2.errors", "SerializationFailure", pgcode="40001"), True),
-        (of("pymysql.err", "OperationalError", 1213, "Deadlock found"), True),
-        (of("pymysql.err", "OperationalError", 1020, "Record has changed"), True),
-        (of("pymysql.err", "OperationalError", 1205, "Lock wait timeout"), False),
-        (of("mysql.connector.errors", "InternalError", errno=1213), True),
-        (of("elsewhere", "OperationalError", 1213), False),
+        (driver_error("sqlalchemy.orm.exc", "StaleDataError"), True),
+        (driver_error("psycopg.errors", "SerializationFailure", sqlstate="40001"), True),
+        (driver_error("psycopg.errors", "DeadlockDetected", sqlstate="40P01"), True),
+        (driver_error("psycopg.errors", "UniqueViolation", sqlstate="23505"), False),
+        (driver_error("psycopg2.errors", "SerializationFailure", pgcode="40001"), True),
+        (driver_error("pymysql.err", "OperationalError", 1213, "Deadlock found"), True),
+        (driver_error("pymysql.err", "OperationalError", 1020, "Record has changed"), True),
+        (driver_error("pymysql.err", "OperationalError", 1205, "Lock wait timeout"), False),
+        (driver_error("mysql.connector.errors", "InternalError", errno=1213), True),
+        (driver_error("elsewhere", "OperationalError", 1213), False),
         (VotedNoError("could not serialize access (40001)", "40001"), True),
         (VotedNoError("MariaDB rolled the branch back (1213)", "1213"), True),
         (VotedNoError("MariaDB waited for a lock (1205)", "1205"), False),
         (VotedNoError("a statement failed, and so did the transaction with it"), False),
-        (of("sqlalchemy.exc", "OperationalError", orig=of("psycopg.errors", "SerializationFailure", sqlstate="40001")), True),
+        (
+            driver_error(
+                "sqlalchemy.exc",
+                "OperationalError",
+                orig=driver_error("psycopg.errors", "SerializationFailure", sqlstate="40001"),
+            ),
+            True,
+        ),
         (ExceptionGroup("several", [KeyError(), ConflictError([])]), True),
         (ValueError(), False),
     ],
-)  # fmt: skip
-def test_conflicts_are_known_by_what_they_are_called(error: Exception, expected: bool) -> None:
+)
+def test_conflicts_are_recognized_by_name_and_code(error: Exception, expected: bool) -> None:
     assert is_conflict(error) is expected
 
 
-def test_a_lock_that_was_waited_for_in_vain_is_one_if_asked_for() -> None:
-    assert is_conflict(of("pymysql.err", "OperationalError", 1205, "Lock wait timeout"), lock_wait_timeout=True)
+def test_lock_wait_timeout_is_a_conflict_if_enabled() -> None:
+    assert is_conflict(
+        driver_error("pymysql.err", "OperationalError", 1205, "Lock wait timeout"), lock_wait_timeout=True
+    )
 
 
-def test_what_it_was_raised_for_counts() -> None:
+def test_conflict_is_recognized_in_exception_cause() -> None:
     error = RuntimeError("the user's own")
     error.__cause__ = ConflictError([])
     assert is_conflict(error)

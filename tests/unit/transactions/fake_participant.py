@@ -1,22 +1,22 @@
-"""A participant as a user writes one: values in memory, and a list of what it was asked."""
+"""A minimal user-defined participant that keeps its state in memory and records its calls."""
 
 from quorate.transactions import Branch, Outcome, Participant, Prepared, UnknownBranchError, Vote, VotedNoError
 
 
-class Shelf(Participant):
-    """``vote``: what it answers to ``prepare``; an exception is raised."""
+class FakeParticipant(Participant):
+    """A participant whose ``prepare`` returns ``vote``, or raises it if it is an exception."""
 
     def __init__(self, name: str, vote: Vote | Exception = Vote.YES) -> None:
         self.name = name
         self.vote = vote
-        self.asked: list[str] = []
+        self.calls: list[str] = []
         self.prepared: dict[str, Branch] = {}
         self.outcomes: dict[str, Outcome] = {}
-        self.strangers: list[str] = []
+        self.foreign: list[str] = []
         self.lists = 0
 
     def prepare(self, branch: Branch) -> Vote:
-        self.asked.append("prepare")
+        self.calls.append("prepare")
         if isinstance(self.vote, Exception):
             raise self.vote
         if self.vote is Vote.YES:
@@ -30,7 +30,7 @@ class Shelf(Participant):
         self._end(branch, Outcome.ABORTED)
 
     def _end(self, branch: Branch, outcome: Outcome) -> None:
-        self.asked.append(outcome.value)
+        self.calls.append(outcome.value)
         if self.prepared.pop(branch.gtid.text, None) is None:
             raise UnknownBranchError("there is no such branch")
         self.outcomes[branch.gtid.text] = outcome
@@ -38,10 +38,10 @@ class Shelf(Participant):
     def recover(self) -> list[Prepared]:
         self.lists += 1
         found = [Prepared(f"{branch.gtid.text}/{self.name}", branch, 1.0) for branch in self.prepared.values()]
-        return [*found, *[Prepared(name, None) for name in self.strangers]]
+        return [*found, *[Prepared(name, None) for name in self.foreign]]
 
     def fence(self, branch: Branch) -> None:
-        self.asked.append("fence")
+        self.calls.append("fence")
 
     def outcome(self, branch: Branch) -> Outcome:
         if branch.gtid.text in self.prepared:

@@ -1,4 +1,4 @@
-"""Flows mean the same on an event loop and in a thread: each test is run by both shells."""
+"""Flows behave the same on the asyncio executor and the blocking executor. Most tests run on both."""
 
 import asyncio
 import os
@@ -17,8 +17,8 @@ from quorate.transactions.executors import aio, blocking
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now, sleep
 
 Run = Callable[..., Any]
-"""Carries a flow out; ``watch``: as the shells' own."""
-PATIENCE = 30.0
+"""Runs a flow. The optional ``watch`` argument is the executor's step hook."""
+TIMEOUT_S = 30.0
 
 
 def on_a_loop(flow: Flow[Any], watch: Any = aio.no_hook) -> Any:
@@ -40,13 +40,13 @@ def run(request: pytest.FixtureRequest) -> Run:
 
 
 class Request:
-    """A request whose answer comes in ``parts`` by a socket."""
+    """A request whose response arrives on a socket in ``parts`` pieces."""
 
     def __init__(self, parts: int = 1, error: Exception | None = None) -> None:
         self.ours, self.theirs = socket.socketpair()
         self.left = parts
         self.error = error
-        self.answered = False
+        self.completed = False
 
     def fileno(self) -> int:
         return self.ours.fileno()
@@ -56,10 +56,10 @@ class Request:
         return self.left <= 0
 
     def result(self) -> str:
-        self.answered = True
+        self.completed = True
         if self.error is not None:
             raise self.error
-        return "answer"
+        return "response"
 
     def sends(self) -> None:
         self.theirs.sendall(b"!")
@@ -69,10 +69,10 @@ class Request:
         self.theirs.close()
 
 
-# ---- one after the other
+# ---- sequential steps
 
 
-def test_what_a_call_gives_is_what_comes_of_it_in_the_end(run: Run) -> None:
+def test_call_returns_final_result(run: Run) -> None:
     def inner(value: int) -> Flow[int]:
         yield from ()
         return value + 1
@@ -93,26 +93,26 @@ def test_what_a_call_gives_is_what_comes_of_it_in_the_end(run: Run) -> None:
     assert run(flow()) == [7, 2, 20, None, True]
 
 
-def test_what_is_raised_comes_to_whoever_called(run: Run) -> None:
+def test_exception_propagates_to_caller(run: Run) -> None:
     def fails() -> Flow[None]:
         yield from ()
         raise ValueError("inner")
 
     def flow() -> Flow[list[str]]:
-        told = []
+        messages = []
         for function in (fails, lambda: 1 / 0):
             try:
                 yield from call("fails", function)
             except (ValueError, ZeroDivisionError) as error:
-                told.append(str(error))
-        return told
+                messages.append(str(error))
+        return messages
 
     assert run(flow()) == ["inner", "division by zero"]
     with pytest.raises(ZeroDivisionError):
         run(call("fails", lambda: 1 / 0))
 
 
-def test_the_watch_sees_each_point_before_and_after_in_order(run: Run) -> None:
+def test_hook_runs_before_and_after_each_call(run: Run) -> None:
     seen: list[str] = []
 
     def inner() -> Flow[None]:
@@ -130,13 +130,20 @@ def test_the_watch_sees_each_point_before_and_after_in_order(run: Run) -> None:
 
     run(flow(), lambda when, point: seen.append(f"{when} {point}"))
     assert seen == [
-        "before outer", "before inner", "- done", "after inner", "after outer", "before fails", "before blocks", "after blocks",
-    ]  # fmt: skip
+        "before outer",
+        "before inner",
+        "- done",
+        "after inner",
+        "after outer",
+        "before fails",
+        "before blocks",
+        "after blocks",
+    ]
 
 
 @pytest.mark.parametrize("at", ["before", "after"])
 @pytest.mark.parametrize("kind", ["at once", "a flow", "blocks"])
-def test_what_the_watch_raises_is_raised_by_the_call(run: Run, at: str, kind: str) -> None:
+def test_hook_exception_is_raised_by_call(run: Run, at: str, kind: str) -> None:
     done: list[int] = []
 
     def work() -> Any:
@@ -150,32 +157,32 @@ def test_what_the_watch_raises_is_raised_by_the_call(run: Run, at: str, kind: st
         return None
 
     def watch(when: str, point: str) -> None:
-        if when == at and point == "struck":
-            raise RuntimeError("struck")
+        if when == at and point == "injected":
+            raise RuntimeError("injected")
 
     def flow() -> Flow[str]:
         try:
-            yield from call("struck", work, blocks=kind == "blocks")
+            yield from call("injected", work, blocks=kind == "blocks")
         except RuntimeError as error:
             return str(error)
         return ""
 
-    assert run(flow(), watch) == "struck"
+    assert run(flow(), watch) == "injected"
     assert len(done) == (at == "after")
 
 
-def test_the_clock_and_sleep(run: Run) -> None:
+def test_now_and_sleep(run: Run) -> None:
     def flow() -> Flow[tuple[float, float]]:
         before = yield from now()
         yield from sleep(0.05)
         return before, (yield from now())
 
     before, after = run(flow())
-    assert abs(before - time.time()) < PATIENCE
+    assert abs(before - time.time()) < TIMEOUT_S
     assert after - before >= 0.04
 
 
-def test_a_request_is_waited_for_by_its_descriptor(run: Run) -> None:
+def test_request_is_awaited_on_its_descriptor(run: Run) -> None:
     request = Request(parts=3)
     failing = Request(error=ValueError("no"))
 
@@ -190,25 +197,25 @@ def test_a_request_is_waited_for_by_its_descriptor(run: Run) -> None:
             found.append(str(error))
         return found
 
-    assert run(flow()) == ["answer", "no"]
+    assert run(flow()) == ["response", "no"]
     request.close()
     failing.close()
 
 
-def test_a_coroutine_needs_an_event_loop() -> None:
-    async def answer() -> int:
+def test_coroutine_requires_event_loop() -> None:
+    async def compute() -> int:
         await asyncio.sleep(0)
         return 3
 
-    assert on_a_loop(call("coroutine", answer)) == 3
+    assert on_a_loop(call("coroutine", compute)) == 3
     with pytest.raises(UsageError, match="needs an event loop"):
-        in_a_thread(call("coroutine", answer))
+        in_a_thread(call("coroutine", compute))
 
 
-# ---- side by side
+# ---- concurrent steps
 
 
-def test_results_come_in_the_order_of_the_flows(run: Run) -> None:
+def test_gather_returns_results_in_order(run: Run) -> None:
     def one(number: int) -> Flow[int]:
         yield from sleep(0.01 * (5 - number))
         if number == 2:
@@ -223,19 +230,19 @@ def test_results_come_in_the_order_of_the_flows(run: Run) -> None:
     assert run(gather([])) == []
 
 
-def test_what_blocks_runs_side_by_side_too(run: Run) -> None:
-    """Each waits until the other is there."""
+def test_blocking_calls_run_concurrently(run: Run) -> None:
+    """Each call waits at a barrier for all the others."""
     meet = threading.Barrier(4)
 
     def flow() -> Flow[list[Any]]:
-        return (yield from gather([call("meet", meet.wait, PATIENCE, blocks=True) for _ in range(4)]))
+        return (yield from gather([call("meet", meet.wait, TIMEOUT_S, blocks=True) for _ in range(4)]))
 
     found = run(flow())
     assert sorted(result.value for result in found) == [0, 1, 2, 3]
 
 
-def test_whoever_takes_too_long_fails_with_time_up_and_can_go_on(run: Run) -> None:
-    """A request, a flow within a flow, what blocks: each notices where it waits, and may clean up."""
+def test_timed_out_step_raises_and_can_clean_up(run: Run) -> None:
+    """A request, a nested flow and a blocking call each get the timeout where they wait, and can clean up."""
     request = Request()
     gate = threading.Event()
     cleaned: list[str] = []
@@ -252,7 +259,7 @@ def test_whoever_takes_too_long_fails_with_time_up_and_can_go_on(run: Run) -> No
         found = yield from gather(
             [
                 cleans("request", lambda: request),
-                cleans("blocks", lambda: gate.wait(PATIENCE), blocks=True),
+                cleans("blocks", lambda: gate.wait(TIMEOUT_S), blocks=True),
                 cleans("nested", lambda: cleans("inner", lambda: request.__class__())),
                 call("quick", lambda: "quick"),
             ],
@@ -263,104 +270,109 @@ def test_whoever_takes_too_long_fails_with_time_up_and_can_go_on(run: Run) -> No
 
     found = run(flow())
     assert [type(result.error).__name__ if isinstance(result, Failed) else result.value for result in found] == [
-        "StepTimeoutError", "StepTimeoutError", "StepTimeoutError", "quick",
-    ]  # fmt: skip
+        "StepTimeoutError",
+        "StepTimeoutError",
+        "StepTimeoutError",
+        "quick",
+    ]
     assert sorted(cleaned) == ["blocks", "inner", "nested", "request"]
-    assert not request.answered
+    assert not request.completed
 
 
-def test_an_answer_that_comes_after_the_time_was_up_disturbs_nobody(run: Run) -> None:
-    """What blocked goes on and ends; the request's descriptor is used again by the next one."""
+def test_response_after_timeout_does_not_affect_later_calls(run: Run) -> None:
+    """The blocking call runs to completion, and the next call reuses the request's descriptor."""
     gate = threading.Event()
     request = Request()
 
     def late() -> str:
-        gate.wait(PATIENCE)
+        gate.wait(TIMEOUT_S)
         return "too late"
 
     def flow() -> Flow[list[Any]]:
-        (blocked, asked) = yield from gather([call("late", late, blocks=True), call("asked", lambda: request)], 0.05)
+        (blocked, pending) = yield from gather(
+            [call("late", late, blocks=True), call("request", lambda: request)], 0.05
+        )
         assert isinstance(blocked, Failed)
-        assert isinstance(asked, Failed)
+        assert isinstance(pending, Failed)
         gate.set()
         request.sends()
         yield from sleep(0.05)
         return [(yield from call("again", lambda: request)), (yield from call("next", lambda: "next", blocks=True))]
 
-    assert run(flow()) == ["answer", "next"]
+    assert run(flow()) == ["response", "next"]
 
 
-def test_the_outer_limit_holds_within(run: Run) -> None:
+def test_outer_timeout_applies_to_nested_gather(run: Run) -> None:
     request = Request()
 
     def inner() -> Flow[list[Any]]:
-        return (yield from gather([call("request", lambda: request), call("other", lambda: 1)], PATIENCE))
+        return (yield from gather([call("request", lambda: request), call("other", lambda: 1)], TIMEOUT_S))
 
     def flow() -> Flow[list[Any]]:
         return (yield from gather([inner(), call("other", lambda: 2)], 0.05))
 
     (within, _) = run(flow())
-    (asked, other) = within.value
-    assert isinstance(asked, Failed)
+    (pending, other) = within.value
+    assert isinstance(pending, Failed)
     assert other.value == 1
     request.close()
 
 
-class Struck(BaseException):
-    """As KeyboardInterrupt is."""
+class Interrupted(BaseException):
+    """Stands in for KeyboardInterrupt."""
 
 
-def test_what_ends_the_program_ends_the_flows_and_they_let_go(run: Run) -> None:
-    """Ctrl-C, wherever it strikes: the ``finally`` of every flow is carried out before it goes on."""
-    let_go: list[str] = []
+def test_interrupt_runs_cleanup_of_all_flows(run: Run) -> None:
+    """Wherever Ctrl-C arrives, the ``finally`` block of every flow runs before the exception propagates."""
+    cleaned_up: list[str] = []
     request = Request()
 
     def holds(name: str, function: Any) -> Flow[None]:
         try:
             yield from call(name, function)
         finally:
-            let_go.append(name)
+            cleaned_up.append(name)
 
-    def strikes() -> None:
-        raise Struck
+    def interrupts() -> None:
+        raise Interrupted
 
     def flow() -> Flow[None]:
         try:
             yield from gather(
-                [holds("waits", lambda: request), holds("outer", lambda: holds("strikes", strikes))], PATIENCE
+                [holds("waits", lambda: request), holds("outer", lambda: holds("raises", interrupts))], TIMEOUT_S
             )
         finally:
-            let_go.append("all")
+            cleaned_up.append("all")
 
-    with pytest.raises(Struck):
+    with pytest.raises(Interrupted):
         run(flow())
-    assert sorted(let_go) == ["all", "outer", "strikes", "waits"]
-    assert let_go[-1] == "all"
+    assert sorted(cleaned_up) == ["all", "outer", "raises", "waits"]
+    assert cleaned_up[-1] == "all"
     request.close()
 
 
-def test_a_task_that_is_cancelled_ends_its_flows() -> None:
-    """In every wait there is."""
+def test_task_cancellation_runs_flow_cleanup() -> None:
+    """Covers every kind of wait."""
     request = Request()
     gate = threading.Event()
     waits: dict[str, Any] = {
         "request": lambda: call("request", lambda: request),
-        "sleep": lambda: sleep(PATIENCE),
-        "coroutine": lambda: call("coroutine", asyncio.sleep, PATIENCE),
-        "blocks": lambda: call("blocks", gate.wait, PATIENCE, blocks=True),
-        "side by side": lambda: gather([sleep(PATIENCE), call("request", lambda: request)]),
-        "limited": lambda: gather([call("coroutine", asyncio.sleep, PATIENCE)], PATIENCE),
+        "sleep": lambda: sleep(TIMEOUT_S),
+        "coroutine": lambda: call("coroutine", asyncio.sleep, TIMEOUT_S),
+        "blocks": lambda: call("blocks", gate.wait, TIMEOUT_S, blocks=True),
+        "side by side": lambda: gather([sleep(TIMEOUT_S), call("request", lambda: request)]),
+        "limited": lambda: gather([call("coroutine", asyncio.sleep, TIMEOUT_S)], TIMEOUT_S),
     }
 
     async def cancelled(name: str) -> bool:
-        let_go = False
+        cleaned_up = False
 
         def flow() -> Flow[None]:
-            nonlocal let_go
+            nonlocal cleaned_up
             try:
                 yield from waits[name]()
             finally:
-                let_go = True
+                cleaned_up = True
 
         task = asyncio.create_task(aio.AsyncExecutor().run(flow()))
         for _ in range(5):
@@ -368,7 +380,7 @@ def test_a_task_that_is_cancelled_ends_its_flows() -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        return let_go
+        return cleaned_up
 
     async def all_of_them() -> None:
         for name in waits:
@@ -379,8 +391,8 @@ def test_a_task_that_is_cancelled_ends_its_flows() -> None:
     request.close()
 
 
-def test_a_descriptor_that_the_driver_closes_is_free_at_once() -> None:
-    """libpq closes its socket when it reads that the server hung up. A connection opened in the same moment gets the number."""
+def test_descriptor_closed_by_driver_is_reusable_immediately() -> None:
+    """libpq closes its socket when the server disconnects. A connection opened just then reuses the descriptor."""
 
     class Closing(Request):
         def advance(self) -> bool:
@@ -394,17 +406,17 @@ def test_a_descriptor_that_the_driver_closes_is_free_at_once() -> None:
         try:
             asyncio.get_running_loop().add_writer(number, connected.set)
         except OSError as error:
-            refused.append(error)
+            errors.append(error)
             connected.set()
 
     async def main() -> None:
         with pytest.raises(ConnectionBrokenError, match="hung up"):
-            await aio.AsyncExecutor().run(call("ask", lambda: request))
-        await asyncio.wait_for(connected.wait(), PATIENCE)
+            await aio.AsyncExecutor().run(call("request", lambda: request))
+        await asyncio.wait_for(connected.wait(), TIMEOUT_S)
 
     request = Closing()
     request.theirs.send(b".")
     connected = asyncio.Event()
-    refused: list[OSError] = []
+    errors: list[OSError] = []
     asyncio.run(main())
-    assert refused == []
+    assert errors == []

@@ -1,10 +1,10 @@
-"""A client's write to a locked key, on a loop with virtual time."""
+"""A client's write to a locked key, on an event loop with virtual time."""
 
 import asyncio
 from typing import cast
 
 import pytest
-from tests.unit.kv.test_keeping import run
+from tests.unit.kv.virtual_time import run
 
 from quorate.kv.client.aio import Client
 from quorate.kv.client.errors import DeadlineExceededError
@@ -16,7 +16,7 @@ LATENCY_S = 0.1
 
 
 class LockedStore:
-    """Answers every write with LOCKED after LATENCY_S. The transaction in the way is never decided."""
+    """Responds to every write with LOCKED after LATENCY_S. The blocking transaction is never decided."""
 
     async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
         return False
@@ -30,16 +30,16 @@ class LockedStore:
         return result
 
 
-def test_no_attempt_begins_too_late_to_be_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The caller learns that the key is locked and the write not done, rather than that it may be done."""
+def test_no_attempt_starts_too_close_to_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The caller gets a definite "locked" result instead of an unknown outcome."""
 
     async def work() -> None:
         loop = asyncio.get_running_loop()
         monkeypatch.setattr("quorate.kv.client.intent_resolver.time", loop)
-        settler = IntentResolver(cast(Client, LockedStore()))
+        resolver = IntentResolver(cast(Client, LockedStore()))
         for hundredths in range(100, 200):
             seconds = hundredths / 100
-            result = await settler.execute("put", 1, commands.COMMIT, b"", loop.time() + seconds, seconds)
+            result = await resolver.execute("put", 1, commands.COMMIT, b"", loop.time() + seconds, seconds)
             assert result.status == commands.LOCKED
 
     run(work())

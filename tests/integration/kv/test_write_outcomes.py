@@ -1,4 +1,4 @@
-"""What a client says of a write whose answer never came."""
+"""The outcome that the client reports for a write that got no response."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,32 +12,34 @@ from quorate.kv.client import DeadlineExceededError
 
 
 @pytest.fixture
-def cut(tmp_path: Path) -> Iterator[tuple[FlakyProxy, KvCluster]]:
-    """A member that clients reach through a proxy alone."""
-    with FlakyProxy(0.0) as cutter, KvCluster(tmp_path, 1, fronts={1: cutter.address}, started=False) as cluster:
-        cutter.target = cluster.client_address(1)
+def proxied(tmp_path: Path) -> Iterator[tuple[FlakyProxy, KvCluster]]:
+    """Yield a proxy, and a single member that clients can reach only through it."""
+    with FlakyProxy(0.0) as proxy, KvCluster(tmp_path, 1, fronts={1: proxy.address}, started=False) as cluster:
+        proxy.target = cluster.client_address(1)
         cluster.start(1)
         cluster.wait()
-        yield cutter, cluster
+        yield proxy, cluster
 
 
-def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_again(
-    cut: tuple[FlakyProxy, KvCluster],
+def test_sent_write_with_lost_response_has_unknown_outcome(
+    proxied: tuple[FlakyProxy, KvCluster],
 ) -> None:
-    """It goes out at once over the connection that is there; its answer is lost, and no other connection is to be had."""
-    cutter, cluster = cut
+    """The write is sent on the open connection, its response is lost, and reconnecting fails."""
+    proxy, cluster = proxied
     with cluster.client() as kv, cluster.client() as other:
         assert kv.put("k", b"before") == 1
-        cutter.chance = 1.0
+        proxy.chance = 1.0
         with pytest.raises(DeadlineExceededError, match="the write may or may not have been applied") as caught:
             kv.put("k", b"after", timeout=1.0)
         assert caught.value.maybe_done
-        cutter.chance = 0.0
-        wait_until(lambda: (item := other.get("k")) is not None and item.value == b"after", TIMEOUT_S, "it is done")
+        proxy.chance = 0.0
+        wait_until(
+            lambda: (item := other.get("k")) is not None and item.value == b"after", TIMEOUT_S, "the write is applied"
+        )
 
 
-def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[FlakyProxy, KvCluster]) -> None:
-    _, cluster = cut
+def test_unsent_write_is_reported_as_not_applied(proxied: tuple[FlakyProxy, KvCluster]) -> None:
+    _, cluster = proxied
     with cluster.client() as kv:
         assert kv.put("k", b"before") == 1
         cluster.kill(1)
