@@ -5,6 +5,7 @@
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
+# make docs        build the documentation site in build/site, and check its links
 # make wheel       build dist/quorate_server-*.whl
 # make bench       benchmark ZooKeeper against Apache's; `make bench-deps` installs what all benchmarks need
 # make clean       remove what was built, but keep ./data
@@ -33,7 +34,7 @@ TIERS := test-unit test test-compat test-faults test-mutation
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up $(TIERS) test-all soak coverage test-deps bytecode lint wheel bench bench-deps clean
+.PHONY: up $(TIERS) test-all soak coverage test-deps bytecode lint docs wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -78,6 +79,9 @@ lint: $(VENV)/test.stamp
 	$(BIN)/python scripts/conventions.py
 	$(BIN)/mypy
 
+docs: $(VENV)/docs.stamp
+	$(BIN)/python -m mkdocs build --strict
+
 WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation
 
 # setuptools would add the leftovers of an earlier build in build/lib to the wheel.
@@ -113,6 +117,10 @@ $(VENV)/runtime.stamp: requirements/runtime.txt requirements/build.txt pyproject
 $(VENV)/test.stamp: $(VENV)/runtime.stamp requirements/test.txt
 	$(PIP) -r requirements/test.txt
 	scripts/valkey $(VENV)
+	@touch $@
+
+$(VENV)/docs.stamp: $(VENV)/runtime.stamp requirements/docs.txt requirements/test.txt
+	$(PIP) -r requirements/docs.txt
 	@touch $@
 
 clean:
