@@ -1,4 +1,4 @@
-"""A bank with half of its accounts in PostgreSQL and half in MariaDB: money moves between the two, and never becomes more or less."""
+"""A bank with half of its accounts in PostgreSQL and half in MariaDB. Transfers must keep the total constant."""
 
 import contextlib
 import time
@@ -12,8 +12,10 @@ from quorate import transactions
 
 ACCOUNTS = 64
 START = 1000
+TRANSACTION_TIMEOUT = 60.0
+"""The timeout for transactions that must not expire. The default of 5 s is too short on a loaded machine."""
 INNODB_SECONDS = 0.15
-"""InnoDB's tables of transactions and locks show what they did before to whoever looks again within 0.1 s, and that for as long as somebody does."""
+"""The pause between reads of InnoDB's transaction and lock tables, which refresh only after 0.1 s without a read."""
 
 
 class Bank:
@@ -22,20 +24,22 @@ class Bank:
         self.mariadb = mariadb
 
     def participants(self) -> list[Any]:
-        """New ones, as another process would have."""
+        """Return new participants, as another process would have."""
         return [
             transactions.Postgres("orders", self.postgres.conninfo),
-            transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]  # a dict of several types
+            # a dict of several types
+            transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]
         ]
 
     def pg(self) -> "psycopg.Connection[tuple[Any, ...]]":
         return psycopg.connect(self.postgres.conninfo, autocommit=True)
 
     def my(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
-        return pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload, no-any-return]  # a dict of several types
+        # The parameters are a dict of several types.
+        return pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload, no-any-return]
 
     def open(self) -> None:
-        """Every account with START in it."""
+        """Recreate all accounts with a balance of START."""
         with self.pg() as connection:
             connection.execute("drop table if exists accounts")
             connection.execute("create table accounts (id int primary key, balance bigint not null)")
@@ -65,18 +69,18 @@ class Bank:
         return int(pg), int(my)
 
     def balances(self) -> list[tuple[int, int]]:
-        """Of each account, in PostgreSQL and in MariaDB."""
+        """Return each account's balance in PostgreSQL and in MariaDB."""
         pg = self.pg_run("select balance from accounts order by id")
         my = self.my_run("select balance from accounts order by id")
         return [(int(one[0]), int(other[0])) for one, other in zip(pg, my, strict=True)]
 
     def prepared(self) -> list[str]:
-        """What is prepared in either, and what only InnoDB knows of."""
+        """Return the prepared branches of both databases, and the detached transactions that InnoDB lists."""
         found = [str(name) for (name,) in self.pg_run("select gid from pg_prepared_xacts")]
         found += [str(row[3]) for row in self.my_run("xa recover")]
         known = self._detached()
         if known:
-            # perhaps of a moment ago
+            # The list may be stale.
             time.sleep(INNODB_SECONDS)
             known = self._detached()
         return found + known
@@ -88,7 +92,10 @@ class Bank:
         return [f"trx {row[0]}" for row in rows]
 
     def roll_back_all(self) -> None:
-        """What a test that failed has left prepared, so that those after it do not wait for it. Its connections may still hold some of it."""
+        """Roll back the branches that a failed test left prepared, so that they do not block later tests.
+
+        The test's MariaDB connections are killed first, because they may still own some branches.
+        """
         others = "from information_schema.processlist where user <> 'system user' and id <> connection_id()"
         for (number,) in self.my_run(f"select id {others}"):
             with contextlib.suppress(pymysql.err.OperationalError):
@@ -100,13 +107,13 @@ class Bank:
             raw = data if isinstance(data, bytes) else str(data).encode()
             self.my_run(f"xa rollback X'{raw[:size].hex()}', X'{raw[size:].hex()}', {form}")
 
-    def at_work(self) -> int:
-        """Sessions of PostgreSQL that have a branch, which they may prepare yet, whoever has hung up on them."""
+    def active_branches(self) -> int:
+        """Return the number of PostgreSQL sessions that could still prepare a branch, even if their client is gone."""
         ((found,),) = self.pg_run("select count(*) from pg_locks where locktype = 'advisory' and pid is not null")
         return int(found)
 
-    def no_locks(self) -> None:
-        """Every row of both can be locked now."""
+    def assert_no_locks(self) -> None:
+        """Check that every row in both databases can be locked immediately."""
         with self.pg() as pg, pg.transaction():
             pg.execute("select * from accounts for update nowait")
         connection = self.my()
@@ -119,10 +126,14 @@ class Bank:
             connection.close()
 
     def check(self, moved: int | None = None) -> None:
-        """Nothing is prepared or locked, and no money was made or lost; ``moved``: this much went from PostgreSQL to MariaDB."""
-        # transactions of the server's own come and go; a lost branch stays
+        """Check that nothing is prepared or locked, and that the total is unchanged.
+
+        Args:
+            moved: the amount that must have moved from PostgreSQL to MariaDB.
+        """
+        # The server's internal transactions are short-lived, whereas a lost branch stays.
         until(lambda: not self.prepared(), "nothing is prepared", 5.0)
-        self.no_locks()
+        self.assert_no_locks()
         pg, my = self.sums()
         assert pg + my == 2 * ACCOUNTS * START, (pg, my)
         if moved is not None:
@@ -130,7 +141,7 @@ class Bank:
 
 
 def until(condition: Any, what: str, seconds: float = 30.0, pause: float = 0.01) -> None:
-    """``pause``: between two looks; INNODB_SECONDS for what InnoDB tells."""
+    """Poll ``condition`` every ``pause`` seconds until it holds. Use INNODB_SECONDS to poll InnoDB's tables."""
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"{what}: not within {seconds:g} s"

@@ -1,9 +1,9 @@
-"""Real PostgreSQL and MariaDB servers for tests: in a folder of the test's, on a free port, ended by id.
+"""Real PostgreSQL and MariaDB servers for tests. Each has its own directory and a free port, and is stopped by PID.
 
     with Postgres(tmp_path / "postgres") as server:
         psycopg.connect(server.conninfo)
 
-Neither server runs as root, so under root they are given an account of their own.
+Neither server runs as root, so under root they run as a separate account.
 """
 
 import os
@@ -23,7 +23,7 @@ import psycopg
 import pymysql
 from tests.support.processes import free_ports
 
-PATIENCE = 60.0
+LONG_TIMEOUT = 60.0
 
 
 def _find(name: str, *places: str) -> str:
@@ -46,7 +46,7 @@ def why_no_pgbouncer() -> str:
 
 
 class Server:
-    """``settings``: what differs from the defaults of a test server, which syncs as one in production does."""
+    """A database server process. ``settings`` overrides the defaults, which sync to disk as in production."""
 
     account = "nobody"
 
@@ -56,7 +56,7 @@ class Server:
         (self.port,) = free_ports(1)
         self.process: subprocess.Popen[bytes] | None = None
         if os.geteuid() == 0:
-            # the account has to get there, and pytest closes its own folder to others whenever it starts anew
+            # The account needs access, and pytest makes its own directory private at every start.
             self.folder = Path(tempfile.mkdtemp(prefix="quorate-"))
             shutil.chown(self.folder, self._account())
             weakref.finalize(self, shutil.rmtree, self.folder, ignore_errors=True)
@@ -84,7 +84,7 @@ class Server:
     def log(self) -> Path:
         return self.folder / "server.log"
 
-    # ---- of each kind
+    # ---- Implemented by subclasses
 
     def create(self) -> None:
         raise NotImplementedError
@@ -93,33 +93,39 @@ class Server:
         raise NotImplementedError
 
     def ping(self) -> None:
-        """Raises OSError or the driver's error."""
+        """Connect once, and raise OSError or the driver's error if the server is not ready."""
         raise NotImplementedError
 
-    # ---- life
+    # ---- Lifecycle
 
     def spawn(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
         account = self._account() if os.geteuid() == 0 else None
         with open(self.log, "ab") as log:
             return subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder, user=account,
-                group=None if account is None else pwd.getpwnam(account).pw_gid, extra_groups=None if account is None else [],
-            )  # fmt: skip
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self.folder,
+                user=account,
+                group=None if account is None else pwd.getpwnam(account).pw_gid,
+                extra_groups=None if account is None else [],
+            )
 
     def run(self, command: Sequence[str]) -> None:
         process = self.spawn(command)
-        if process.wait(PATIENCE):
+        if process.wait(LONG_TIMEOUT):
             raise AssertionError(f"{command[0]}: {self.log.read_text()[-2000:]}")
 
     def start(self) -> None:
         self.process = self.spawn(self.command())
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + LONG_TIMEOUT
         while True:
             try:
                 self.ping()
             except (OSError, psycopg.Error, pymysql.Error) as error:
                 if self.process.poll() is not None or time.monotonic() > deadline:
-                    raise AssertionError(f"does not serve: {error}; {self.log.read_text()[-2000:]}") from None
+                    raise AssertionError(f"the server did not start: {error}; {self.log.read_text()[-2000:]}") from None
                 time.sleep(0.02)
             else:
                 return
@@ -128,7 +134,7 @@ class Server:
         self._end(signal.SIGTERM)
 
     def kill(self) -> None:
-        """As a crash would."""
+        """Kill the server to simulate a crash."""
         self._end(signal.SIGKILL)
 
     def _end(self, number: signal.Signals) -> None:
@@ -137,7 +143,7 @@ class Server:
             return
         process.send_signal(number)
         try:
-            process.wait(PATIENCE)
+            process.wait(LONG_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -156,7 +162,7 @@ class Postgres(Server):
 
     @property
     def url(self) -> str:
-        """For SQLAlchemy."""
+        """The SQLAlchemy URL."""
         return f"postgresql+psycopg://postgres@127.0.0.1:{self.port}/postgres"
 
     def create(self) -> None:
@@ -191,11 +197,13 @@ class Postgres(Server):
         psycopg.connect(self.conninfo, connect_timeout=2).close()
 
     def stop(self) -> None:
-        # SIGTERM would wait for clients to leave
+        # SIGTERM would wait for clients to disconnect.
         self._end(signal.SIGINT)
 
     def kill(self) -> None:
-        """Every process of the server: those of sessions end only when they notice that the first one is gone."""
+        """Kill every process of the server. Backends would otherwise run until they notice that the postmaster is
+        gone.
+        """
         assert self.process is not None
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
         self.process.kill()
@@ -208,7 +216,7 @@ class Postgres(Server):
 
 
 class PgBouncer(Server):
-    """In front of ``postgres``; ``mode``: session, transaction or statement."""
+    """A PgBouncer in front of ``postgres``. The pool ``mode`` is session, transaction or statement."""
 
     account = "postgres"
 
@@ -244,7 +252,7 @@ class PgBouncer(Server):
         psycopg.connect(self.conninfo, connect_timeout=2).close()
 
     def stop(self) -> None:
-        # SIGINT would wait for clients to leave
+        # SIGINT would wait for clients to disconnect.
         self._end(signal.SIGTERM)
 
 
@@ -257,20 +265,26 @@ class MariaDB(Server):
 
     @property
     def parameters(self) -> dict[str, object]:
-        """For PyMySQL."""
+        """The connection parameters for PyMySQL."""
         return {"host": "127.0.0.1", "port": self.port, "user": "tester", "database": "test"}
 
     @property
     def url(self) -> str:
-        """For SQLAlchemy."""
+        """The SQLAlchemy URL."""
         return f"mysql+pymysql://tester@127.0.0.1:{self.port}/test"
 
     def create(self) -> None:
         data = self.folder / "data"
         self.run(
-            [self.program("mariadb-install-db"), "--no-defaults", f"--datadir={data}", "--auth-root-authentication-method=normal", "--skip-test-db",
-             f"--tmpdir={self.folder}"]
-        )  # fmt: skip
+            [
+                self.program("mariadb-install-db"),
+                "--no-defaults",
+                f"--datadir={data}",
+                "--auth-root-authentication-method=normal",
+                "--skip-test-db",
+                f"--tmpdir={self.folder}",
+            ]
+        )
         file = self.folder / "init.sql"
         file.write_text(
             "CREATE DATABASE IF NOT EXISTS test;\n"
@@ -281,7 +295,7 @@ class MariaDB(Server):
     def command(self) -> Sequence[str]:
         settings = {
             "datadir": str(self.folder / "data"),
-            # a server that starts deletes the temporary tables that it finds, also those of another that lives
+            # At startup, a server deletes all temporary tables in this directory, even those of a running server.
             "tmpdir": str(self.folder),
             "port": str(self.port),
             "bind-address": "127.0.0.1",

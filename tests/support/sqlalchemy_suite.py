@@ -1,7 +1,8 @@
-"""A pytest plugin for SQLAlchemy's own test suite: its engines are bound to a coordinator of ours, and what it skips of MariaDB's recovery is run.
+"""A pytest plugin that binds the engines of SQLAlchemy's test suite to a Quorate coordinator.
 
-Loaded with ``-p tests.support.sqlalchemy_suite`` into a pytest of its own. QUORATE_DECISIONS: the file of the decision log; without it the engines are left as they
-are, for comparison. Every engine is a participant by itself, for the suite has several of one database.
+It also enables the recovery tests that SQLAlchemy skips on MariaDB. Load it into a separate pytest process with
+``-p tests.support.sqlalchemy_suite``. QUORATE_DECISIONS names the decision log file; if it is unset, the engines stay
+unbound, for comparison. Each engine is its own participant, because the suite has several engines for one database.
 """
 
 import os
@@ -59,7 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_sessionstart(session: pytest.Session) -> None:
     from sqlalchemy.testing import config
 
-    # it is skipped for MariaDB otherwise
+    # SQLAlchemy otherwise skips the recovery tests on MariaDB.
     kind: Any = type(config.requirements)
     kind.two_phase_recovery = property(lambda requirements: requirements.two_phase_transactions)
 

@@ -1,8 +1,9 @@
-"""SQLAlchemy's own tests of two-phase transactions, from its source distribution, with its engines bound to a coordinator of ours.
+"""Runs SQLAlchemy's own two-phase tests, from its source distribution, with its engines bound to a Quorate coordinator.
 
-They run in a pytest of their own, with SQLAlchemy's plugins and ours (``tests.support.sqlalchemy_suite``), against real servers. Without us all of those for
-PostgreSQL pass, and those for MariaDB but the two of recovery, which SQLAlchemy skips ("still can't get recover to work w/ MariaDB / MySQL"): when they
-are run all the same, they fail. With us all pass, those two included.
+They run against real servers in a separate pytest process, with SQLAlchemy's plugins and
+``tests.support.sqlalchemy_suite``. Without Quorate, all pass except the two recovery tests on MariaDB. SQLAlchemy skips
+those ("still can't get recover to work w/ MariaDB / MySQL"), and they fail if forced to run. With Quorate, all pass,
+including those two.
 """
 
 import os
@@ -28,7 +29,7 @@ FILES = (
 )
 TWO_PHASE = "two_phase or twophase or TwoPhase or transactional_advanced or no_sql_during_prepare"
 SCHEMAS = ("test_schema", "test_schema_2")
-PATIENCE = 240.0
+LONG_TIMEOUT = 240.0
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +39,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres
     if not (SUITE / "test" / "conftest.py").exists():
         pytest.skip("SQLAlchemy's source distribution, which has its tests, is not unpacked")
     folder = tmp_path_factory.mktemp("databases")
-    # what a lost branch locks is to fail soon, and no server is killed here, so that none needs to flush
+    # Waits for the locks of a lost branch should fail quickly. No server is killed here, so none needs to flush.
     settings = {"innodb-lock-wait-timeout": "1", "lock-wait-timeout": "2", "innodb-flush-log-at-trx-commit": "0"}
     postgres, mariadb = Postgres(folder / "postgres", {"fsync": "off"}), MariaDB(folder / "mariadb", settings)
     with postgres, mariadb:
@@ -61,18 +62,33 @@ def run(mariadb: MariaDB, statement: str) -> list[tuple[object, ...]]:
 
 
 def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE) -> tuple[dict[str, int], int, str]:
-    """How many tests came out how, how many engines were bound, and what was printed."""
+    """Run the suite and return the count of each result, the number of bound engines, and the output."""
     environment = {name: value for name, value in os.environ.items() if name not in ("CI", "PYTEST_ADDOPTS")}
     environment["PYTHONPATH"] = str(ROOT)
     environment.pop("QUORATE_DECISIONS", None)
     if decisions is not None:
         environment["QUORATE_DECISIONS"] = str(decisions)
-    # -s: the installed SQLAlchemy and not that beside the tests
+    # -s selects the installed SQLAlchemy instead of the copy next to the tests.
     command = [
-        sys.executable, "-s", "-m", "pytest", "-p", "tests.support.sqlalchemy_suite", "-p", "no:cacheprovider", "-c", "pyproject.toml",
-        "--dburi", url, "--basetemp", str(folder / "suite"), "-k", only, *FILES,
-    ]  # fmt: skip
-    done = subprocess.run(command, cwd=SUITE, env=environment, capture_output=True, text=True, timeout=PATIENCE)
+        sys.executable,
+        "-s",
+        "-m",
+        "pytest",
+        "-p",
+        "tests.support.sqlalchemy_suite",
+        "-p",
+        "no:cacheprovider",
+        "-c",
+        "pyproject.toml",
+        "--dburi",
+        url,
+        "--basetemp",
+        str(folder / "suite"),
+        "-k",
+        only,
+        *FILES,
+    ]
+    done = subprocess.run(command, cwd=SUITE, env=environment, capture_output=True, text=True, timeout=LONG_TIMEOUT)
     printed = done.stdout + done.stderr
     counts = {
         what: int(number)
@@ -84,7 +100,7 @@ def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE)
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_on_postgres(servers: tuple[Postgres, MariaDB], tmp_path: Path, driver: str) -> None:
-    """asyncpg's has none of the eight tests that are psycopg's alone."""
+    """Eight of the tests are specific to psycopg and do not run with asyncpg."""
     postgres, _ = servers
     url = postgres.url.replace("psycopg", driver)
     counts, bound, printed = suite(url, tmp_path, tmp_path / "decisions")
@@ -105,8 +121,8 @@ def test_on_mariadb_with_recovery(servers: tuple[Postgres, MariaDB], tmp_path: P
     assert run(mariadb, "xa recover") == []
 
 
-def test_recovery_on_mariadb_fails_without_us(servers: tuple[Postgres, MariaDB], tmp_path: Path) -> None:
-    """The trap: XA RECOVER tells a name that XA COMMIT does not know, for nobody waited until its owner had left."""
+def test_recovery_on_mariadb_fails_without_quorate(servers: tuple[Postgres, MariaDB], tmp_path: Path) -> None:
+    """The pitfall: XA RECOVER lists an XID that XA COMMIT rejects, because its owner has not disconnected yet."""
     _, mariadb = servers
     url = mariadb.url.removesuffix("/test") + "/plain"
     try:

@@ -1,7 +1,7 @@
-"""Zope ``transaction``'s own tests of the data-manager contract against our bridge, and each sentence of that contract (``IDataManager``) against
-real PostgreSQL and MariaDB.
+"""Tests Quorate's data manager with the tests of Zope's ``transaction`` and against each clause of ``IDataManager``.
 
-The package's tests are subclassed from where it is installed: its sample data managers are replaced by ones that keep their values in our participants.
+The upstream tests run from the installed package. Their sample data managers are replaced by ones that store their
+values in real PostgreSQL and MariaDB participants.
 """
 
 # ruff: noqa: F811  # fixtures are imported
@@ -23,8 +23,8 @@ import pytest
 import sqlalchemy
 import transaction
 from sqlalchemy.orm import Session
-from tests.integration.transactions.conftest import bank, decisions, servers  # noqa: F401  # fixtures
-from tests.support.bank import START, Bank, until
+from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
+from tests.support.bank_fixtures import bank, decisions, servers  # noqa: F401  # fixtures
 from tests.support.kv_cluster import KvCluster
 from transaction.interfaces import IRetryDataManager, ISavepointDataManager, TransactionFailedError
 from transaction.tests import savepointsample, test__manager, test_savepoint
@@ -40,30 +40,30 @@ from quorate.transactions.zope import DataManager, join
 
 STEPS = ("tpc_begin", "commit", "tpc_vote", "tpc_finish")
 BEFORE, AFTER, LAST = "a", "z", "\U0010ffffz"
-"""Sort keys: of those that come before ours; of zope.sqlalchemy's kind; of one that is meant to come after ours."""
+"""Sort keys: an early one, a late one like zope.sqlalchemy's, and one that is meant to sort after Quorate's."""
 
 
 @pytest.fixture
 def coordinator(bank: Bank, decisions: Path) -> Iterator[blocking.Coordinator]:
-    with blocking.Coordinator(decisions, bank.participants(), sweep_every=None) as made:
+    with blocking.Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
     transaction.abort()
 
 
 def move(dm: DataManager, account: int = 1, amount: int = 7) -> None:
-    """From PostgreSQL to MariaDB."""
+    """Transfer money from PostgreSQL to MariaDB."""
     dm.enlist("orders").execute("update accounts set balance = balance - %s where id = %s", (amount, account))
     with dm.enlist("stock").cursor() as cursor:
         cursor.execute("update accounts set balance = balance + %s where id = %s", (amount, account))
 
 
 def prepared(bank: Bank) -> int:
-    """Branches. InnoDB has those whose owner left a second time."""
+    """Return the number of prepared branches, without InnoDB's duplicate entries for detached ones."""
     return len([name for name in bank.prepared() if not name.startswith("trx ")])
 
 
 def recover(coordinator: blocking.Coordinator, bank: Bank) -> None:
-    """Sweep until nothing is prepared any more."""
+    """Sweep until nothing is prepared."""
 
     def swept() -> bool:
         coordinator.sweep()
@@ -72,22 +72,22 @@ def recover(coordinator: blocking.Coordinator, bank: Bank) -> None:
     until(swept, "recovery")
 
 
-class Beside:
-    """A data manager that tells what it is called for, and fails where it is told to. ``at``: called at each step."""
+class RecordingDataManager:
+    """A data manager that records its calls and fails at the step ``fails``. It calls the hook ``at`` at each step."""
 
     def __init__(self, key: str, fails: str = "", error: Exception | None = None) -> None:
         self.transaction_manager = transaction.manager
         self.key = key
         self.fails = fails
         self.error = error or RuntimeError("not this time")
-        self.told: list[str] = []
+        self.calls: list[str] = []
         self.at: Callable[[str], None] = lambda step: None
 
     def sortKey(self) -> str:  # noqa: N802
         return self.key
 
     def _step(self, name: str) -> None:
-        self.told.append(name)
+        self.calls.append(name)
         self.at(name)
         if name == self.fails:
             raise self.error
@@ -112,14 +112,14 @@ class Beside:
 
     @property
     def finished(self) -> bool:
-        return "tpc_finish" in self.told and self.fails != "tpc_finish"
+        return "tpc_finish" in self.calls and self.fails != "tpc_finish"
 
 
-# ---- transaction's own tests
+# ---- The upstream tests
 
 
 class Values:
-    """A mapping as the package's samples have it, of rows of PostgreSQL and MariaDB: each value is in both."""
+    """A mapping like the upstream samples that stores each value in both PostgreSQL and MariaDB."""
 
     coordinator: blocking.Coordinator
     number = 0
@@ -163,7 +163,8 @@ def bag(bank: Bank, coordinator: blocking.Coordinator) -> None:
 
 
 def cases(of: type[unittest.TestCase]) -> list[str]:
-    return unittest.defaultTestLoader.getTestCaseNames(of)  # type: ignore[return-value]  # typeshed has it as a Sequence
+    # typeshed has it as a Sequence
+    return unittest.defaultTestLoader.getTestCaseNames(of)  # type: ignore[return-value]
 
 
 def run_case(of: type[unittest.TestCase], name: str) -> None:
@@ -174,7 +175,7 @@ def run_case(of: type[unittest.TestCase], name: str) -> None:
 
 
 @pytest.mark.parametrize("name", cases(test_savepoint.SavepointTests))
-def test_their_savepoints(name: str, bag: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upstream_savepoint_tests(name: str, bag: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(savepointsample, "SampleSavepointDataManager", Values)
     run_case(test_savepoint.SavepointTests, name)
 
@@ -183,12 +184,15 @@ FAILURES = [name for name in cases(test__manager.TransactionManagerTests) if "_j
 
 
 def jars(coordinator: blocking.Coordinator, ours: int) -> tuple[type, list[Any]]:
-    """Their ``BasicJar``, of which the one with the number ``ours`` hands everything on to our data manager, before or after it fails as it is told to."""
+    """Return a subclass of the upstream ``BasicJar`` and the list of its instances.
+
+    Instance number ``ours`` forwards each call to Quorate's data manager, unless it is configured to fail at that call.
+    """
 
     theirs: Any = test__manager.BasicJar
     made: list[Any] = []
 
-    class Jar(theirs):  # type: ignore[misc]  # it has no types
+    class Jar(theirs):  # type: ignore[misc]  # no type stubs
         def __init__(self, errors: Any = (), tracing: int = 0) -> None:
             super().__init__(errors, tracing)
             self.dm = None
@@ -200,7 +204,7 @@ def jars(coordinator: blocking.Coordinator, ours: int) -> tuple[type, list[Any]]
         def sortKey(self) -> str:  # noqa: N802
             return str(self.dm.sortKey() if self.dm is not None else super().sortKey())
 
-    def handing_on(step: str) -> Callable[..., None]:
+    def forwarding(step: str) -> Callable[..., None]:
         def method(self: Any, txn: Any) -> None:
             getattr(theirs, step)(self, txn)
             if self.dm is not None:
@@ -209,18 +213,18 @@ def jars(coordinator: blocking.Coordinator, ours: int) -> tuple[type, list[Any]]
         return method
 
     for step in (*STEPS, "tpc_abort", "abort"):
-        setattr(Jar, step, handing_on(step))
+        setattr(Jar, step, forwarding(step))
     return Jar, made
 
 
 IN_THE_ORDER_OF_JOINING = ("test_commit_w_broken_jar_commit", 1)
-"""It expects of two with the same key that the one that joined first is told first; ours is told last."""
+"""This case expects data managers with equal keys to be called in joining order, but Quorate's is always last."""
 
 
 @pytest.mark.parametrize(
     ("name", "ours"), [(name, ours) for name in FAILURES for ours in (0, 1) if (name, ours) != IN_THE_ORDER_OF_JOINING]
 )
-def test_their_failures(
+def test_upstream_failure_tests(
     name: str,
     ours: int,
     bank: Bank,
@@ -235,19 +239,19 @@ def test_their_failures(
     finished = [found.ctpc_finish for found in made]
     assert len(set(finished)) == 1
     if "tpc_abort" in made[ours].errors or "abort" in made[ours].errors:
-        # theirs fails where it should undo, and does not hand it on: the connections are still in the transaction
+        # The jar failed in its abort before forwarding it, so the connections are still in the transaction.
         made[ours].dm.abort(None)
     bank.check(moved=7 * finished[0])
 
 
-def test_their_failures_are_all_there_are() -> None:
+def test_all_upstream_failure_tests_are_selected() -> None:
     assert len(FAILURES) == 9
 
 
-# ---- IDataManager, sentence by sentence
+# ---- The IDataManager contract
 
 
-def test_it_provides_what_it_says(coordinator: blocking.Coordinator) -> None:
+def test_data_manager_provides_its_interfaces(coordinator: blocking.Coordinator) -> None:
     dm = join(coordinator)
     assert verifyObject(ISavepointDataManager, dm)
     assert verifyObject(IRetryDataManager, dm)
@@ -255,18 +259,18 @@ def test_it_provides_what_it_says(coordinator: blocking.Coordinator) -> None:
     assert isinstance(dm.sortKey(), str)
 
 
-def test_commit_commits_in_both(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_commit_commits_in_both_databases(bank: Bank, coordinator: blocking.Coordinator) -> None:
     with transaction.manager:
         move(join(coordinator))
     bank.check(moved=7)
 
 
-def test_hooks_are_called_when_all_data_managers_have_finished(bank: Bank, coordinator: blocking.Coordinator) -> None:
-    beside, seen = Beside("~last"), []
-    transaction.get().join(beside)
+def test_hooks_run_after_all_data_managers_finish(bank: Bank, coordinator: blocking.Coordinator) -> None:
+    peer, seen = RecordingDataManager("~last"), []
+    transaction.get().join(peer)
     dm = join(coordinator)
     move(dm)
-    dm.on_commit(lambda: seen.append((dm.state, beside.finished)))
+    dm.on_commit(lambda: seen.append((dm.state, peer.finished)))
     transaction.commit()
     assert seen == [("committed", True)]
     aborted = join(coordinator)
@@ -276,7 +280,7 @@ def test_hooks_are_called_when_all_data_managers_have_finished(bank: Bank, coord
     bank.check(moved=7)
 
 
-def test_abort_forgets_all_changes_and_leaves_the_transaction(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_abort_discards_changes_and_leaves_the_transaction(bank: Bank, coordinator: blocking.Coordinator) -> None:
     dm = join(coordinator)
     move(dm)
     transaction.abort()
@@ -290,7 +294,7 @@ def test_abort_forgets_all_changes_and_leaves_the_transaction(bank: Bank, coordi
     bank.check(moved=7)
 
 
-def test_after_an_abort_by_savepoint_it_joins_again(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_data_manager_rejoins_after_abort_by_savepoint(bank: Bank, coordinator: blocking.Coordinator) -> None:
     """ "It may also be called when rolling back a savepoint made before the data manager joined the transaction." """
     before = transaction.savepoint()
     first = join(coordinator)
@@ -303,7 +307,7 @@ def test_after_an_abort_by_savepoint_it_joins_again(bank: Bank, coordinator: blo
     bank.check(moved=3)
 
 
-def test_it_is_found_again_in_its_transaction_only(coordinator: blocking.Coordinator) -> None:
+def test_join_returns_one_data_manager_per_transaction(coordinator: blocking.Coordinator) -> None:
     first = join(coordinator)
     assert join(coordinator) is first
     assert join(coordinator, transaction.get()) is first
@@ -314,26 +318,26 @@ def test_it_is_found_again_in_its_transaction_only(coordinator: blocking.Coordin
     mine.abort()
 
 
-def test_every_participant_has_voted_before_anybody_else_votes(bank: Bank, coordinator: blocking.Coordinator) -> None:
-    beside = Beside(BEFORE)
+def test_participants_prepare_before_other_data_managers_vote(bank: Bank, coordinator: blocking.Coordinator) -> None:
+    peer = RecordingDataManager(BEFORE)
     seen: dict[str, int] = {}
 
     def count(step: str) -> None:
         seen[step] = prepared(bank)
 
-    beside.at = count
-    transaction.get().join(beside)
+    peer.at = count
+    transaction.get().join(peer)
     move(join(coordinator))
     transaction.commit()
     assert seen == {"tpc_begin": 0, "commit": 0, "tpc_vote": 2, "tpc_finish": 2}
-    assert beside.finished
+    assert peer.finished
     bank.check(moved=7)
 
 
-def test_the_decision_is_the_last_vote(coordinator: blocking.Coordinator) -> None:
+def test_decision_is_the_last_vote(coordinator: blocking.Coordinator) -> None:
     decided: list[tuple[str, int]] = []
-    beside = [Beside(BEFORE), Beside(AFTER), Beside("~sqlalchemy:1")]
-    for one in beside:
+    peer = [RecordingDataManager(BEFORE), RecordingDataManager(AFTER), RecordingDataManager("~sqlalchemy:1")]
+    for one in peer:
         one.at = lambda step: decided.append((step, len(list(coordinator.engine.log.records()))))
         transaction.get().join(one)
     move(join(coordinator))
@@ -344,29 +348,29 @@ def test_the_decision_is_the_last_vote(coordinator: blocking.Coordinator) -> Non
 
 @pytest.mark.parametrize("key", [BEFORE, AFTER, "~sqlalchemy:1"])
 @pytest.mark.parametrize("step", STEPS[:3])
-def test_what_another_refuses_is_done_nowhere(
+def test_failure_of_another_data_manager_aborts(
     key: str, step: str, bank: Bank, coordinator: blocking.Coordinator
 ) -> None:
-    beside = Beside(key, step)
-    transaction.get().join(beside)
+    peer = RecordingDataManager(key, step)
+    transaction.get().join(peer)
     dm = join(coordinator)
     move(dm)
     with pytest.raises(RuntimeError, match="not this time"):
         transaction.commit()
     assert dm.state == "aborted"
-    assert not beside.finished
+    assert not peer.finished
     transaction.abort()
     bank.check(moved=0)
     assert list(coordinator.engine.log.records()) == []
 
 
-def test_another_that_fails_to_finish_changes_no_decision(
+def test_failed_tpc_finish_of_another_data_manager_keeps_the_decision(
     bank: Bank,
     coordinator: blocking.Coordinator,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """It promised; ours is decided, is carried out all the same, in both databases, and said in the log."""
-    transaction.get().join(Beside(BEFORE, "tpc_finish"))
+    """The transaction is already decided, so it still commits in both databases, and the failure is logged."""
+    transaction.get().join(RecordingDataManager(BEFORE, "tpc_finish"))
     dm = join(coordinator)
     move(dm)
     with caplog.at_level(logging.ERROR, "quorate.transactions"), pytest.raises(RuntimeError, match="not this time"):
@@ -378,25 +382,25 @@ def test_another_that_fails_to_finish_changes_no_decision(
 
 
 @pytest.mark.parametrize("key", [BEFORE, AFTER, "~sqlalchemy:1"])
-def test_what_a_participant_refuses_is_voted_on_by_nobody(
+def test_failed_prepare_aborts_before_other_data_managers_vote(
     key: str, bank: Bank, coordinator: blocking.Coordinator
 ) -> None:
-    """Also those that commit when they vote are not there yet."""
-    beside = Beside(key)
-    transaction.get().join(beside)
+    """This includes data managers that commit when they vote."""
+    peer = RecordingDataManager(key)
+    transaction.get().join(peer)
     dm = join(coordinator)
     move(dm)
     with contextlib.suppress(psycopg.Error):
         dm.enlist("orders").execute("select 1 / 0")
     with pytest.raises(AbortedError, match="a statement failed"):
         transaction.commit()
-    assert "tpc_vote" not in beside.told
+    assert "tpc_vote" not in peer.calls
     transaction.abort()
     bank.check(moved=0)
 
 
 @pytest.mark.parametrize("key", [BEFORE, AFTER])
-def test_a_decision_that_recovery_took_first_is_a_vote_against_it(
+def test_earlier_abort_by_recovery_fails_the_vote(
     key: str,
     bank: Bank,
     coordinator: blocking.Coordinator,
@@ -409,20 +413,20 @@ def test_a_decision_that_recovery_took_first_is_a_vote_against_it(
                 DecisionRecord(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up")
             )
 
-    beside = Beside(key)
-    beside.at = recovery_is_faster
-    transaction.get().join(beside)
+    peer = RecordingDataManager(key)
+    peer.at = recovery_is_faster
+    transaction.get().join(peer)
     dm = join(coordinator)
     move(dm)
     with pytest.raises(AbortedError, match="aborted by recovery"):
         transaction.commit()
-    assert "tpc_finish" not in beside.told
+    assert "tpc_finish" not in peer.calls
     transaction.abort()
     bank.check(moved=0)
 
 
 class Clock:
-    """The module ``time``, for whoever is given it in its place. ``ahead``: seconds."""
+    """A replacement for the ``time`` module whose wall clock is ``ahead`` seconds fast."""
 
     monotonic = staticmethod(time.monotonic)
 
@@ -433,13 +437,13 @@ class Clock:
         return time.time() + self.ahead
 
 
-def test_a_decision_whose_time_is_up_is_a_vote_against_it(
+def test_expired_deadline_fails_the_vote(
     bank: Bank, coordinator: blocking.Coordinator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock()
     monkeypatch.setattr("quorate.transactions.executors.blocking.time", clock)
-    beside = Beside(BEFORE)
-    transaction.get().join(beside)
+    peer = RecordingDataManager(BEFORE)
+    transaction.get().join(peer)
     dm = join(coordinator, timeout=60.0)
     move(dm)
 
@@ -447,30 +451,33 @@ def test_a_decision_whose_time_is_up_is_a_vote_against_it(
         if step == "tpc_vote":
             clock.ahead = 60.0
 
-    beside.at = at
+    peer.at = at
     with pytest.raises(AbortedError, match="before it was decided"):
         transaction.commit()
-    assert "tpc_finish" not in beside.told
+    assert "tpc_finish" not in peer.calls
     transaction.abort()
     bank.check(moved=0)
 
 
-def test_in_doubt_nothing_is_told_to_any_branch(
+def test_in_doubt_transaction_leaves_branches_prepared(
     bank: Bank,
     coordinator: blocking.Coordinator,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The decision is written, and the log cannot say so: the others are told to abort, our branches are told nothing, and recovery finds the decision."""
-    genuine = coordinator.engine.log.decide
+    """The decision is written, but the log's response is lost.
 
-    def forgetful(*arguments: Any) -> Any:
-        genuine(*arguments)
-        raise OSError("no answer")
+    The other data managers abort, Quorate's branches stay prepared, and recovery finds the decision.
+    """
+    original = coordinator.engine.log.decide
+
+    def lose_response(*arguments: Any) -> Any:
+        original(*arguments)
+        raise OSError("no response")
 
     monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", 0.0)
-    monkeypatch.setattr(coordinator.engine.log, "decide", forgetful)
+    monkeypatch.setattr(coordinator.engine.log, "decide", lose_response)
     dm = join(coordinator, timeout=5.0)
-    transaction.get().join(Beside(BEFORE))
+    transaction.get().join(RecordingDataManager(BEFORE))
     move(dm)
     with pytest.raises(InDoubtError):
         transaction.commit()
@@ -478,42 +485,44 @@ def test_in_doubt_nothing_is_told_to_any_branch(
     assert dm.state == "in doubt"
     assert not dm.should_retry(AbortedError(dm.gtid, "anything"))
     assert prepared(bank) == 2
-    monkeypatch.setattr(coordinator.engine.log, "decide", genuine)
+    monkeypatch.setattr(coordinator.engine.log, "decide", original)
     recover(coordinator, bank)
     bank.check(moved=7)
 
 
-def test_finish_does_not_fail_and_recovery_does_the_rest(
+def test_tpc_finish_does_not_fail_and_recovery_completes_the_commit(
     bank: Bank,
     coordinator: blocking.Coordinator,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """MariaDB dies between the decision and ``tpc_finish``."""
+    """MariaDB crashes between the decision and ``tpc_finish``."""
     monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", 0.0)
-    beside = Beside(BEFORE)
-    beside.at = lambda step: bank.mariadb.kill() if step == "tpc_finish" else None
-    transaction.get().join(beside)
+    peer = RecordingDataManager(BEFORE)
+    peer.at = lambda step: bank.mariadb.kill() if step == "tpc_finish" else None
+    transaction.get().join(peer)
     dm = join(coordinator, timeout=5.0)
     move(dm)
     try:
         transaction.commit()
     finally:
         bank.mariadb.start()
-    assert beside.finished
+    assert peer.finished
     assert dm.state == "committed"
     recover(coordinator, bank)
     bank.check(moved=7)
 
 
-def test_acknowledged_at_the_decision(bank: Bank, decisions: Path) -> None:
-    with blocking.Coordinator(decisions, bank.participants(), sweep_every=None, acknowledge="decided") as made:
+def test_acknowledge_at_the_decision(bank: Bank, decisions: Path) -> None:
+    with blocking.Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, acknowledge="decided"
+    ) as made:
         with transaction.manager:
             move(join(made))
-        until(lambda: not bank.prepared(), "the commits")
+        until(lambda: not bank.prepared(), "both branches commit")
         bank.check(moved=7)
 
 
-def test_one_participant_alone_commits_in_one_phase(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_single_participant_commits_in_one_phase(bank: Bank, coordinator: blocking.Coordinator) -> None:
     with transaction.manager:
         dm = join(coordinator)
         dm.enlist("orders").execute("update accounts set balance = balance + 1 where id = 1")
@@ -522,11 +531,13 @@ def test_one_participant_alone_commits_in_one_phase(bank: Bank, coordinator: blo
     assert bank.pg_run("select balance from accounts where id = 1") == [(START + 1,)]
 
 
-def test_one_participant_beside_others_prepares(bank: Bank, coordinator: blocking.Coordinator) -> None:
-    beside = Beside(BEFORE, "tpc_vote")
-    beside.at = lambda step: seen.append(prepared(bank)) if step == "tpc_vote" else None
+def test_single_participant_prepares_when_other_data_managers_join(
+    bank: Bank, coordinator: blocking.Coordinator
+) -> None:
+    peer = RecordingDataManager(BEFORE, "tpc_vote")
+    peer.at = lambda step: seen.append(prepared(bank)) if step == "tpc_vote" else None
     seen: list[int] = []
-    transaction.get().join(beside)
+    transaction.get().join(peer)
     join(coordinator).enlist("orders").execute("update accounts set balance = balance + 1 where id = 1")
     with pytest.raises(RuntimeError):
         transaction.commit()
@@ -535,11 +546,11 @@ def test_one_participant_beside_others_prepares(bank: Bank, coordinator: blockin
     assert bank.pg_run("select balance from accounts where id = 1") == [(START,)]
 
 
-def test_it_sorts_after_every_other_key() -> None:
+def test_data_manager_sorts_last() -> None:
     assert max(["~sqlalchemy:99", "zzz", "\U0010fffe", "\uffff"]) < DataManager.sortKey(mock.Mock(gtid="q"))
 
 
-def test_doomed(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_doomed_transaction_aborts(bank: Bank, coordinator: blocking.Coordinator) -> None:
     move(join(coordinator))
     transaction.doom()
     with pytest.raises(transaction.interfaces.DoomedTransaction):
@@ -548,10 +559,10 @@ def test_doomed(bank: Bank, coordinator: blocking.Coordinator) -> None:
     bank.check(moved=0)
 
 
-# ---- savepoints
+# ---- Savepoints
 
 
-def test_savepoints_in_both(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_savepoints_cover_both_databases(bank: Bank, coordinator: blocking.Coordinator) -> None:
     with transaction.manager:
         dm = join(coordinator)
         move(dm, 1, 5)
@@ -568,7 +579,7 @@ def test_savepoints_in_both(bank: Bank, coordinator: blocking.Coordinator) -> No
     bank.check(moved=7)
 
 
-def test_a_participant_that_came_after_the_savepoint_is_undone(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_participant_enlisted_after_the_savepoint_is_rolled_back(bank: Bank, coordinator: blocking.Coordinator) -> None:
     with transaction.manager:
         dm = join(coordinator)
         dm.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
@@ -581,7 +592,7 @@ def test_a_participant_that_came_after_the_savepoint_is_undone(bank: Bank, coord
     bank.check(moved=7)
 
 
-def test_a_savepoint_makes_a_failed_statement_good(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_savepoint_rollback_recovers_from_a_failed_statement(bank: Bank, coordinator: blocking.Coordinator) -> None:
     with transaction.manager:
         dm = join(coordinator)
         move(dm)
@@ -592,31 +603,31 @@ def test_a_savepoint_makes_a_failed_statement_good(bank: Bank, coordinator: bloc
     bank.check(moved=7)
 
 
-class Plain(Participant):
-    """The least that a participant can be."""
+class MinimalParticipant(Participant):
+    """A minimal participant."""
 
     name = "plain"
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.calls: list[str] = []
 
     def prepare(self, branch: Branch) -> None:
-        self.told.append("prepare")
+        self.calls.append("prepare")
 
     def commit(self, branch: Branch) -> None:
-        self.told.append("commit")
+        self.calls.append("commit")
 
     def rollback(self, branch: Branch) -> None:
-        self.told.append("rollback")
+        self.calls.append("rollback")
 
     def recover(self) -> None:
-        self.told.append("recover")
+        self.calls.append("recover")
 
     fence = outcome = prepare
 
 
-def test_savepoints_where_a_participant_has_none(coordinator: blocking.Coordinator) -> None:
-    coordinator.engine.register(Plain())
+def test_participant_without_savepoint_support(coordinator: blocking.Coordinator) -> None:
+    coordinator.engine.register(MinimalParticipant())
     dm = join(coordinator)
     dm.enlist("plain")
     optimistic = transaction.savepoint(optimistic=True)
@@ -631,11 +642,11 @@ def test_savepoints_where_a_participant_has_none(coordinator: blocking.Coordinat
     transaction.abort()
 
 
-def test_keys_of_the_store_go_back_to_the_savepoint_too(bank: Bank, tmp_path: Path) -> None:
+def test_savepoint_rollback_covers_store_keys(bank: Bank, tmp_path: Path) -> None:
     (tmp_path / "kv").mkdir()
     with KvCluster(tmp_path / "kv", 1) as cluster:
         address = cluster.addresses[0]
-        with blocking.Coordinator(address, bank.participants(), sweep_every=None) as made:
+        with blocking.Coordinator(address, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
             with transaction.manager:
                 dm = join(made)
                 move(dm)
@@ -658,11 +669,11 @@ def test_keys_of_the_store_go_back_to_the_savepoint_too(bank: Bank, tmp_path: Pa
     bank.check(moved=7)
 
 
-# ---- again
+# ---- Retries
 
 
-def test_a_serialization_failure_is_tried_again(bank: Bank, coordinator: blocking.Coordinator) -> None:
-    """It comes when PostgreSQL prepares."""
+def test_serialization_failure_is_retried(bank: Bank, coordinator: blocking.Coordinator) -> None:
+    """The failure occurs when PostgreSQL prepares."""
     tries = 0
     for attempt in transaction.manager.attempts(3):
         with attempt:
@@ -687,7 +698,7 @@ def test_a_serialization_failure_is_tried_again(bank: Bank, coordinator: blockin
     bank.check(moved=7)
 
 
-def test_a_lock_that_mariadb_waited_for_in_vain_is_tried_again(bank: Bank, coordinator: blocking.Coordinator) -> None:
+def test_mariadb_lock_wait_timeout_is_retried(bank: Bank, coordinator: blocking.Coordinator) -> None:
     blocker = bank.my()
     blocker.begin()
     with blocker.cursor() as cursor:
@@ -704,7 +715,7 @@ def test_a_lock_that_mariadb_waited_for_in_vain_is_tried_again(bank: Bank, coord
     bank.check(moved=7)
 
 
-def test_what_is_no_conflict_is_not_tried_again(coordinator: blocking.Coordinator) -> None:
+def test_non_conflict_error_is_not_retried(coordinator: blocking.Coordinator) -> None:
     tries = 0
 
     def work() -> None:
@@ -717,10 +728,10 @@ def test_what_is_no_conflict_is_not_tried_again(coordinator: blocking.Coordinato
     assert tries == 1
 
 
-def test_what_may_be_committed_is_not_tried_again(bank: Bank, coordinator: blocking.Coordinator) -> None:
-    """Another's conflict after our decision must not make ours happen twice."""
+def test_possibly_committed_transaction_is_not_retried(bank: Bank, coordinator: blocking.Coordinator) -> None:
+    """A conflict in another data manager after the decision must not cause a second commit."""
     conflict = psycopg.errors.SerializationFailure("too late")
-    transaction.get().join(Beside(BEFORE, "tpc_finish", conflict))
+    transaction.get().join(RecordingDataManager(BEFORE, "tpc_finish", conflict))
     dm = join(coordinator)
     move(dm)
     with pytest.raises(psycopg.errors.SerializationFailure):
@@ -730,31 +741,33 @@ def test_what_may_be_committed_is_not_tried_again(bank: Bank, coordinator: block
     bank.check(moved=7)
 
 
-# ---- mistakes
+# ---- Usage errors
 
 
-def test_one_decision_in_a_transaction(bank: Bank, coordinator: blocking.Coordinator, tmp_path: Path) -> None:
+def test_second_coordinator_cannot_join(bank: Bank, coordinator: blocking.Coordinator, tmp_path: Path) -> None:
     join(coordinator)
     with (
-        blocking.Coordinator(tmp_path / "others", bank.participants(), sweep_every=None) as other,
+        blocking.Coordinator(
+            tmp_path / "others", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as other,
         pytest.raises(UsageError, match="another coordinator's data manager"),
     ):
         join(other)
 
 
-def test_an_asynchronous_coordinator_is_refused(tmp_path: Path) -> None:
+def test_async_coordinator_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"is not a Coordinator of quorate\.transactions\.sync"):
-        join(Coordinator(tmp_path / "decisions"))  # type: ignore[arg-type]  # the mistake
+        join(Coordinator(tmp_path / "decisions"))  # type: ignore[arg-type]  # deliberately wrong
 
 
-def test_nothing_can_be_enlisted_in_what_has_ended(coordinator: blocking.Coordinator) -> None:
+def test_enlist_after_completion_is_rejected(coordinator: blocking.Coordinator) -> None:
     dm = join(coordinator)
     transaction.commit()
     with pytest.raises(UsageError, match="nothing can be done in it any more"):
         dm.enlist("orders")
 
 
-def test_nobody_needs_zope_to_import_us() -> None:
+def test_import_works_without_zope() -> None:
     program = (
         "import sys\nfor name in ('transaction', 'zope', 'zope.interface'): sys.modules[name] = None\n"
         "import quorate.transactions, quorate.transactions.sync"
@@ -762,34 +775,37 @@ def test_nobody_needs_zope_to_import_us() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_zope_is_still_found_under_its_own_name() -> None:
+def test_zope_package_is_not_shadowed() -> None:
     assert importlib.import_module("zope.interface").__name__ == "zope.interface"
     assert DataManager.__module__ == "quorate.transactions.zope"
 
 
-# ---- fact 4: transaction and zope.sqlalchemy split a transaction on one lost answer
+# ---- Pitfall 4: one lost response breaks atomicity with transaction and zope.sqlalchemy
 
 
-class Lost(Exception):
+class LostResponseError(Exception):
     pass
 
 
-def their_transfer(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
-    """Two databases of PostgreSQL through zope.sqlalchemy with two phases; the first COMMIT PREPARED is done, and its answer lost. The balances afterwards."""
+def zope_sqlalchemy_transfer(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
+    """Update two PostgreSQL databases through two-phase zope.sqlalchemy, and return the resulting balances.
+
+    The first COMMIT PREPARED succeeds, but its response is lost.
+    """
     manager = transaction.TransactionManager()
     engines = [sqlalchemy.create_engine(bank.postgres.url.removesuffix("postgres") + name) for name in ("one", "two")]
     lost = 0
     for engine in engines:
-        genuine = engine.dialect.do_commit_twophase
+        original = engine.dialect.do_commit_twophase
 
-        def losing(*arguments: Any, genuine: Any = genuine, **named: Any) -> None:
+        def losing(*arguments: Any, original: Any = original, **named: Any) -> None:
             nonlocal lost
-            genuine(*arguments, **named)
+            original(*arguments, **named)
             lost += 1
             if lost == 1:
-                raise Lost
+                raise LostResponseError
 
-        engine.dialect.do_commit_twophase = losing  # type: ignore[method-assign]  # the network
+        engine.dialect.do_commit_twophase = losing  # type: ignore[method-assign]  # fault injection
     sessions = [Session(engine, twophase=True) for engine in engines]
     for session in sessions:
         register(session, transaction_manager=manager)
@@ -797,7 +813,7 @@ def their_transfer(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> tuple[int, in
         from zope.sqlalchemy import mark_changed
 
         mark_changed(session)
-    with pytest.raises(Lost):
+    with pytest.raises(LostResponseError):
         manager.commit()
     manager.abort()
     found = []
@@ -815,23 +831,23 @@ def their_transfer(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> tuple[int, in
     return found[0], found[1]
 
 
-def test_zope_sqlalchemy_splits_on_one_lost_answer_and_ours_does_not(
+def test_lost_response_breaks_atomicity_of_zope_sqlalchemy_but_not_quorate(
     bank: Bank,
     coordinator: blocking.Coordinator,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The trap first: one committed, the other rolled back."""
+    """The test first shows the pitfall: one database commits and the other rolls back."""
     try:
         for name in ("one", "two"):
             bank.pg_run(f"create database {name}")
             with psycopg.connect(bank.postgres.conninfo.replace("dbname=postgres", f"dbname={name}")) as connection:
                 connection.execute("create table accounts (balance int)")
                 connection.execute("insert into accounts values (0)")
-        assert sorted(their_transfer(bank, monkeypatch)) == [0, 7]
+        assert sorted(zope_sqlalchemy_transfer(bank, monkeypatch)) == [0, 7]
     finally:
         for name in ("one", "two"):
             bank.pg_run(f"drop database if exists {name} with (force)")
-    # ours: whichever branch's answer is lost
+    # Quorate stays atomic, whichever branch loses its response.
     for number, lost in enumerate(("orders: commit prepared", "stock: xa commit")):
         times = 0
 
@@ -840,7 +856,7 @@ def test_zope_sqlalchemy_splits_on_one_lost_answer_and_ours_does_not(
             if (when, point) == ("after", lost):
                 times += 1
                 if times == 1:
-                    raise OSError("the answer is lost")
+                    raise OSError("the response is lost")
 
         monkeypatch.setattr(coordinator.executor, "watch", losing)
         with transaction.manager:

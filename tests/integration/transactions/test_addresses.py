@@ -1,4 +1,4 @@
-"""One database has many addresses, and its connections come in many wrappings: a caller's own connection is recognised by all of them."""
+"""Tests that a caller's connection is matched to its participant, whichever address form or wrapper it uses."""
 
 import asyncio
 import importlib.util
@@ -14,7 +14,7 @@ import pytest
 import sqlalchemy
 import wrapt
 from dbutils.pooled_db import PooledDB
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.databases import Postgres as Server
 from tests.support.processes import free_ports
 
@@ -29,12 +29,13 @@ MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 @pytest.fixture
 def other(bank: Bank) -> Iterator[Callable[[], list[Any]]]:
-    """Participants for another database of each server, so that a connection's own has to be found among several."""
+    """Yield a factory of participants for a second database on each server, so that matching has several candidates."""
     bank.pg_run("create database elsewhere")
     bank.my_run("create or replace database elsewhere")
     yield lambda: [
         Postgres("archive", bank.postgres.conninfo.replace("dbname=postgres", "dbname=elsewhere")),
-        MariaDB("returns", **{**bank.mariadb.parameters, "database": "elsewhere"}),  # type: ignore[arg-type]  # a dict of several types
+        # a dict of several types
+        MariaDB("returns", **{**bank.mariadb.parameters, "database": "elsewhere"}),  # type: ignore[arg-type]
     ]
     bank.pg_run("drop database elsewhere with (force)")
     bank.my_run("drop database elsewhere")
@@ -65,7 +66,7 @@ CONNINFOS: dict[str, str] = {
 
 
 @pytest.mark.parametrize("kind", CONNINFOS)
-def test_what_libpq_takes(
+def test_every_libpq_address_form_is_matched(
     kind: str,
     bank: Bank,
     decisions: Path,
@@ -83,7 +84,7 @@ def test_what_libpq_takes(
         return [*other(), Postgres("orders", conninfo), bank.participants()[1]]
 
     url = bank.postgres.url.replace("postgresql+psycopg", "postgresql")
-    with Coordinator(decisions, participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             assert tx.enlist("orders").execute(PG_OUT).rowcount == 1
         for address in (conninfo, bank.postgres.conninfo):
@@ -94,7 +95,7 @@ def test_what_libpq_takes(
 
     async def main() -> None:
         async with (
-            AsyncCoordinator(decisions, participants(), sweep_every=None) as coordinator,
+            AsyncCoordinator(decisions, participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
             asyncpg.create_pool(url, min_size=1) as pool,
             pool.acquire() as connection,
             coordinator.transaction() as tx,
@@ -108,18 +109,22 @@ def test_what_libpq_takes(
     assert bank.pg_run("select balance from accounts where id = 1") == [(1000 - 28,)]
 
 
-def test_of_several_hosts_the_one_that_takes_writes(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+def test_multi_host_conninfo_selects_the_writable_server(bank: Bank, decisions: Path, tmp_path: Path) -> None:
     with Server(tmp_path / "standby", {"default_transaction_read_only": "on"}) as standby:
         conninfo = f"host=127.0.0.1,127.0.0.1 port={standby.port},{bank.postgres.port} user=postgres dbname=postgres"
         with (
-            Coordinator(decisions, [Postgres("orders", conninfo)], sweep_every=None) as coordinator,
+            Coordinator(
+                decisions, [Postgres("orders", conninfo)], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            ) as coordinator,
             coordinator.transaction() as tx,
         ):
             assert tx.enlist("orders").execute(PG_OUT).rowcount == 1
 
         async def main() -> None:
             async with (
-                AsyncCoordinator(decisions, [Postgres("orders", conninfo)], sweep_every=None) as coordinator,
+                AsyncCoordinator(
+                    decisions, [Postgres("orders", conninfo)], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+                ) as coordinator,
                 coordinator.transaction() as tx,
             ):
                 assert (await (await tx.enlist("orders")).execute(PG_OUT)).rowcount == 1
@@ -127,19 +132,25 @@ def test_of_several_hosts_the_one_that_takes_writes(bank: Bank, decisions: Path,
         asyncio.run(main())
 
 
-def test_which_of_several_it_is_has_to_be_said_if_the_servers_leave_it_open(
+def test_ambiguous_or_unknown_connection_needs_a_participant_name(
     bank: Bank, decisions: Path, other: Callable[[], list[Any]]
 ) -> None:
     orders, stock = bank.participants()
     again = Postgres("again", bank.postgres.conninfo.replace("127.0.0.1", "localhost"))
     (dead,) = free_ports(1)
     gone = Postgres("gone", f"host=127.0.0.1 port={dead} user=postgres")
-    with bank.pg() as connection, Coordinator(decisions, [orders, again], sweep_every=None) as coordinator:
+    with (
+        bank.pg() as connection,
+        Coordinator(decisions, [orders, again], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+    ):
         with pytest.raises(UsageError, match=r"several of the .* are the PostgreSQL .*, one of again, orders$"):
             coordinator.transaction().enlist(connection)
         with coordinator.transaction() as tx:
             tx.enlist(connection, "again")
-    with bank.pg() as connection, Coordinator(decisions, [other()[0], gone, stock], sweep_every=None) as coordinator:
+    with (
+        bank.pg() as connection,
+        Coordinator(decisions, [other()[0], gone, stock], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+    ):
         with pytest.raises(
             UsageError, match=r"none of the .* is the PostgreSQL .*; gone cannot be queried \(.*refused"
         ):
@@ -166,8 +177,8 @@ PARAMETERS: dict[str, Callable[[Bank, Path], dict[str, Any]]] = {
 }
 
 
-def opened(bank: Bank, parameters: dict[str, Any]) -> list[Any]:
-    """A user's own connections, mysqlclient's among them where that is installed: it does not tell its address."""
+def open_connections(bank: Bank, parameters: dict[str, Any]) -> list[Any]:
+    """Open user-owned connections. One is from mysqlclient, if installed, which does not expose its address."""
     found: list[Any] = [bank.my(), pymysql.connect(**parameters, database="test", autocommit=True)]
     if importlib.util.find_spec("MySQLdb") is not None:
         found.append(importlib.import_module("MySQLdb").connect(**bank.mariadb.parameters, autocommit=True))
@@ -175,7 +186,7 @@ def opened(bank: Bank, parameters: dict[str, Any]) -> list[Any]:
 
 
 @pytest.mark.parametrize("kind", PARAMETERS)
-def test_what_mariadbs_drivers_take(
+def test_every_mariadb_address_form_is_matched(
     kind: str, bank: Bank, decisions: Path, other: Callable[[], list[Any]], tmp_path: Path
 ) -> None:
     parameters = PARAMETERS[kind](bank, tmp_path)
@@ -183,8 +194,8 @@ def test_what_mariadbs_drivers_take(
     def participants() -> list[Any]:
         return [*other(), MariaDB("stock", database="test", **parameters)]
 
-    with Coordinator(decisions, participants(), sweep_every=None) as coordinator:
-        connections = opened(bank, parameters)
+    with Coordinator(decisions, participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        connections = open_connections(bank, parameters)
         for given in (None, *connections):
             with coordinator.transaction() as tx, tx.enlist(given or "stock").cursor() as cursor:
                 cursor.execute(MY_IN)
@@ -195,7 +206,7 @@ def test_what_mariadbs_drivers_take(
 
     async def main() -> None:
         async with (
-            AsyncCoordinator(decisions, participants(), sweep_every=None) as coordinator,
+            AsyncCoordinator(decisions, participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
             coordinator.transaction() as tx,
             (await tx.enlist("stock")).cursor() as cursor,
         ):
@@ -206,14 +217,14 @@ def test_what_mariadbs_drivers_take(
     assert bank.my_run("select balance from accounts where id = 1") == [(1000 + moved,)]
 
 
-# ---- wrappings
+# ---- Connection wrappers
 
 
-def test_connections_of_pools_and_tracers(bank: Bank, decisions: Path) -> None:
+def test_pooled_and_proxied_connections_are_enlisted(bank: Bank, decisions: Path) -> None:
     engine = sqlalchemy.create_engine(bank.postgres.url)
     pooled = PooledDB(pymysql, 1, autocommit=True, **bank.mariadb.parameters)
     with (
-        Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
         psycopg_pool.ConnectionPool(bank.postgres.conninfo, min_size=1, kwargs={"autocommit": True}) as pool,
     ):
         for connection in (engine.raw_connection(), wrapt.ObjectProxy(bank.pg())):
@@ -221,8 +232,8 @@ def test_connections_of_pools_and_tracers(bank: Bank, decisions: Path) -> None:
                 assert tx.enlist(connection) is connection
                 connection.cursor().execute(PG_OUT)
             connection.close()
-        with pool.connection() as lent, coordinator.transaction() as tx:
-            tx.enlist(lent).execute(PG_OUT)
+        with pool.connection() as borrowed, coordinator.transaction() as tx:
+            tx.enlist(borrowed).execute(PG_OUT)
         steady = pooled.connection()
         with coordinator.transaction() as tx:
             tx.enlist(steady).cursor().execute(MY_IN)
@@ -233,9 +244,11 @@ def test_connections_of_pools_and_tracers(bank: Bank, decisions: Path) -> None:
     assert bank.my_run("select balance from accounts where id = 1") == [(1000 + 7,)]
 
 
-def test_what_has_no_connection_is_told_by_its_name(bank: Bank, decisions: Path) -> None:
+def test_enlisting_a_non_connection_reports_its_type(bank: Bank, decisions: Path) -> None:
     async def main() -> None:
-        async with AsyncCoordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+        async with AsyncCoordinator(
+            decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as coordinator:
             url = bank.postgres.url.replace("postgresql+psycopg", "postgresql")
             async with asyncpg.create_pool(url, min_size=1) as pool:
                 tx = coordinator.transaction()

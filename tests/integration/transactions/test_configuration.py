@@ -1,6 +1,6 @@
-"""Mistakes in the configuration, told in one sentence when the coordinator starts or a connection is enlisted: before any work is done, and not by the first crash.
+"""Tests that configuration errors are reported in one sentence at startup or on enlistment, before any work is done.
 
-Users with fewer rights are made by the tests; servers that differ in a setting are started for them.
+The tests create users with fewer privileges, and start additional servers where a setting has to differ.
 """
 
 import logging
@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 import pymysql
 import pytest
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.databases import MariaDB, Postgres
 
 from quorate import transactions
@@ -30,11 +30,11 @@ PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 
-def told(decisions: Path, participants: list[Any], what: Any, resource: str) -> str:
-    """What is said when the coordinator starts, or of a connection when it is enlisted."""
+def configuration_error(decisions: Path, participants: list[Any], what: Any, resource: str) -> str:
+    """Return the message of the ConfigurationError that starting the coordinator or enlisting raises."""
     with (
         pytest.raises(ConfigurationError) as error,
-        Coordinator(decisions, participants, sweep_every=None) as coordinator,
+        Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
         coordinator.transaction(timeout=60) as tx,
     ):
         tx.enlist(what, resource=resource)
@@ -42,8 +42,8 @@ def told(decisions: Path, participants: list[Any], what: Any, resource: str) -> 
     return str(error.value)
 
 
-def enlists(decisions: Path, participants: list[Any], what: Any, resource: str) -> None:
-    with Coordinator(decisions, participants, sweep_every=None) as coordinator:
+def assert_enlists(decisions: Path, participants: list[Any], what: Any, resource: str) -> None:
+    with Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction()
         tx.enlist(what, resource=resource)
         tx.rollback()
@@ -54,7 +54,7 @@ def enlists(decisions: Path, participants: list[Any], what: Any, resource: str) 
 
 @pytest.fixture
 def as_user(bank: Bank) -> Iterator[Callable[[str], "psycopg.Connection[Any]"]]:
-    """Connections of other users, who may write to the accounts."""
+    """Yield a function that connects as another user with write access to the accounts."""
     with ExitStack() as opened:
 
         def connect(user: str) -> "psycopg.Connection[Any]":
@@ -76,43 +76,48 @@ def orders(bank: Bank, user: str = "postgres", database: str = "postgres") -> An
     return transactions.Postgres("orders", conninfo.replace("dbname=postgres", f"dbname={database}"))
 
 
-def test_recovery_must_be_allowed_to_end_what_the_user_prepares(bank: Bank, decisions: Path, as_user: Any) -> None:
+def test_recovery_user_must_be_able_to_end_prepared_transactions(bank: Bank, decisions: Path, as_user: Any) -> None:
     connection = as_user("app")
-    said = told(decisions, [orders(bank, "other")], connection, "orders")
-    assert "the connection's user is app, and recovery's is other" in said
+    message = configuration_error(decisions, [orders(bank, "other")], connection, "orders")
+    assert "the connection's user is app, and recovery's is other" in message
     assert connection.execute("select 1").fetchall() == [(1,)]
-    enlists(decisions, [orders(bank, "app")], connection, "orders")
-    enlists(decisions, [orders(bank, "postgres")], connection, "orders")
+    assert_enlists(decisions, [orders(bank, "app")], connection, "orders")
+    assert_enlists(decisions, [orders(bank, "postgres")], connection, "orders")
 
 
-def test_recovery_must_look_at_the_same_database(bank: Bank, decisions: Path) -> None:
+def test_recovery_must_use_the_same_database(bank: Bank, decisions: Path) -> None:
     bank.pg_run("create database elsewhere")
     try:
         with psycopg.connect(bank.postgres.conninfo, autocommit=True) as connection:
-            said = told(decisions, [orders(bank, database="elsewhere")], connection, "orders")
-        assert "to the database postgres, and recovery's to elsewhere" in said
+            message = configuration_error(decisions, [orders(bank, database="elsewhere")], connection, "orders")
+        assert "to the database postgres, and recovery's to elsewhere" in message
     finally:
         bank.pg_run("drop database elsewhere with (force)")
 
 
-def test_a_server_that_prepares_nothing(bank: Bank, decisions: Path, tmp_path: Path) -> None:
-    """And one that is not recovery's, which another connection is of; and a standby."""
+def test_postgres_without_slots_wrong_server_and_standby_are_rejected(
+    bank: Bank, decisions: Path, tmp_path: Path
+) -> None:
     with Postgres(tmp_path / "postgres", {"max_prepared_transactions": "0"}) as other:
         assert isinstance(other, Postgres)
-        said = told(decisions, [transactions.Postgres("orders", other.conninfo)], "orders", "orders")
-        assert "max_prepared_transactions is 0" in said
+        message = configuration_error(decisions, [transactions.Postgres("orders", other.conninfo)], "orders", "orders")
+        assert "max_prepared_transactions is 0" in message
     with Postgres(tmp_path / "another") as another:
         assert isinstance(another, Postgres)
         with psycopg.connect(another.conninfo, autocommit=True) as connection:
-            assert "to another server than recovery's" in told(decisions, [orders(bank)], connection, "orders")
+            assert "to another server than recovery's" in configuration_error(
+                decisions, [orders(bank)], connection, "orders"
+            )
         another.stop()
         (another.folder / "data" / "standby.signal").touch()
         another.start()
-        said = told(decisions, [transactions.Postgres("orders", another.conninfo)], "orders", "orders")
-        assert "the server is a standby, which cannot prepare transactions" in said
+        message = configuration_error(
+            decisions, [transactions.Postgres("orders", another.conninfo)], "orders", "orders"
+        )
+        assert "the server is a standby, which cannot prepare transactions" in message
 
 
-def test_no_slots_left(bank: Bank, decisions: Path) -> None:
+def test_exhausted_prepared_transaction_slots_abort(bank: Bank, decisions: Path) -> None:
     held = []
     ((slots,),) = bank.pg_run("select current_setting('max_prepared_transactions')::int")
     with bank.pg() as connection:
@@ -121,7 +126,7 @@ def test_no_slots_left(bank: Bank, decisions: Path) -> None:
             connection.execute("select pg_current_xact_id()")
             connection.execute(f"prepare transaction 'held {number}'")
             held.append(number)
-        with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+        with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
             tx = coordinator.transaction()
             tx.enlist("orders").execute(PG_OUT)
             with tx.enlist("stock").cursor() as cursor:
@@ -148,7 +153,7 @@ def stock(server: MariaDB, user: str = "tester", **more: Any) -> Any:
 
 @pytest.fixture
 def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]"]]:
-    """A user with these rights ("" for none), and a connection of his."""
+    """Yield a function that creates a user with the given privileges and returns a connection of that user."""
     opened: list[Any] = []
     users: list[str] = []
     administrator = root(bank.mariadb)
@@ -157,17 +162,17 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
         with administrator.cursor() as cursor:
             cursor.execute(statement)
 
-    def grant(user: str, *rights: str) -> "pymysql.Connection[Any]":
+    def grant(user: str, *privileges: str) -> "pymysql.Connection[Any]":
         run(f"create user {user}@'%'")
         users.append(user)
-        for right in rights:
-            run(f"grant {right} to {user}@'%'")
+        for privilege in privileges:
+            run(f"grant {privilege} to {user}@'%'")
         connection = pymysql.connect(host="127.0.0.1", port=bank.mariadb.port, user=user, autocommit=True)
         opened.append(connection)
         return connection
 
-    # made by whoever comes first
-    enlists(bank.mariadb.folder / "decisions", [stock(bank.mariadb)], "stock", "stock")
+    # The first enlistment creates the witness table.
+    assert_enlists(bank.mariadb.folder / "decisions", [stock(bank.mariadb)], "stock", "stock")
     yield grant
     for connection in opened:
         connection.close()
@@ -176,44 +181,44 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
     administrator.close()
 
 
-_WORK = "select, insert, update on test.accounts"
-_WITNESS = "select, insert, delete on test.quorate_txn"
+_ACCOUNT_PRIVILEGES = "select, insert, update on test.accounts"
+_WITNESS_PRIVILEGES = "select, insert, delete on test.quorate_txn"
 
 
-def test_recovery_needs_its_rights_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_recovery_user_needs_privileges_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
     lacks = "recovery's user lacks SELECT, INSERT and DELETE on the witness table test.quorate_txn"
-    for user, rights, expected in (
+    for user, privileges, expected in (
         ("none", "select on test.accounts", "the witness table test.quorate_txn is missing and cannot be created"),
         ("some", "select, insert on test.quorate_txn", lacks),
         ("more", "insert, delete on test.quorate_txn", lacks),
     ):
-        connection = grants(user, rights)
-        assert expected in told(decisions, [stock(bank.mariadb, user)], connection, "stock")
-    connection = grants("enough", _WITNESS)
-    enlists(decisions, [stock(bank.mariadb, "enough")], connection, "stock")
+        connection = grants(user, privileges)
+        assert expected in configuration_error(decisions, [stock(bank.mariadb, user)], connection, "stock")
+    connection = grants("enough", _WITNESS_PRIVILEGES)
+    assert_enlists(decisions, [stock(bank.mariadb, "enough")], connection, "stock")
 
 
-def test_the_user_needs_his_on_it(bank: Bank, decisions: Path, grants: Any) -> None:
-    connection = grants("app", _WORK)
-    said = told(decisions, [stock(bank.mariadb)], connection, "stock")
-    assert "the connection's user app@% lacks INSERT on the witness table" in said
-    connection = grants("app2", _WORK, "insert on test.quorate_txn")
-    enlists(decisions, [stock(bank.mariadb)], connection, "stock")
+def test_application_user_needs_insert_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
+    connection = grants("app", _ACCOUNT_PRIVILEGES)
+    message = configuration_error(decisions, [stock(bank.mariadb)], connection, "stock")
+    assert "the connection's user app@% lacks INSERT on the witness table" in message
+    connection = grants("app2", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
+    assert_enlists(decisions, [stock(bank.mariadb)], connection, "stock")
 
 
-def test_recovery_must_be_able_to_end_connections_of_another_user(bank: Bank, decisions: Path, grants: Any) -> None:
-    connection = grants("app", _WORK, "insert on test.quorate_txn")
-    grants("weak", _WITNESS)
-    grants("strong", _WITNESS, "connection admin on *.*")
-    said = told(decisions, [stock(bank.mariadb, "weak")], connection, "stock")
-    assert "recovery's is weak@%, who lacks the right CONNECTION ADMIN" in said
-    enlists(decisions, [stock(bank.mariadb, "strong")], connection, "stock")
+def test_recovery_user_needs_connection_admin(bank: Bank, decisions: Path, grants: Any) -> None:
+    connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
+    grants("weak", _WITNESS_PRIVILEGES)
+    grants("strong", _WITNESS_PRIVILEGES, "connection admin on *.*")
+    message = configuration_error(decisions, [stock(bank.mariadb, "weak")], connection, "stock")
+    assert "recovery's is weak@%, who lacks the right CONNECTION ADMIN" in message
+    assert_enlists(decisions, [stock(bank.mariadb, "strong")], connection, "stock")
 
 
-def test_what_is_enlisted_with_these_rights_is_recovered_with_them(bank: Bank, decisions: Path, grants: Any) -> None:
-    """The rights that are asked for are enough: prepared by one user, whose connection lives on, and ended by the other."""
-    connection = grants("app", _WORK, "insert on test.quorate_txn")
-    grants("strong", _WITNESS, "connection admin on *.*")
+def test_required_privileges_suffice_for_recovery(bank: Bank, decisions: Path, grants: Any) -> None:
+    """One user prepares the branch and stays connected, and the recovery user ends it."""
+    connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
+    grants("strong", _WITNESS_PRIVILEGES, "connection admin on *.*")
     participant, recovery = stock(bank.mariadb, "strong"), stock(bank.mariadb, "strong")
     session = session_for(connection)
     branch = Branch(new("unit", time.time(), 5.0, 1), "stock")
@@ -229,60 +234,69 @@ def test_what_is_enlisted_with_these_rights_is_recovered_with_them(bank: Bank, d
     bank.check(moved=0)
 
 
-def test_a_witness_table_that_cannot_be_made(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_witness_table_that_cannot_be_created_is_reported(bank: Bank, decisions: Path, grants: Any) -> None:
     administrator = root(bank.mariadb)
     with administrator.cursor() as cursor:
         cursor.execute("create database if not exists second")
     try:
         connection = grants("second", "select on second.*")
-        said = told(decisions, [stock(bank.mariadb, "second", database="second")], connection, "stock")
-        assert "the witness table second.quorate_txn is missing and cannot be created" in said
+        message = configuration_error(
+            decisions, [stock(bank.mariadb, "second", database="second")], connection, "stock"
+        )
+        assert "the witness table second.quorate_txn is missing and cannot be created" in message
     finally:
         with administrator.cursor() as cursor:
             cursor.execute("drop database second")
         administrator.close()
 
 
-def test_an_engine_that_is_not_transactional(bank: Bank, decisions: Path) -> None:
+def test_non_transactional_engine_is_rejected(bank: Bank, decisions: Path) -> None:
     bank.my_run("create table notes (id int) engine = MyISAM")
     try:
-        said = told(decisions, [stock(bank.mariadb)], "stock", "stock")
-        assert "the table notes uses the engine MyISAM" in said
-        enlists(decisions, [stock(bank.mariadb, ignore_tables=["notes"])], "stock", "stock")
+        message = configuration_error(decisions, [stock(bank.mariadb)], "stock", "stock")
+        assert "the table notes uses the engine MyISAM" in message
+        assert_enlists(decisions, [stock(bank.mariadb, ignore_tables=["notes"])], "stock", "stock")
     finally:
         bank.my_run("drop table notes")
 
 
-def test_a_server_that_is_read_only_and_one_that_is_not_recoverys(
+def test_read_only_or_wrong_mariadb_server_is_rejected(
     bank: Bank, decisions: Path, tmp_path: Path, grants: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Another server, which writes a binary log, besides: that is warned of."""
-    grants("app", _WITNESS)
+    """The second server also writes a binary log, which causes a warning."""
+    grants("app", _WITNESS_PRIVILEGES)
     administrator = root(bank.mariadb)
     with administrator.cursor() as cursor:
         cursor.execute("set global read_only = 1")
     try:
-        said = told(decisions, [stock(bank.mariadb, "app")], "stock", "stock")
-        assert "the server is read only" in said
+        message = configuration_error(decisions, [stock(bank.mariadb, "app")], "stock", "stock")
+        assert "the server is read only" in message
     finally:
         with administrator.cursor() as cursor:
             cursor.execute("set global read_only = 0")
         administrator.close()
     with MariaDB(tmp_path / "mariadb", {"log-bin": "binlog", "server-id": "7"}) as other:
         assert isinstance(other, MariaDB)
-        with pymysql.connect(**other.parameters, autocommit=True) as connection:  # type: ignore[call-overload]  # a dict of several types
-            assert "to another server than recovery's" in told(decisions, [stock(bank.mariadb)], connection, "stock")
+        # a dict of several types
+        with pymysql.connect(**other.parameters, autocommit=True) as connection:  # type: ignore[call-overload]
+            assert "to another server than recovery's" in configuration_error(
+                decisions, [stock(bank.mariadb)], connection, "stock"
+            )
         with caplog.at_level(logging.WARNING, "quorate.transactions"):
-            enlists(decisions, [stock(other)], "stock", "stock")
+            assert_enlists(decisions, [stock(other)], "stock", "stock")
         assert [record.message for record in caplog.records if "MDEV-32830" in record.message]
 
 
-def test_clocks_that_differ_too_much(bank: Bank, decisions: Path) -> None:
-    """By the server's own clock for this connection; what it writes down of a commit in one phase is kept for a time."""
+def test_excessive_clock_skew_is_rejected(bank: Bank, decisions: Path) -> None:
+    """The test shifts the server's clock for one connection. The clock matters because one-phase witness rows
+    expire.
+    """
     with bank.my() as connection:
         with connection.cursor() as cursor:
             cursor.execute("set timestamp = unix_timestamp() + 90")
-        with Coordinator(decisions, [stock(bank.mariadb)], sweep_every=None) as coordinator:
+        with Coordinator(
+            decisions, [stock(bank.mariadb)], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as coordinator:
             tx = coordinator.transaction()
             with pytest.raises(
                 transactions.ParticipantError, match="the clocks of server and coordinator differ by more than a minute"
@@ -294,10 +308,10 @@ def test_clocks_that_differ_too_much(bank: Bank, decisions: Path) -> None:
             assert cursor.fetchall() == ((42,),)
 
 
-def test_a_participant_that_is_not_the_coordinators(bank: Bank, decisions: Path) -> None:
-    """Recovery would not look for its branches."""
+def test_unregistered_participant_is_rejected(bank: Bank, decisions: Path) -> None:
+    """Recovery would not search that participant for branches."""
     with (
-        Coordinator(decisions, [orders(bank)], sweep_every=None) as coordinator,
+        Coordinator(decisions, [orders(bank)], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
         closing(bank.pg()) as connection,
         coordinator.transaction() as tx,
         pytest.raises(UsageError, match="'orders' is not one of the coordinator's"),

@@ -1,6 +1,6 @@
-"""Our PostgreSQL and MariaDB adapters by the rules of the conformance kit: real servers, killed and started again, and connections that break in mid-request.
+"""Runs the conformance kit against the PostgreSQL and MariaDB participants, with server crashes and broken connections.
 
-Everything goes through a proxy that can lose an answer.
+All traffic goes through a proxy that can drop a response.
 """
 
 import contextlib
@@ -21,19 +21,19 @@ from quorate.transactions.protocol.flow import Flow, call
 
 SECONDS = 30.0
 RESTARTS = [rule.name for rule in RULES if "restart" in inspect.getsource(rule.check)]
-"""What the server does then has nothing to do with event loops, and takes its time."""
+"""The rules that restart the server. They are slow and do not depend on the event loop, so the async runs skip them."""
 
 
 class DatabaseHarness(Harness):
     server: Any
     lost: dict[str, bytes]
-    """What the deciding request of each method has in it."""
+    """For each method, the bytes that identify its decisive request."""
 
     def __init__(self, server: Any) -> None:
         self.server = server
         self.made: list[Any] = []
         self.sessions: list[Any] = []
-        self.foreigners: list[Any] = []
+        self.foreign_connections: list[Any] = []
 
     def open(self) -> None:
         self.proxy = DroppingProxy(("127.0.0.1", self.server.port))
@@ -44,7 +44,7 @@ class DatabaseHarness(Harness):
         for session in self.sessions:
             session.disconnect()
             yield from call("close", session.close)
-        for connection in self.foreigners:
+        for connection in self.foreign_connections:
             connection.close()
         for participant in self.made:
             participant.pool.close()
@@ -55,11 +55,11 @@ class DatabaseHarness(Harness):
     table = "create table bag (k varchar(99))"
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
-        """Past the proxy."""
+        """Run a statement directly, bypassing the proxy."""
         raise NotImplementedError
 
     def end_all(self) -> None:
-        """Whatever is open or prepared."""
+        """End all open and prepared transactions."""
         raise NotImplementedError
 
     def make(self, name: str) -> Any:
@@ -97,7 +97,7 @@ class DatabaseHarness(Harness):
 
     def read(self, participant: Any, branch: Branch) -> Flow[None]:
         connection = yield from self.begun(participant, branch)
-        yield from call("look", self.execute, connection, "select * from bag")
+        yield from call("read", self.execute, connection, "select * from bag")
 
     def seen(self, key: str) -> int:
         return len(self.run(f"select k from bag where k = '{key}'"))
@@ -118,7 +118,8 @@ class DatabaseHarness(Harness):
 
 class PostgresHarness(DatabaseHarness):
     server: Postgres
-    lost = {"prepare": b"prepare transaction", "commit": b"commit prepared", "commit_one_phase": b"commit"}  # noqa: RUF012  # never changed
+    # constant
+    lost = {"prepare": b"prepare transaction", "commit": b"commit prepared", "commit_one_phase": b"commit"}  # noqa: RUF012
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
         with psycopg.connect(self.server.conninfo, autocommit=True) as connection:
@@ -133,7 +134,7 @@ class PostgresHarness(DatabaseHarness):
     def end_all(self) -> None:
         others = "from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
         self.run(f"select pg_terminate_backend(pid) {others}")
-        until(lambda: not self.run(f"select pid {others}"), "the end of all sessions")
+        until(lambda: not self.run(f"select pid {others}"), "all sessions have ended")
         for (gid,) in self.run("select gid from pg_prepared_xacts"):
             quoted = gid.replace("'", "''")
             self.run(f"rollback prepared '{quoted}'")
@@ -152,11 +153,13 @@ class PostgresHarness(DatabaseHarness):
 
 class MariaDBHarness(DatabaseHarness):
     server: MariaDB
-    lost = {"prepare": b"xa prepare", "commit": b"xa commit", "commit_one_phase": b"xa commit"}  # noqa: RUF012  # never changed
+    # constant
+    lost = {"prepare": b"xa prepare", "commit": b"xa commit", "commit_one_phase": b"xa commit"}  # noqa: RUF012
     table = "create table bag (k varchar(99)) engine = InnoDB"
 
     def connect(self) -> Any:
-        return pymysql.connect(**self.server.parameters, autocommit=True)  # type: ignore[call-overload]  # a dict of several types
+        # a dict of several types
+        return pymysql.connect(**self.server.parameters, autocommit=True)  # type: ignore[call-overload]
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
         with contextlib.closing(self.connect()) as connection, connection.cursor() as cursor:
@@ -164,38 +167,44 @@ class MariaDBHarness(DatabaseHarness):
             return list(cursor.fetchall())
 
     def make(self, name: str) -> Any:
-        return transactions.MariaDB(name, **(self.server.parameters | {"port": self.proxy.port}))  # type: ignore[arg-type]  # as above
+        # as above
+        return transactions.MariaDB(name, **(self.server.parameters | {"port": self.proxy.port}))  # type: ignore[arg-type]
 
     def end_all(self) -> None:
         others = "from information_schema.processlist where user = 'tester' and id <> connection_id()"
         for (number,) in self.run(f"select id {others}"):
             with contextlib.suppress(pymysql.Error):
                 self.run(f"kill {number}")
-        until(lambda: not self.run(f"select id {others}"), "the end of all sessions")
+        until(lambda: not self.run(f"select id {others}"), "all sessions have ended")
         for *_, xid in self.run("xa recover format = 'sql'"):
             self.run(f"xa rollback {xid}")
 
     def spoil(self, participant: Any, branch: Branch) -> Flow[None]:
-        """Its connection is killed: MariaDB takes what other errors leave of a branch for something that can be committed."""
+        """Kill the connection, because MariaDB can still commit a branch after other errors."""
         connection = yield from self.begun(participant, branch)
         number = connection.thread_id()
         self.run(f"kill {number}")
         until(
             lambda: not self.run(f"select id from information_schema.processlist where id = {number}"),
-            "the end of the session",
+            "the session has ended",
         )
 
     def foreign(self) -> str:
         connection = self.connect()
-        self.foreigners.append(connection)
+        self.foreign_connections.append(connection)
         with connection.cursor() as cursor:
-            for statement in ("xa start 'somebody'", "insert into bag values ('foreign')", "xa end 'somebody'", "xa prepare 'somebody'"):  # fmt: skip
+            for statement in (
+                "xa start 'somebody'",
+                "insert into bag values ('foreign')",
+                "xa end 'somebody'",
+                "xa prepare 'somebody'",
+            ):
                 cursor.execute(statement)
         return "somebody/"
 
 
 class TestPostgres(Conformance):
-    without = ["tidy_keeps_outcomes_that_are_still_needed"]  # noqa: RUF012  # it keeps nothing: PostgreSQL does
+    without = ["tidy_keeps_outcomes_that_are_still_needed"]  # noqa: RUF012  # PostgreSQL itself keeps the outcomes
 
     @pytest.fixture(autouse=True)
     def _server(self, servers: tuple[Postgres, MariaDB]) -> None:
@@ -205,9 +214,9 @@ class TestPostgres(Conformance):
         return PostgresHarness(self.server)
 
 
-class TestPostgresOnAnEventLoop(TestPostgres):
+class TestPostgresAsync(TestPostgres):
     asynchronous = True
-    without = [*RESTARTS, *TestPostgres.without]  # noqa: RUF012  # never changed
+    without = [*RESTARTS, *TestPostgres.without]  # noqa: RUF012  # constant
 
 
 class TestMariaDB(Conformance):
@@ -219,6 +228,6 @@ class TestMariaDB(Conformance):
         return MariaDBHarness(self.server)
 
 
-class TestMariaDBOnAnEventLoop(TestMariaDB):
+class TestMariaDBAsync(TestMariaDB):
     asynchronous = True
     without = RESTARTS

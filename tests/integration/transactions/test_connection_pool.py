@@ -1,4 +1,4 @@
-"""The connections that a coordinator opens for transactions: kept ones that the server has ended, how many there may be, and what is told when it starts."""
+"""Tests of the coordinator's connection pool: stale connections, session reset, limits and startup checks."""
 
 import asyncio
 import logging
@@ -23,31 +23,32 @@ from quorate.transactions import AbortedError, MariaDB, Postgres, aio
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.sync import Coordinator
 
-PATIENCE = 60.0
+LONG_TIMEOUT = 60.0
 
 
-async def got(found: Any) -> Any:
+async def maybe_await(found: Any) -> Any:
     return await found if isawaitable(found) else found
 
 
 def transfer(coordinator: Coordinator, account: int) -> None:
-    with coordinator.transaction(timeout=PATIENCE) as tx:
+    with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
         tx.enlist("orders").execute(f"update accounts set balance = balance - 1 where id = {account}")
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
 
 
 async def transfer_async(coordinator: aio.Coordinator, account: int) -> None:
-    async with coordinator.transaction(timeout=PATIENCE) as tx:
+    async with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
         await (await tx.enlist("orders")).execute(f"update accounts set balance = balance - 1 where id = {account}")
         async with (await tx.enlist("stock")).cursor() as cursor:
             await cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
 
 
-def end_all(bank: Bank) -> None:
-    """As an idle timeout, a failover or a restart would."""
+def kill_connections(bank: Bank) -> None:
+    """Close all client connections on the servers, as an idle timeout, a failover or a restart would."""
     bank.pg_run(
-        "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and client_port is not null"
+        "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and client_port is not "
+        "null"
     )
     for (thread,) in bank.my_run(
         "select id from information_schema.processlist where id <> connection_id() and user = 'tester'"
@@ -55,35 +56,35 @@ def end_all(bank: Bank) -> None:
         bank.my_run(f"kill {thread}")
 
 
-def test_connections_that_the_server_ended_fail_no_transaction(bank: Bank, decisions: Path) -> None:
+def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisions: Path) -> None:
     with (
         Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
         ThreadPoolExecutor(4) as threads,
     ):
-        together = threading.Barrier(4)
+        barrier = threading.Barrier(4)
 
         def work(account: int) -> None:
-            together.wait(PATIENCE)
+            barrier.wait(LONG_TIMEOUT)
             transfer(coordinator, account)
 
         for _ in range(3):
             list(threads.map(work, range(1, 5)))
-            end_all(bank)
+            kill_connections(bank)
     bank.check(moved=12)
 
     async def main() -> None:
         async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
             for _ in range(3):
                 await asyncio.gather(*[transfer_async(coordinator, account) for account in range(1, 5)])
-                await asyncio.to_thread(end_all, bank)
+                await asyncio.to_thread(kill_connections, bank)
 
     asyncio.run(main())
     bank.check(moved=24)
 
 
-def test_many_first_transactions_check_the_servers_once(bank: Bank, decisions: Path) -> None:
+def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisions: Path) -> None:
     seen: Counter[str] = Counter()
-    together = threading.Barrier(12)
+    barrier = threading.Barrier(12)
 
     def watch(when: str, point: str) -> None:
         if when == "before":
@@ -92,7 +93,7 @@ def test_many_first_transactions_check_the_servers_once(bank: Bank, decisions: P
     coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch)
 
     def work(account: int) -> None:
-        together.wait(PATIENCE)
+        barrier.wait(LONG_TIMEOUT)
         transfer(coordinator, account)
 
     with ThreadPoolExecutor(12) as threads:
@@ -111,8 +112,8 @@ def test_many_first_transactions_check_the_servers_once(bank: Bank, decisions: P
     assert (seen["orders: check recovery"], seen["stock: check engines"]) == (1, 1)
 
 
-def test_a_sweep_leaves_the_branches_of_its_own_coordinator_alone(bank: Bank, decisions: Path) -> None:
-    """It would use or break a connection that another thread is committing on."""
+def test_sweep_skips_active_branches_of_its_own_coordinator(bank: Bank, decisions: Path) -> None:
+    """Otherwise the sweep would use or break a connection on which another thread is committing."""
     swept: list[Any] = []
     points = [("before", "orders: commit")]
 
@@ -127,23 +128,37 @@ def test_a_sweep_leaves_the_branches_of_its_own_coordinator_alone(bank: Bank, de
     bank.check(moved=1)
 
 
-# ---- as they were opened
+# ---- Session reset
 
-LEAVES = {
+SESSION_CHANGES = {
     "orders": (
-        "set search_path = nowhere", "set statement_timeout = 0", "listen news", "select pg_advisory_lock(7)", "create temporary table leftover (id int)",
-        "prepare leftover as select 1", "declare leftover cursor with hold for select 1", "set role nobody",
+        "set search_path = nowhere",
+        "set statement_timeout = 0",
+        "listen news",
+        "select pg_advisory_lock(7)",
+        "create temporary table leftover (id int)",
+        "prepare leftover as select 1",
+        "declare leftover cursor with hold for select 1",
+        "set role nobody",
     ),
     "stock": (
-        "use elsewhere", "set names latin1", "set @kept = 8, sql_mode = ''", "select get_lock('leftover', 0)", "set max_statement_time = 0",
-        "create temporary table leftover (id int)", "prepare leftover from 'select 1'",
+        "use elsewhere",
+        "set names latin1",
+        "set @kept = 8, sql_mode = ''",
+        "select get_lock('leftover', 0)",
+        "set max_statement_time = 0",
+        "create temporary table leftover (id int)",
+        "prepare leftover from 'select 1'",
     ),
-}  # fmt: skip
-LOOKS = {
-    "orders": "select current_setting('search_path'), current_setting('statement_timeout'), current_user::text, (select count(*) from pg_listening_channels()), "
+}
+SESSION_STATE_QUERIES = {
+    "orders": "select current_setting('search_path'), current_setting('statement_timeout'), "
+    "current_user::text, (select count(*) from pg_listening_channels()), "
     "(select count(*) from pg_locks where locktype = 'advisory' and objid = 7), to_regclass('pg_temp.leftover')::text, "
-    "(select count(*) from pg_prepared_statements where from_sql), (select count(*) from pg_cursors where is_holdable), pg_backend_pid()",
-    "stock": "select database(), @@character_set_client, @@character_set_results, @@collation_connection, @@autocommit, @kept, @@sql_mode <> '', "
+    "(select count(*) from pg_prepared_statements where from_sql), "
+    "(select count(*) from pg_cursors where is_holdable), pg_backend_pid()",
+    "stock": "select database(), @@character_set_client, @@character_set_results, "
+    "@@collation_connection, @@autocommit, @kept, @@sql_mode <> '', "
     "is_free_lock('leftover'), @@max_statement_time, connection_id()",
 }
 
@@ -153,10 +168,10 @@ LOOKS = {
     [("orders", {}), ("stock", {}), ("stock", {"init_command": "set @kept = 7, max_statement_time = 70"})],
 )
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
-def test_a_kept_connection_is_as_it_was_opened(
+def test_pooled_connection_is_reset_between_transactions(
     bank: Bank, decisions: Path, kind: Any, name: str, own: dict[str, str]
 ) -> None:
-    """What the operator has set stands. What the transaction before has set, locked or left is gone."""
+    """Configured settings stay. The settings, locks and objects of the previous transaction are gone."""
     bank.pg_run("drop role if exists nobody")
     bank.pg_run("create role nobody")
     bank.my_run("create database if not exists elsewhere")
@@ -168,44 +183,46 @@ def test_a_kept_connection_is_as_it_was_opened(
     ]
 
     async def main() -> None:
-        coordinator = kind(decisions, participants, sweep_every=None, timeout=PATIENCE)
+        coordinator = kind(decisions, participants, sweep_every=None, timeout=LONG_TIMEOUT)
 
         async def transact(*statements: str) -> Any:
-            """What the last one gives."""
+            """Run the statements in one transaction and return the rows of the last one."""
             tx = coordinator.transaction()
-            connection = await got(tx.enlist(name))
+            connection = await maybe_await(tx.enlist(name))
             rows: Any = None
             for statement in statements:
-                cursor = await got(connection.cursor())
-                await got(cursor.execute(statement))
-                rows = await got(cursor.fetchall()) if cursor.description else None
-                await got(cursor.close())
+                cursor = await maybe_await(connection.cursor())
+                await maybe_await(cursor.execute(statement))
+                rows = await maybe_await(cursor.fetchall()) if cursor.description else None
+                await maybe_await(cursor.close())
             if name == "orders":
                 connection.row_factory = dict_row
-            await got(tx.commit())
+            await maybe_await(tx.commit())
             return rows
 
-        before = await transact(LOOKS[name])
-        # so often that psycopg prepares it, and goes on using that
+        before = await transact(SESSION_STATE_QUERIES[name])
+        # Run it often enough that psycopg prepares it and keeps using the prepared statement.
         balance = (
             "select balance from public.accounts where id = 1"
             if name == "orders"
             else "select balance from test.accounts where id = 1"
         )
-        await transact(*[balance] * 8, *LEAVES[name])
-        assert await transact(LOOKS[name]) == before
+        await transact(*[balance] * 8, *SESSION_CHANGES[name])
+        assert await transact(SESSION_STATE_QUERIES[name]) == before
         assert [int(value) for (value,) in await transact(balance)] == [1000]
-        await got(coordinator.close())
+        await maybe_await(coordinator.close())
 
     asyncio.run(main())
     bank.pg_run("drop role nobody")
     bank.my_run("drop database elsewhere")
 
 
-def test_a_program_may_deallocate_all_statements(bank: Bank, decisions: Path) -> None:
-    """Ours among them, which the vote and the next transaction would use."""
+def test_application_may_deallocate_all_statements(bank: Bank, decisions: Path) -> None:
+    """This includes Quorate's statements, which the vote and the next transaction would use."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
-    with Coordinator(decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=PATIENCE) as coordinator:
+    with Coordinator(
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=LONG_TIMEOUT
+    ) as coordinator:
         for _ in range(2):
             with coordinator.transaction() as tx:
                 connection = tx.enlist("orders")
@@ -218,10 +235,12 @@ def test_a_program_may_deallocate_all_statements(bank: Bank, decisions: Path) ->
     bank.check(moved=2)
 
 
-def test_a_savepoint_may_be_rolled_back_after_a_prepared_statement(bank: Bank, decisions: Path) -> None:
-    """psycopg deallocates all statements then, and no cursor sees it."""
+def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: Path) -> None:
+    """psycopg then deallocates all statements without going through a cursor."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
-    with Coordinator(decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=PATIENCE) as coordinator:
+    with Coordinator(
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=LONG_TIMEOUT
+    ) as coordinator:
         for _ in range(2):
             with coordinator.transaction() as tx:
                 connection = tx.enlist("orders")
@@ -232,12 +251,12 @@ def test_a_savepoint_may_be_rolled_back_after_a_prepared_statement(bank: Bank, d
             assert tx.state == "committed"
 
 
-# ---- how many
+# ---- Limits
 
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """Few connections, and fewer slots."""
+    """Yield a server with few connections and even fewer prepared transaction slots."""
     if reason := why_no_postgres():
         pytest.skip(reason)
     settings = {"max_connections": "30", "max_prepared_transactions": "5"}
@@ -261,13 +280,13 @@ def count(server: Server, name: str) -> int:
 
 
 @pytest.mark.parametrize("max_open", [2, 10])
-def test_a_burst_of_requests_waits_for_connections_and_slots(small: Server, tmp_path: Path, max_open: int) -> None:
-    """Either limit is met: of 60 transactions at once none fails."""
+def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: Path, max_open: int) -> None:
+    """None of 60 concurrent transactions fails, whichever limit is reached."""
 
     def participants() -> list[Postgres]:
         return [Postgres(name, f"{small.conninfo} dbname={name}", max_open=max_open) for name in ("one", "two")]
 
-    with Coordinator(tmp_path / "decisions", participants(), timeout=PATIENCE) as coordinator:
+    with Coordinator(tmp_path / "decisions", participants(), timeout=LONG_TIMEOUT) as coordinator:
 
         def request(number: int) -> None:
             with coordinator.transaction() as tx:
@@ -279,7 +298,7 @@ def test_a_burst_of_requests_waits_for_connections_and_slots(small: Server, tmp_
     assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
 
     async def main() -> None:
-        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=PATIENCE) as coordinator:
+        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=LONG_TIMEOUT) as coordinator:
 
             async def request(number: int) -> None:
                 async with coordinator.transaction() as tx:
@@ -292,32 +311,32 @@ def test_a_burst_of_requests_waits_for_connections_and_slots(small: Server, tmp_
     assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
 
 
-def test_who_gets_no_connection_in_time_is_told_the_limit(bank: Bank, decisions: Path) -> None:
+def test_pool_timeout_reports_max_open(bank: Bank, decisions: Path) -> None:
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
-        with coordinator.transaction(timeout=PATIENCE) as tx:
+        with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
             tx.enlist("orders")
             with (
                 pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
                 coordinator.transaction(timeout=0.2) as late,
             ):
                 late.enlist("orders")
-        with coordinator.transaction(timeout=PATIENCE) as tx:
+        with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
             tx.enlist("orders").execute("select 1")
 
 
 @pytest.mark.parametrize("wrong", [0, -1, "8", True])
-def test_a_limit_is_a_number(wrong: Any) -> None:
+def test_max_open_must_be_a_positive_integer(wrong: Any) -> None:
     with pytest.raises(UsageError, match=r"max_open is .*, expected a number from 1 on"):
         Postgres("orders", "host=127.0.0.1", max_open=wrong)
     with pytest.raises(UsageError, match=r"max_open is .*, expected a number from 1 on"):
         MariaDB("stock", database="shop", max_open=wrong)
 
 
-# ---- the start
+# ---- Startup
 
 
-def starts(kind: Any, decisions: Path, participants: list[Any]) -> None:
+def start_coordinator(kind: Any, decisions: Path, participants: list[Any]) -> None:
     if kind is Coordinator:
         with Coordinator(decisions, participants, sweep_every=None):
             return
@@ -330,18 +349,18 @@ def starts(kind: Any, decisions: Path, participants: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
-def test_a_server_that_cannot_take_part_is_told_at_the_start(
+def test_unusable_server_is_reported_at_startup(
     small: Server, tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     (port,) = free_ports(1)
-    away = Postgres("away", f"host=127.0.0.1 port={port} dbname=shop user=app")
+    unreachable = Postgres("away", f"host=127.0.0.1 port={port} dbname=shop user=app")
     with caplog.at_level(logging.WARNING, "quorate.transactions"):
-        starts(kind, tmp_path / "decisions", [away])
+        start_coordinator(kind, tmp_path / "decisions", [unreachable])
     assert "away cannot be checked now" in caplog.text
     if kind is Coordinator:
-        # a restart, once
+        # Restart the server only for the first parameter.
         small.stop()
         small.settings["max_prepared_transactions"] = "0"
         small.start()
     with pytest.raises(ConfigurationError, match="max_prepared_transactions is 0"):
-        starts(kind, tmp_path / "decisions", [Postgres("orders", small.conninfo)])
+        start_coordinator(kind, tmp_path / "decisions", [Postgres("orders", small.conninfo)])

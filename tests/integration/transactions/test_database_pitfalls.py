@@ -1,6 +1,6 @@
-"""The traps that PostgreSQL, MariaDB and their drivers set for whoever commits to several of them (the facts of the reference), and that we do not step into.
+"""Tests of the two-phase commit pitfalls of PostgreSQL, MariaDB and their drivers, and of Quorate's defenses.
 
-Each test first shows the trap itself, with the driver alone, so that a test of ours that passes says something.
+A pitfall is first shown with the driver alone, so that the passing test of the defense is meaningful.
 """
 
 import contextlib
@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 import pymysql
 import pytest
-from tests.support.bank import ACCOUNTS, START, Bank, until
+from tests.support.bank import ACCOUNTS, START, TRANSACTION_TIMEOUT, Bank, until
 
 from quorate.transactions import AbortedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
@@ -35,16 +35,16 @@ def run(participant: Any, method: str, *arguments: Any) -> Any:
 
 
 def aborted(coordinator: Coordinator, work: Callable[[Transaction], object]) -> str:
-    """What the user is told when ``work`` is to be committed."""
+    """Run ``work`` in a transaction that must abort, and return the error message."""
     tx = coordinator.transaction()
-    with pytest.raises(AbortedError) as told, tx:
+    with pytest.raises(AbortedError) as raised, tx:
         work(tx)
     assert tx.state == "aborted"
-    return str(told.value)
+    return str(raised.value)
 
 
 def transfer(tx: Transaction) -> tuple[Any, Any]:
-    """The two connections, both at work in the transaction."""
+    """Update an account in each database and return the two connections."""
     pg = tx.enlist("orders")
     pg.execute(PG_OUT)
     my = tx.enlist("stock")
@@ -53,11 +53,11 @@ def transfer(tx: Transaction) -> tuple[Any, Any]:
     return pg, my
 
 
-# ---- 1: PostgreSQL votes yes when it means no
+# ---- 1: PostgreSQL acknowledges a failed prepare
 
 
-def test_postgres_says_yes_to_a_prepare_that_it_rolled_back(bank: Bank) -> None:
-    """The trap: psycopg's own two-phase commit goes on after it."""
+def test_postgres_acknowledges_a_prepare_that_it_rolled_back(bank: Bank) -> None:
+    """The pitfall: psycopg's own two-phase commit continues after the failed prepare."""
     with contextlib.closing(bank.pg()) as connection:
         connection.autocommit = False
         connection.tpc_begin("trap")
@@ -70,35 +70,35 @@ def test_postgres_says_yes_to_a_prepare_that_it_rolled_back(bank: Bank) -> None:
             connection.tpc_commit()
 
 
-def test_a_failed_transaction_votes_no(bank: Bank, decisions: Path) -> None:
+def test_failed_transaction_votes_no(bank: Bank, decisions: Path) -> None:
     def fails(tx: Transaction) -> None:
         pg, _ = transfer(tx)
         with contextlib.suppress(psycopg.Error):
             pg.execute("select 1 / 0")
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         assert "orders: a statement failed" in aborted(coordinator, fails)
     bank.check(moved=0)
 
 
-def test_the_vote_is_read_from_the_answer_and_not_from_the_drivers_state(bank: Bank, decisions: Path) -> None:
-    """The transaction fails between our last look at it and the prepare: the server says so in the tag alone."""
+def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: Path) -> None:
+    """The transaction fails between the last state check and the prepare. Only the command tag shows the failure."""
 
     def fails_late(tx: Transaction) -> None:
         transfer(tx)
         session = coordinator.engine.participants["orders"].session_of(tx._txn.parts[0].branch)
-        # as with asyncpg, which asks before it prepares
+        # Check the state in a separate request before the prepare, as with asyncpg.
         session.several = False
-        genuine = session.execute
+        original = session.execute
 
         def fails_first(statement: str) -> Any:
             if statement.startswith("prepare"):
                 session.connection.pgconn.exec_(b"select 1 / 0")
-            return genuine(statement)
+            return original(statement)
 
         session.execute = fails_first
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         assert "returned 'ROLLBACK' where 'PREPARE TRANSACTION' was expected" in aborted(coordinator, fails_late)
     bank.check(moved=0)
 
@@ -106,10 +106,11 @@ def test_the_vote_is_read_from_the_answer_and_not_from_the_drivers_state(bank: B
 # ---- 2 and 3: MariaDB acknowledges a commit and loses it; XAER_NOTA
 
 
-def test_mariadb_loses_commits_that_come_right_after_the_owner_left(bank: Bank, decisions: Path) -> None:
-    """Recovery ends the branches of a connection that is just breaking, as fast as it can: every one is committed, and none is left behind.
+def test_mariadb_commit_during_owner_disconnect_is_not_lost(bank: Bank, decisions: Path) -> None:
+    """Recovery commits branches as fast as it can while their connections close. None is lost or left prepared.
 
-    The trap (6 of 1,200 lost when XA COMMIT is simply repeated) is too rare to be shown here; ``test_recovery_waits_for_the_owner`` shows that we wait.
+    The pitfall (6 of 1,200 commits lost when XA COMMIT is simply retried) is too rare to show here.
+    ``test_recovery_waits_for_the_owner`` shows that Quorate waits.
     """
     (_, stock) = bank.participants()
     for _ in range(150):
@@ -131,8 +132,8 @@ def test_mariadb_loses_commits_that_come_right_after_the_owner_left(bank: Bank, 
     stock.pool.close()
 
 
-def test_unknown_xid_does_not_mean_done(bank: Bank) -> None:
-    """The trap: while its owner is connected, a prepared branch is listed, and unknown to everybody else."""
+def test_unknown_xid_does_not_mean_finished(bank: Bank) -> None:
+    """The pitfall: while its owner is connected, a prepared branch is listed, but other sessions get XAER_NOTA."""
     (_, stock) = bank.participants()
     (_, elsewhere) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 1), "stock")
@@ -165,7 +166,7 @@ def _alive(connection: Any) -> bool:
 
 
 def test_recovery_waits_for_the_owner(bank: Bank) -> None:
-    """The order of its statements: nobody's XA COMMIT is sent before the owner is killed and gone."""
+    """XA COMMIT is sent only after the owning session has been killed and has ended."""
     (_, stock) = bank.participants()
     (_, elsewhere) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 2), "stock")
@@ -178,24 +179,24 @@ def test_recovery_waits_for_the_owner(bank: Bank) -> None:
     BlockingExecutor(lambda when, point: points.append(point) if when == "after" else None).run(
         elsewhere.commit(branch)
     )
-    asked = [point.removeprefix("stock: ") for point in points if "connect" not in point]
-    assert asked[:2] == ["owner", "kill the owner"]
-    assert asked[2] == "owner"
-    assert asked[-2:] == ["xa commit elsewhere", "witness"]
+    steps = [point.removeprefix("stock: ") for point in points if "connect" not in point]
+    assert steps[:2] == ["owner", "kill the owner"]
+    assert steps[2] == "owner"
+    assert steps[-2:] == ["xa commit elsewhere", "witness"]
     stock.let_go(branch)
     for participant in (stock, elsewhere):
         participant.pool.close()
 
 
-# ---- 4: one lost answer splits a transaction
+# ---- 4: one lost response breaks atomicity
 
 
 @pytest.mark.parametrize(
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_lost_answer_splits_nothing(bank: Bank, decisions: Path, lost: str, when: str) -> None:
-    """The connection breaks just before the server gets the statement, or just after it carried it out."""
+def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: Path, lost: str, when: str) -> None:
+    """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
     tx: Transaction
 
@@ -206,9 +207,11 @@ def test_a_lost_answer_splits_nothing(bank: Bank, decisions: Path, lost: str, wh
             (branch,) = [part.branch for part in tx._txn.parts if part.participant is participant]
             participant.session_of(branch).disconnect()
             if when == "after":
-                raise ConnectionBrokenError("the answer is lost")
+                raise ConnectionBrokenError("the response is lost")
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+    with Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         committed = True
         try:
             with coordinator.transaction() as tx:
@@ -221,12 +224,12 @@ def test_a_lost_answer_splits_nothing(bank: Bank, decisions: Path, lost: str, wh
     bank.check(moved=7 if committed else 0)
 
 
-# ---- 7: what need not be prepared
+# ---- 7: when the prepare can be skipped
 
 
-def test_a_branch_that_wrote_nothing_is_prepared_as_well(bank: Bank, decisions: Path) -> None:
-    """It has no transaction number, and PostgreSQL does not tell whether it did something elsewhere, or holds a lock that others count on."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_branch_without_writes_is_still_prepared(bank: Bank, decisions: Path) -> None:
+    """The branch has no transaction ID, but PostgreSQL does not show whether it has remote effects or needed locks."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             connection = tx.enlist("orders")
             connection.execute("select * from accounts")
@@ -238,8 +241,8 @@ def test_a_branch_that_wrote_nothing_is_prepared_as_well(bank: Bank, decisions: 
     bank.check(moved=0)
 
 
-def test_a_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             tx.enlist("orders").execute(PG_OUT)
         with coordinator.transaction() as tx, tx.enlist("stock").cursor() as cursor:
@@ -248,11 +251,11 @@ def test_a_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
     bank.check(moved=7)
 
 
-# ---- 8: outcomes can be asked for
+# ---- 8: outcomes can be queried
 
 
-def test_outcomes_stay_known(bank: Bank, decisions: Path) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: Path) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             transfer(tx)
         (record,) = coordinator.engine.log.records()
@@ -271,9 +274,9 @@ def test_outcomes_stay_known(bank: Bank, decisions: Path) -> None:
     bank.check(moved=7)
 
 
-def test_a_fenced_branch_can_not_be_prepared_any_more(bank: Bank, decisions: Path) -> None:
-    """A slow prepare lands after recovery has looked."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: Path) -> None:
+    """A slow prepare arrives after recovery has checked the participant."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         others = {participant.name: participant for participant in bank.participants()}
 
         def fenced(name: str) -> Callable[[Transaction], None]:
@@ -284,8 +287,8 @@ def test_a_fenced_branch_can_not_be_prepared_any_more(bank: Bank, decisions: Pat
 
             return work
 
-        def fenced_before_it_was_there(tx: Transaction) -> None:
-            """Recovery finds no session to end, and takes the witness row."""
+        def fenced_by_witness_row(tx: Transaction) -> None:
+            """Simulate recovery that finds no session to terminate and inserts the witness row."""
             transfer(tx)
             (branch,) = [part.branch for part in tx._txn.parts if part.name == "stock"]
             deadline = int(branch.gtid.deadline * 1000)
@@ -296,28 +299,33 @@ def test_a_fenced_branch_can_not_be_prepared_any_more(bank: Bank, decisions: Pat
         for name in ("orders", "stock"):
             aborted(coordinator, fenced(name))
             assert bank.prepared() == []
-        assert "recovery has fenced" in aborted(coordinator, fenced_before_it_was_there)
+        assert "recovery has fenced" in aborted(coordinator, fenced_by_witness_row)
         for participant in others.values():
             participant.pool.close()
     bank.check(moved=0)
 
 
-def test_a_branch_that_its_session_has_not_let_go_of_yet_is_waited_for(bank: Bank, decisions: Path) -> None:
-    """It is listed as prepared, and "is busy": for a moment, or for as long as a synchronous standby is waited for, as here."""
-    refused: list[str] = []
+def test_recovery_waits_for_a_busy_prepared_branch(bank: Bank, decisions: Path) -> None:
+    """The branch is listed as prepared but "is busy" until its session releases it.
+
+    That is normally brief. Here it lasts as long as the session waits for a synchronous standby.
+    """
+    attempts: list[str] = []
 
     def watch(when: str, point: str) -> None:
         if (when, point) == ("before", "orders: rollback prepared"):
-            refused.append(point)
-            if len(refused) == 2:
+            attempts.append(point)
+            if len(attempts) == 2:
                 setting("reset synchronous_standby_names", "")
 
     def setting(how: str, value: str) -> None:
         bank.pg_run(f"alter system {how}")
         bank.pg_run("select pg_reload_conf()")
-        until(lambda: bank.pg_run("show synchronous_standby_names") == [(value,)], "the setting is known")
+        until(lambda: bank.pg_run("show synchronous_standby_names") == [(value,)], "the setting is reloaded")
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+    with Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         gtid = coordinator.engine.new_gtid(30)
         coordinator.engine.log.decide(DecisionRecord(gtid, Decision.ABORT, [], time.time(), "the test", "it says so"))
         setting("set synchronous_standby_names = 'nobody'", "nobody")
@@ -326,22 +334,22 @@ def test_a_branch_that_its_session_has_not_let_go_of_yet_is_waited_for(bank: Ban
             thread = threading.Thread(target=lambda: [preparing.execute(one.encode()) for one in statements])
             thread.start()
             try:
-                until(lambda: bank.prepared() == [f"{gtid.text}/orders"], "it is prepared, and waits")
+                until(lambda: bank.prepared() == [f"{gtid.text}/orders"], "the branch is prepared")
                 report = coordinator.sweep()
             finally:
                 setting("reset synchronous_standby_names", "")
                 thread.join()
     assert report.aborted == [(gtid.text, "orders")]
     assert report.unreachable == {}
-    assert len(refused) >= 2
+    assert len(attempts) >= 2
     bank.check(moved=0)
 
 
-# ---- 9: atomic, not isolated
+# ---- 9: atomic, but not isolated
 
 
-def test_readers_may_see_half_unless_they_lock(bank: Bank, decisions: Path) -> None:
-    """Between the two commits a plain reader sees one; one that locks the rows waits for both."""
+def test_only_non_locking_readers_see_a_partial_commit(bank: Bank, decisions: Path) -> None:
+    """Between the two commits, a plain reader sees only one. A locking reader has to wait for both."""
     seen: list[tuple[int, int]] = []
     blocked: list[bool] = []
 
@@ -357,14 +365,16 @@ def test_readers_may_see_half_unless_they_lock(bank: Bank, decisions: Path) -> N
                     blocked.append(True)
 
     participants = bank.participants()
-    # one after the other, so that there is a moment between them
-    with Coordinator(decisions, participants, sweep_every=None, watch=watch) as coordinator:
-        genuine = participants[1].commit
+    # Commit one branch after the other, so that there is a window between them.
+    with Coordinator(
+        decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
+        original = participants[1].commit
 
         def second(branch: Branch) -> Any:
             while not seen:
                 yield from sleep(0.005)
-            return (yield from genuine(branch))
+            return (yield from original(branch))
 
         participants[1].commit = second
         with coordinator.transaction() as tx:
@@ -375,8 +385,8 @@ def test_readers_may_see_half_unless_they_lock(bank: Bank, decisions: Path) -> N
     bank.check(moved=7)
 
 
-def test_dead_sessions_are_found_by_their_own_lock(bank: Bank) -> None:
-    """A fence ends the session of that branch alone."""
+def test_fence_terminates_only_the_session_of_its_branch(bank: Bank) -> None:
+    """The fence finds the session by the lock that it holds for the branch."""
     (orders, _) = bank.participants()
     (elsewhere, _) = bank.participants()
     sessions = []

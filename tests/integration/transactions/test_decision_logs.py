@@ -1,6 +1,6 @@
-"""The contract of decision logs, kept by each of ours: a file, our own store, and a ZooKeeper ensemble, Apache's and ours.
+"""Tests of the decision log contract for a file, Quorate's store, and Apache's and Quorate's ZooKeeper.
 
-A log is opened anew for each of those who use it, as other processes would.
+Each user of a log opens its own instance, as separate processes would.
 """
 
 import threading
@@ -35,8 +35,8 @@ _spaces = count()
 _random = count(1)
 
 
-class Place:
-    """Where decisions lie, in a space of its own. ``open``: a log there, of somebody else each time."""
+class LogStorage:
+    """The storage of one decision log, with its own space. Each call of ``open`` returns an independent instance."""
 
     def __init__(self, open_: Callable[[str], Any], ended: ExitStack) -> None:
         self.space = f"space-{next(_spaces)}"
@@ -71,16 +71,16 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 
 @pytest.fixture(params=["local", "store", "ours", "theirs"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
     with ExitStack() as ended:
         if request.param == "local":
-            yield Place(lambda space: LocalLog(tmp_path / space), ended)
+            yield LogStorage(lambda space: LocalLog(tmp_path / space), ended)
         elif request.param == "store":
             cluster: KvCluster = request.getfixturevalue("store")
-            yield Place(lambda space: KvLog(ended.enter_context(cluster.client()), space), ended)
+            yield LogStorage(lambda space: KvLog(ended.enter_context(cluster.client()), space), ended)
         else:
             ensemble: Ensemble = request.getfixturevalue(request.param)
-            yield Place(lambda space: ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space), ended)
+            yield LogStorage(lambda space: ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space), ended)
 
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
@@ -102,7 +102,7 @@ def packed(records: Sequence[DecisionRecord]) -> list[bytes]:
 
 
 class TestContract:
-    def test_the_first_decision_stands(self, place: Place) -> None:
+    def test_first_decision_wins(self, place: LogStorage) -> None:
         one, another = place.open(), place.open()
         gtid = place.gtid()
         first = commit(gtid)
@@ -112,30 +112,30 @@ class TestContract:
         assert do(another, "read", gtid).pack() == first.pack()
         assert do(place.open(), "decide", abort(gtid)).pack() == first.pack()
 
-    def test_what_is_not_decided_is_not_there(self, place: Place) -> None:
+    def test_undecided_transaction_has_no_record(self, place: LogStorage) -> None:
         log = place.open()
         assert do(log, "read", place.gtid()) is None
         assert list(do(log, "records")) == []
 
-    def test_commit_and_abort_race_and_both_hear_the_same(self, place: Place) -> None:
+    def test_racing_commit_and_abort_get_the_same_decision(self, place: LogStorage) -> None:
         logs = [place.open(), place.open()]
         gtids = [place.gtid() for _ in range(30)]
-        together = threading.Barrier(2)
+        barrier = threading.Barrier(2)
 
         def decide(log: Any, make: Callable[[Gtid], DecisionRecord]) -> list[DecisionRecord]:
             found = []
             for gtid in gtids:
-                together.wait(30)
+                barrier.wait(30)
                 found.append(do(log, "decide", make(gtid)))
             return found
 
         with ThreadPoolExecutor(2) as threads:
-            told = [threads.submit(decide, log, make) for log, make in zip(logs, (commit, abort), strict=True)]
-            heard = [future.result() for future in told]
-        assert packed(heard[0]) == packed(heard[1])
-        assert packed(heard[0]) == packed(do(place.open(), "records"))
+            results = [threads.submit(decide, log, make) for log, make in zip(logs, (commit, abort), strict=True)]
+            decided = [future.result() for future in results]
+        assert packed(decided[0]) == packed(decided[1])
+        assert packed(decided[0]) == packed(do(place.open(), "records"))
 
-    def test_records_are_amended_together_and_forgotten_together(self, place: Place) -> None:
+    def test_records_are_amended_and_forgotten_in_batches(self, place: LogStorage) -> None:
         log = place.open()
         records = [commit(place.gtid()) for _ in range(600)]
         with ThreadPoolExecutor(8) as threads:
@@ -147,17 +147,17 @@ class TestContract:
         assert packed(do(place.open(), "records")) == packed(records)
         assert do(place.open(), "read", records[7].gtid).heuristic == {"stock": "rolled back"}
         horizon = records[0].gtid.deadline + 1
-        # somebody else has forgotten some of them just now
+        # Another instance has just forgotten some of the records.
         do(place.open(), "forget", [record.gtid for record in records[10:20]], horizon)
         do(log, "forget", [record.gtid for record in records[1:]], horizon)
         assert packed(do(place.open(), "records")) == packed(records[:1])
 
-    def test_what_is_forgotten_is_aborted(self, place: Place) -> None:
+    def test_transactions_below_the_horizon_are_presumed_aborted(self, place: LogStorage) -> None:
         one, another = place.open(), place.open()
         old, unfinished, young = place.gtid(), place.gtid(), place.gtid(BEGAN + 100)
         for gtid in (old, unfinished):
             do(one, "decide", commit(gtid))
-        # another knows how things were before
+        # Let the other instance see the state before the horizon moves.
         do(another, "decide", commit(place.gtid(BEGAN + 100)))
         do(one, "forget", [old], old.deadline + 1)
         for log in (one, another, place.open()):
@@ -172,7 +172,7 @@ class TestContract:
             assert do(log, "read", young) is None
         assert do(another, "decide", commit(young)).decision is Decision.COMMIT
 
-    def test_the_horizon_goes_forward_only(self, place: Place) -> None:
+    def test_horizon_never_moves_back(self, place: LogStorage) -> None:
         one, another = place.open(), place.open()
         gtid = place.gtid()
         do(one, "forget", [], gtid.deadline + 1)
@@ -180,12 +180,12 @@ class TestContract:
         assert do(another, "decide", commit(gtid)).reason == TOO_LATE
         assert list(do(one, "records")) == []
 
-    def test_one_of_many_sweeps(self, place: Place) -> None:
+    def test_only_one_sweep_claim_succeeds(self, place: LogStorage) -> None:
         logs = [place.open() for _ in range(6)]
-        together = threading.Barrier(len(logs))
+        barrier = threading.Barrier(len(logs))
 
         def claim(log: Any) -> bool:
-            together.wait(30)
+            barrier.wait(30)
             return bool(do(log, "claim_sweep", "somebody", BEGAN, 10.0))
 
         with ThreadPoolExecutor(len(logs)) as threads:
@@ -193,69 +193,76 @@ class TestContract:
         assert not do(logs[0], "claim_sweep", "one", BEGAN + 9.9, 10.0)
         assert do(logs[1], "claim_sweep", "another", BEGAN + 10, 10.0)
         assert not do(logs[0], "claim_sweep", "one", BEGAN + 10, 10.0)
-        # a clock that went back keeps nobody from it
+        # A clock that jumped back does not block the claim.
         assert do(logs[0], "claim_sweep", "one", BEGAN - 1000, 10.0)
 
-    def test_two_claim_at_once(self, place: Place) -> None:
-        """At every step of one's claim another makes theirs."""
+    def test_interleaved_sweep_claims_have_one_winner(self, place: LogStorage) -> None:
+        """A second claim is injected at every step of the first."""
         other = place.open()
         others: list[bool] = []
-        told = self.at_every_step(
+        results = self.at_every_step(
             place,
             lambda gtid: others.append(do(other, "claim_sweep", "another", gtid.began, 10.0)),
             lambda gtid: ("claim_sweep", "one", gtid.began, 10.0),
         )
-        assert [one + another for one, another in zip(told, others, strict=True)] == [1] * len(told)
+        assert [one + another for one, another in zip(results, others, strict=True)] == [1] * len(results)
 
-    def test_what_is_forgotten_while_it_is_read(self, place: Place) -> None:
-        """Between any two steps of a read it is decided, and the horizon is raised: then it is committed, or not known yet, but not aborted."""
+    def test_read_racing_with_the_horizon_never_reports_a_false_abort(self, place: LogStorage) -> None:
+        """A commit and a horizon advance are injected at each step of a read, which must return committed or
+        undecided.
+        """
 
-        def strike(gtid: Gtid) -> None:
-            assert do(striker, "decide", commit(gtid)).decision is Decision.COMMIT
-            do(striker, "forget", [], gtid.deadline + 1)
+        def inject(gtid: Gtid) -> None:
+            assert do(rival, "decide", commit(gtid)).decision is Decision.COMMIT
+            do(rival, "forget", [], gtid.deadline + 1)
 
-        striker = place.open()
-        found = self.at_every_step(place, strike, lambda gtid: ("read", gtid))
+        rival = place.open()
+        found = self.at_every_step(place, inject, lambda gtid: ("read", gtid))
         assert {None if record is None else record.decision for record in found} <= {None, Decision.COMMIT}
 
-    def test_it_is_decided_otherwise_and_forgotten_while_it_is_decided(self, place: Place) -> None:
-        def strike(gtid: Gtid) -> None:
-            told.append(do(striker, "decide", abort(gtid)))
-            do(striker, "forget", [gtid], gtid.deadline + 1)
+    def test_commit_racing_with_abort_and_forget_gets_the_same_decision(self, place: LogStorage) -> None:
+        def inject(gtid: Gtid) -> None:
+            results.append(do(rival, "decide", abort(gtid)))
+            do(rival, "forget", [gtid], gtid.deadline + 1)
 
-        striker = place.open()
-        told: list[DecisionRecord] = []
-        found = self.at_every_step(place, strike, lambda gtid: ("decide", commit(gtid)))
-        assert [record.decision for record in found] == [record.decision for record in told]
+        rival = place.open()
+        results: list[DecisionRecord] = []
+        found = self.at_every_step(place, inject, lambda gtid: ("decide", commit(gtid)))
+        assert [record.decision for record in found] == [record.decision for record in results]
         assert Decision.ABORT in [record.decision for record in found]
 
-    def at_every_step(self, place: Place, strike: Callable[[Gtid], None], what: Callable[[Gtid], Any]) -> list[Any]:
-        """What comes of it when it is struck before and after its first call, its second, and so on."""
+    def at_every_step(
+        self, place: LogStorage, inject: Callable[[Gtid], None], what: Callable[[Gtid], Any]
+    ) -> list[Any]:
+        """Run an operation once per step, inject a fault at that step, and return the results.
+
+        The steps are the points before and after each call that the operation makes.
+        """
         began = BEGAN
         found: list[Any] = []
         for step in count():
-            # beyond the horizon of the last one
+            # Start beyond the horizon of the previous round.
             began += 100
             gtid = place.gtid(began)
             seen = count()
-            struck = False
+            injected = False
 
             def watch(when: str, point: str, gtid: Gtid = gtid, seen: Iterator[int] = seen, step: int = step) -> None:
-                nonlocal struck
+                nonlocal injected
                 if next(seen) == step:
-                    struck = True
-                    strike(gtid)
+                    injected = True
+                    inject(gtid)
 
             result = do(place.open(), *what(gtid), watch=watch)
-            if not struck:
+            if not injected:
                 return found
             found.append(result)
         raise AssertionError
 
 
 @pytest.mark.parametrize("place", ["store", "ours", "theirs"], indirect=True)
-def test_what_is_no_record_is_passed_over_and_told(place: Place) -> None:
-    """Somebody has damaged one: nobody else's recovery waits for him."""
+def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
+    """One corrupt record does not block the recovery of other transactions."""
     log = place.open()
     good, bad = place.gtid(), place.gtid()
     for gtid in (good, bad):
@@ -265,15 +272,15 @@ def test_what_is_no_record_is_passed_over_and_told(place: Place) -> None:
     else:
         log.ensemble.multi([replace(log._path(bad), b"hello")])
     assert packed(do(log, "records")) == packed([commit(good)])
-    (told,) = log.unreadable
-    assert bad.text in told
-    assert "no decision record" in told
+    (message,) = log.unreadable
+    assert bad.text in message
+    assert "no decision record" in message
     with pytest.raises(RemoteProtocolError, match="no decision record"):
         do(log, "read", bad)
 
 
 @pytest.mark.parametrize("place", ["local", "ours", "theirs"], indirect=True)
-def test_a_closed_log_says_so(place: Place) -> None:
+def test_closed_log_raises(place: LogStorage) -> None:
     log = place.open()
     do(log, "decide", commit(place.gtid()))
     log.close()
@@ -282,7 +289,7 @@ def test_a_closed_log_says_so(place: Place) -> None:
         do(log, "decide", commit(place.gtid()))
 
 
-def test_a_client_of_the_users_stays_open(ours: Ensemble) -> None:
+def test_closing_the_log_leaves_a_user_client_open(ours: Ensemble) -> None:
     client = KazooClient(ours.addresses)
     client.start()
     try:

@@ -1,4 +1,7 @@
-"""Django's ORM in transactions of a coordinator, over real PostgreSQL (psycopg) and MariaDB (mysqlclient, or PyMySQL in its place where that is not installed)."""
+"""Tests of Django's ORM in coordinator transactions on real PostgreSQL and MariaDB.
+
+The drivers are psycopg and mysqlclient. PyMySQL replaces mysqlclient if that is not installed.
+"""
 
 import asyncio
 import contextlib
@@ -20,7 +23,7 @@ from django.http import HttpResponse
 from django.test import Client
 from django.urls import path
 from tests.support import snippets
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError
@@ -31,31 +34,42 @@ from quorate.transactions.sync import Coordinator
 
 @pytest.fixture(scope="module")
 def models_of(servers: tuple[Any, Any]) -> tuple[Any, Any]:
-    """An order in PostgreSQL and an item in MariaDB."""
+    """Return the Order model, stored in PostgreSQL, and the Item model, stored in MariaDB."""
     postgres, mariadb = servers
     lacks_mysqlclient = importlib.util.find_spec("MySQLdb") is None
     if lacks_mysqlclient:
         pymysql.install_as_MySQLdb()
-        # its parts under both names, or they would be loaded twice, and each exception be two classes
+        # Alias the submodules too. Otherwise they load twice, and each exception becomes two classes.
         for name, module in [item for item in sys.modules.items() if item[0].startswith("pymysql.")]:
             sys.modules[name.replace("pymysql", "MySQLdb", 1)] = module
     settings.configure(
         DATABASES={
             "default": {
-                "ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": postgres.port, "USER": "postgres",
-                "NAME": "postgres", "CONN_MAX_AGE": 0,
+                "ENGINE": "django.db.backends.postgresql",
+                "HOST": "127.0.0.1",
+                "PORT": postgres.port,
+                "USER": "postgres",
+                "NAME": "postgres",
+                "CONN_MAX_AGE": 0,
             },
             "stock": {
-                "ENGINE": "django.db.backends.mysql", "HOST": "127.0.0.1", "PORT": mariadb.port, "USER": "tester", "NAME": "test",
+                "ENGINE": "django.db.backends.mysql",
+                "HOST": "127.0.0.1",
+                "PORT": mariadb.port,
+                "USER": "tester",
+                "NAME": "test",
                 "CONN_MAX_AGE": None,
             },
         },
-        ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], DEFAULT_AUTO_FIELD="django.db.models.BigAutoField", SECRET_KEY="test",
-    )  # fmt: skip
+        ROOT_URLCONF=__name__,
+        ALLOWED_HOSTS=["*"],
+        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
+        SECRET_KEY="test",
+    )
     django.setup()
     connections["stock"].ensure_connection()
     if lacks_mysqlclient:
-        # Django has what it needs of it, and other tests are not to find it
+        # Django has finished importing it. Hide the alias from other tests.
         for name in [name for name in sys.modules if name.partition(".")[0] == "MySQLdb"]:
             del sys.modules[name]
 
@@ -78,7 +92,7 @@ def models_of(servers: tuple[Any, Any]) -> tuple[Any, Any]:
 
 @pytest.fixture
 def shop(models_of: tuple[Any, Any], bank: Bank) -> Iterator[tuple[Any, Any]]:
-    """Without orders, and with ten apples."""
+    """Yield the models, with no orders and ten apples in stock."""
     for alias, model in zip(("default", "stock"), models_of, strict=True):
         with connections[alias].schema_editor() as editor:
             editor.create_model(model)
@@ -94,12 +108,14 @@ def shop(models_of: tuple[Any, Any], bank: Bank) -> Iterator[tuple[Any, Any]]:
 
 @pytest.fixture
 def coordinator(shop: Any, decisions: Path) -> Iterator[Coordinator]:
-    with Coordinator(decisions, [participant(), participant("stock")], sweep_every=None) as made:
+    with Coordinator(
+        decisions, [participant(), participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as made:
         yield made
 
 
 def sold(shop: tuple[Any, Any]) -> tuple[dict[str, int], int]:
-    """Orders, and the apples that are left."""
+    """Return the orders and the number of apples left."""
     order, item = shop
     return dict(order.objects.values_list("item", "amount")), item.objects.using("stock").get(name="apples").left
 
@@ -109,19 +125,19 @@ def enlist(tx: Any) -> None:
     tx.enlist(connections["stock"])
 
 
-def test_as_the_documentation_shows_it(shop: tuple[Any, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documentation_example(shop: tuple[Any, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    told: list[str] = []
-    names = snippets.run("transactions/django.md", "def sell", Order=shop[0], Item=shop[1], tell=told.append)
+    notified: list[str] = []
+    names = snippets.run("transactions/django.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append)
     with names["coordinator"]:
         names["sell"]("apples", 3)
         with pytest.raises(DatabaseError):
             names["sell"]("apples", 8)
-    assert told == ["apples"]
+    assert notified == ["apples"]
     assert sold(shop) == ({"apples": 3}, 7)
 
 
-def test_the_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
+def test_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
     order, item = shop
     with pytest.raises(TransactionManagementError, match="outside of a transaction"):
         list(item.objects.using("stock").select_for_update())
@@ -139,25 +155,25 @@ def test_the_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator:
                 manager.all().delete()
                 raise KeyError
         order.objects.bulk_create([order(item=str(number), amount=number) for number in range(5)])
-        # a server-side cursor, which must not outlive the transaction
+        # This uses a server-side cursor, which must not outlive the transaction.
         assert len(list(order.objects.iterator(chunk_size=2))) == 6
         apples = item.objects.using("stock").select_for_update().get(name="apples")
         apples.left -= 1
         apples.save()
         assert list(order.objects.select_for_update(of=("self",)).filter(item="apples"))
         for alias in ("default", "stock"):
-            for refused in (transaction.commit, transaction.rollback):
+            for forbidden in (transaction.commit, transaction.rollback):
                 with pytest.raises(TransactionManagementError, match="forbidden when an 'atomic' block is active"):
-                    refused(using=alias)
+                    forbidden(using=alias)
             with pytest.raises(TransactionManagementError):
                 transaction.set_autocommit(True, using=alias)
             with pytest.raises(RuntimeError, match="durable"), transaction.atomic(using=alias, durable=True):
-                """It says that it commits."""
+                """A durable block promises to commit, so Django rejects it here."""
     orders, left = sold(shop)
     assert (orders["apples"], len(orders), left) == (1, 6, 9)
 
 
-def test_hooks_are_called_after_the_commit_and_dropped_by_an_abort(
+def test_hooks_run_after_commit_and_are_dropped_on_abort(
     shop: tuple[Any, Any], coordinator: Coordinator, caplog: pytest.LogCaptureFixture
 ) -> None:
     order, item = shop
@@ -165,7 +181,7 @@ def test_hooks_are_called_after_the_commit_and_dropped_by_an_abort(
 
     def hook(name: str) -> Any:
         def called_then() -> None:
-            # each connection is in autocommit mode again, and sees what was committed
+            # Each connection is in autocommit mode again and sees the committed data.
             assert [connections[alias].get_autocommit() for alias in ("default", "stock")] == [True, True]
             order.objects.create(item=name, amount=order.objects.count())
             called.append(name)
@@ -194,7 +210,9 @@ def test_hooks_are_called_after_the_commit_and_dropped_by_an_abort(
     assert sold(shop) == ({"apples": 1, "first": 1, "second": 2}, 10)
 
 
-def test_what_django_would_not_commit_is_aborted(shop: tuple[Any, Any], coordinator: Coordinator, bank: Bank) -> None:
+def test_transaction_that_django_would_not_commit_is_aborted(
+    shop: tuple[Any, Any], coordinator: Coordinator, bank: Bank
+) -> None:
     order, item = shop
 
     def twice() -> None:
@@ -208,7 +226,7 @@ def test_what_django_would_not_commit_is_aborted(shop: tuple[Any, Any], coordina
         with pytest.raises(TransactionManagementError, match="until the end of the 'atomic' block"):
             order.objects.count()
 
-    def by_hand(tx: Any) -> None:
+    def set_rollback(tx: Any) -> None:
         transaction.set_rollback(True, using="stock")
 
     def closed(tx: Any) -> None:
@@ -221,27 +239,27 @@ def test_what_django_would_not_commit_is_aborted(shop: tuple[Any, Any], coordina
         with transaction.atomic():
             tx.commit()
 
-    def works(spoil: Callable[[Any], None]) -> None:
+    def run_transaction(sabotage: Callable[[Any], None]) -> None:
         with coordinator.transaction() as tx:
             enlist(tx)
             item.objects.using("stock").update(left=1)
             order.objects.create(item="apples", amount=1)
-            spoil(tx)
+            sabotage(tx)
 
-    for spoil, error, why in (
+    for sabotage, error, why in (
         (fails, AbortedError, "default: Django marked the transaction for rollback (duplicate key"),
-        (by_hand, AbortedError, "stock: Django marked the transaction for rollback"),
+        (set_rollback, AbortedError, "stock: Django marked the transaction for rollback"),
         (closed, AbortedError, "stock: Django marked the transaction for rollback"),
         (ended, AbortedError, "default: "),
         (too_early, UsageError, "an atomic block of the database 'default' is open"),
     ):
         with pytest.raises(error, match=re.escape(why)):
-            works(spoil)
-        # and a connection that was lost is made anew
+            run_transaction(sabotage)
+        # This also reopens a lost connection.
         assert sold(shop) == ({}, 10)
 
 
-def test_what_cannot_be_enlisted(shop: tuple[Any, Any], coordinator: Coordinator, decisions: Path) -> None:
+def test_invalid_enlistments_are_rejected(shop: tuple[Any, Any], coordinator: Coordinator, decisions: Path) -> None:
     with transaction.atomic(), pytest.raises(UsageError, match=r"in an atomic block already.*non_atomic_requests"):
         coordinator.transaction().enlist(connections["default"])
     transaction.set_autocommit(False, using="stock")
@@ -249,13 +267,15 @@ def test_what_cannot_be_enlisted(shop: tuple[Any, Any], coordinator: Coordinator
         coordinator.transaction().enlist(connections["stock"])
     transaction.set_autocommit(True, using="stock")
     with (
-        Coordinator(decisions, [participant("stock")], sweep_every=None) as other,
+        Coordinator(decisions, [participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as other,
         pytest.raises(UsageError, match="the coordinator has no participant of that kind"),
     ):
         other.transaction().enlist(connections["default"])
 
     async def main() -> None:
-        async with AsyncCoordinator(decisions, [participant("stock")], sweep_every=None) as asynchronous:
+        async with AsyncCoordinator(
+            decisions, [participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as asynchronous:
             with pytest.raises(UsageError, match="connections are blocking"):
                 await asynchronous.transaction().enlist(connections["stock"])
 
@@ -266,11 +286,11 @@ def test_what_cannot_be_enlisted(shop: tuple[Any, Any], coordinator: Coordinator
         coordinator.transaction().enlist(shop[0].objects.all())
 
 
-# ---- requests
+# ---- Requests
 
 
 def view(request: Any) -> HttpResponse:
-    """Sells an apple."""
+    """Sell one apple."""
     order, item = _served["models"]
     with _served["coordinator"].transaction() as tx:
         enlist(tx)
@@ -288,8 +308,8 @@ _served: dict[str, Any] = {}
 urlpatterns = [path("atomic", view), path("own", own)]
 
 
-def test_requests(shop: tuple[Any, Any], coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With ATOMIC_REQUESTS, and connections that live as long as CONN_MAX_AGE says: none, and for ever."""
+def test_request_handling(shop: tuple[Any, Any], coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> None:
+    """ATOMIC_REQUESTS is on. CONN_MAX_AGE closes one connection after each request and keeps the other indefinitely."""
     _served.update(models=shop, coordinator=coordinator)
     monkeypatch.setitem(connections["default"].settings_dict, "ATOMIC_REQUESTS", True)
     kept = connections["stock"].connection

@@ -1,11 +1,11 @@
-"""PostgreSQL fails over to its standby: a participant with both addresses is the cluster, not the machine."""
+"""Tests that a participant with the addresses of a primary and its standby survives a PostgreSQL failover."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
 import pytest
-from tests.support.bank import Bank, until
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import Postgres as Server
 
 from quorate.transactions import Postgres
@@ -13,7 +13,7 @@ from quorate.transactions.sync import Coordinator
 
 
 class Standby(Server):
-    """Copied from ``primary``, which it follows."""
+    """A streaming replica of ``primary``."""
 
     def __init__(self, folder: Path, primary: Server) -> None:
         self._primary = primary
@@ -48,14 +48,14 @@ def run(server: Server, statement: str) -> list[tuple[object, ...]]:
         return cursor.fetchall() if cursor.description else []
 
 
-def test_what_was_decided_is_committed_at_the_new_primary(
+def test_decided_transaction_commits_on_the_new_primary(
     bank: Bank, decisions: Path, pair: tuple[Server, Standby]
 ) -> None:
     primary, standby = pair
     run(primary, "create table moved (amount int)")
 
     def fail_over(when: str, point: str) -> None:
-        """Once, between the decision and the commit: the branch is prepared at both."""
+        """Fail over once, between the decision and the commit, when the branch is prepared on both servers."""
         if (when, point) == ("before", "orders: commit") and primary.process is not None:
             ((written,),) = run(primary, "select pg_current_wal_lsn()::text")
             until(
@@ -67,9 +67,11 @@ def test_what_was_decided_is_committed_at_the_new_primary(
 
     hosts = f"host=127.0.0.1,127.0.0.1 port={primary.port},{standby.port} user=postgres"
     participants = [Postgres("orders", f"{hosts} dbname=postgres"), *bank.participants()[1:]]
-    # another one of the kind, so that a connection's own has to be found
+    # Add a second PostgreSQL participant, so that a connection has to be matched to the right one.
     participants.append(Postgres("archive", bank.postgres.conninfo))
-    with Coordinator(decisions, participants, sweep_every=None, watch=fail_over) as coordinator:
+    with Coordinator(
+        decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=fail_over
+    ) as coordinator:
         before = psycopg.connect(primary.conninfo, autocommit=True)
         for connection in (before, None):
             with coordinator.transaction(timeout=60) as tx:

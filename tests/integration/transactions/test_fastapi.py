@@ -1,4 +1,4 @@
-"""The web service of docs/transactions/fastapi.md, as it stands there."""
+"""Runs the web service of docs/transactions/fastapi.md."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from tests.support import snippets
 from tests.support.bank import Bank
 
 
-def test_a_request_changes_both_databases_or_neither(bank: Bank, decisions: object) -> None:
+def test_request_changes_both_databases_or_neither(bank: Bank, decisions: object) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")

@@ -1,4 +1,4 @@
-"""Processes that are forked off from one that has a coordinator: gunicorn's workers with ``--preload``, Celery's, multiprocessing's."""
+"""Tests of processes that fork after creating a coordinator: gunicorn with ``--preload``, Celery, multiprocessing."""
 
 import asyncio
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 import psycopg
 import pymysql
 import pytest
-from tests.support.bank import Bank, until
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.processes import in_a_child
 
 from quorate.errors import UsageError
@@ -26,9 +26,9 @@ def transfer(coordinator: Coordinator) -> None:
             cursor.execute(MY_IN)
 
 
-def test_a_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) -> None:
-    """While a transaction of the parent's is open: nothing of the child's gets into it."""
-    with Coordinator(decisions, bank.participants(), sweep_every=0.1) as coordinator:
+def test_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) -> None:
+    """The parent has an open transaction during the fork, and the child does not affect it."""
+    with Coordinator(decisions, bank.participants(), sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator:
         transfer(coordinator)
         with coordinator.transaction(timeout=30) as tx:
             tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 2")
@@ -41,7 +41,7 @@ def test_a_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) ->
                     tx.commit()
                 with pytest.raises(SystemExit), tx:
                     raise SystemExit
-                until(lambda: coordinator.metrics.last_sweep > 0, "it sweeps as its parent does")
+                until(lambda: coordinator.metrics.last_sweep > 0, "the child runs its own sweep")
                 coordinator.close()
 
             in_a_child(child)
@@ -51,12 +51,12 @@ def test_a_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) ->
     bank.check(moved=35)
 
 
-def test_branches_end_with_the_process_that_began_them_though_its_child_lives(bank: Bank, decisions: Path) -> None:
-    """The child's copies of the sockets would keep the connections, and with them the locks, after the parent's death."""
+def test_branches_end_with_the_parent_while_its_child_lives(bank: Bank, decisions: Path) -> None:
+    """The child's copies of the sockets must not keep the connections and their locks alive after the parent dies."""
     stay, end = os.pipe()
     parent = os.fork()
     if not parent:
-        coordinator = Coordinator(decisions, bank.participants(), sweep_every=None)
+        coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
         tx = coordinator.transaction(timeout=30)
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist("stock").cursor() as cursor:
@@ -78,14 +78,14 @@ def test_branches_end_with_the_process_that_began_them_though_its_child_lives(ba
 
 def locked(bank: Bank) -> bool:
     try:
-        bank.no_locks()
+        bank.assert_no_locks()
     except (psycopg.errors.LockNotAvailable, pymysql.OperationalError):
         return True
     return False
 
 
-def test_an_asynchronous_coordinator_that_was_made_before_the_fork_serves_both(bank: Bank, decisions: Path) -> None:
-    coordinator = AsyncCoordinator(decisions, bank.participants(), sweep_every=None)
+def test_async_coordinator_created_before_fork_works_in_both_processes(bank: Bank, decisions: Path) -> None:
+    coordinator = AsyncCoordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
 
     async def move() -> None:
         async with coordinator.transaction() as tx:

@@ -1,4 +1,7 @@
-"""What an operator did by hand to real databases, against the decision: found, told and kept, by whoever comes across it; and participants that come back from a backup."""
+"""Tests of heuristic outcomes and outcome queries on real databases.
+
+A branch that an operator ends against the decision must be detected, reported and recorded.
+"""
 
 import time
 from collections.abc import Callable
@@ -6,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, Outcome
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -33,7 +36,7 @@ def run(participant: Any, method: str, *arguments: Any) -> Any:
 
 
 def prepared(coordinator: Coordinator) -> Transaction:
-    """A transaction whose coordinator died between its votes and its decision."""
+    """Return a transaction whose coordinator crashed between the votes and the decision."""
     tx = coordinator.transaction(timeout=60.0)
     transfer(tx)
     for part in tx._txn.parts:
@@ -42,53 +45,57 @@ def prepared(coordinator: Coordinator) -> Transaction:
     return tx
 
 
-def at_point(when: str, point: str, strike: Callable[[], None]) -> Callable[[str, str], None]:
-    struck: list[str] = []
+def at_point(when: str, point: str, inject: Callable[[], None]) -> Callable[[str, str], None]:
+    injected: list[str] = []
 
     def watch(at: str, reached: str) -> None:
-        if (at, reached) == (when, point) and not struck:
-            struck.append(point)
-            strike()
+        if (at, reached) == (when, point) and not injected:
+            injected.append(point)
+            inject()
 
     return watch
 
 
 @pytest.mark.parametrize(("statement", "outcome"), [("rollback", "rolled back"), ("commit", None)])
-def test_postgres_ended_by_hand_between_the_decision_and_the_commit(
+def test_postgres_branch_ended_manually_between_decision_and_commit(
     bank: Bank, decisions: Path, statement: str, outcome: str | None
 ) -> None:
     tx: Transaction
 
-    def by_hand() -> None:
+    def end_manually() -> None:
         (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         bank.pg_run(f"{statement} prepared '{gid(part.branch)}'")
 
-    watch = at_point("before", "orders: commit", by_hand)
-    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+    watch = at_point("before", "orders: commit", end_manually)
+    with Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         tx = coordinator.transaction()
         transfer(tx)
         if outcome is None:
             tx.commit()
         else:
-            with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but orders {outcome}") as told:
+            with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but orders {outcome}") as raised:
                 tx.commit()
-            assert told.value.recorded
+            assert raised.value.recorded
             (record,) = coordinator.engine.log.records()
             assert record.heuristic == {"orders": outcome}
         assert tx.state == "committed"
     assert bank.prepared() == []
 
 
-def test_postgres_committed_by_hand_while_its_coordinator_aborts(bank: Bank, decisions: Path) -> None:
-    """The other one votes no."""
+def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: Path) -> None:
+    """The transaction aborts because the other participant votes no."""
     tx: Transaction
 
-    def by_hand() -> None:
+    def end_manually() -> None:
         (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         bank.pg_run(f"commit prepared '{gid(part.branch)}'")
 
-    watch = at_point("before", "orders: rollback", by_hand)
-    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+    watch = at_point("before", "orders: rollback", end_manually)
+    with Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         tx = coordinator.transaction()
         transfer(tx)
         (part,) = [part for part in tx._txn.parts if part.name == "stock"]
@@ -103,9 +110,12 @@ def test_postgres_committed_by_hand_while_its_coordinator_aborts(bank: Bank, dec
 
 
 @pytest.mark.parametrize("who", ["orders", "stock"])
-def test_committed_by_hand_before_recovery_aborts_the_rest(bank: Bank, decisions: Path, who: str) -> None:
-    """MariaDB's witness tells. PostgreSQL could tell by the transaction's number, and nobody has kept that: the record says nothing, as docs say."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_recovery_aborts_remaining_branch_after_manual_commit(bank: Bank, decisions: Path, who: str) -> None:
+    """MariaDB's witness row shows the manual commit.
+
+    PostgreSQL could show it by transaction ID, but that ID was never stored. As documented, the record omits it.
+    """
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = prepared(coordinator)
         branches = {part.name: part.branch for part in tx._txn.parts}
         if who == "orders":
@@ -113,7 +123,7 @@ def test_committed_by_hand_before_recovery_aborts_the_rest(bank: Bank, decisions
         else:
             run(coordinator.engine.participants["stock"], "commit", branches["stock"])
         gtid = tx._txn.gtid
-        # its time is up: decided as recovery would have, for nobody waits a minute here
+        # Write the abort that recovery would write after the timeout, instead of waiting a minute.
         coordinator.engine.log.decide(
             DecisionRecord(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up")
         )
@@ -126,8 +136,8 @@ def test_committed_by_hand_before_recovery_aborts_the_rest(bank: Bank, decisions
     assert bank.prepared() == []
 
 
-def test_a_branch_that_postgres_lists_can_be_asked_after(bank: Bank) -> None:
-    """What recovery saw of it is enough to tell later what became of it: the number, with its upper half."""
+def test_outcome_of_a_recovered_postgres_branch_can_be_queried(bank: Bank) -> None:
+    """The token that recovery lists, the full 64-bit transaction ID, is enough to query the outcome later."""
     (orders, stock) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 77), "orders")
     session = orders.connect()
@@ -144,7 +154,7 @@ def test_a_branch_that_postgres_lists_can_be_asked_after(bank: Bank) -> None:
         one.pool.close()
 
 
-def test_a_witness_that_somebody_holds_does_not_keep_tidying_waiting(bank: Bank) -> None:
+def test_locked_witness_row_does_not_block_cleanup(bank: Bank) -> None:
     (_, stock) = bank.participants()
     branch = Branch(new("facts", time.time() - 30.0, 5.0, 78), "stock")
     session = stock.connect()
@@ -157,16 +167,16 @@ def test_a_witness_that_somebody_holds_does_not_keep_tidying_waiting(bank: Bank)
     run(stock, "commit", branch)
     assert run(stock, "outcome", branch) is Outcome.COMMITTED
     run(stock, "tidy", branch.gtid.deadline, "facts")
-    assert run(stock, "outcome", branch) is Outcome.COMMITTED, "not before the horizon is above it"
+    assert run(stock, "outcome", branch) is Outcome.COMMITTED, "the row must stay until the horizon passes it"
     run(stock, "tidy", branch.gtid.deadline + 0.001, "facts")
-    assert run(stock, "outcome", branch) is Outcome.ABORTED, "nobody remembers"
+    assert run(stock, "outcome", branch) is Outcome.ABORTED, "the witness row must be deleted"
     stock.let_go(branch)
     stock.pool.close()
 
 
 @pytest.mark.parametrize("isolation", ["repeatable-read", "serializable"])
-def test_a_branch_that_nobody_has_ended_keeps_nobody_else_waiting(bank: Bank, decisions: Path, isolation: str) -> None:
-    """Its witness is locked, and the first one in the table, or lies among those that are to be tidied away."""
+def test_unresolved_branch_does_not_block_other_transactions(bank: Bank, decisions: Path, isolation: str) -> None:
+    """The branch's witness row is locked, and is either first in the table or among the rows to be cleaned up."""
     bank.my_run("drop table if exists quorate_txn")
     bank.my_run("set global innodb_lock_wait_timeout = 1")
     bank.my_run(f"set global tx_isolation = '{isolation}'")
@@ -180,13 +190,13 @@ def test_a_branch_that_nobody_has_ended_keeps_nobody_else_waiting(bank: Bank, de
             run(stock, "prepare", branch)
             if branch is not held:
                 run(stock, "commit", branch)
-        # a coordinator that was not here before
+        # Use a new coordinator.
         with (
-            Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+            Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
             coordinator.transaction() as tx,
         ):
             transfer(tx)
-        # somebody looks at one of them
+        # Another session locks one of the rows.
         with bank.my() as connection, connection.cursor() as cursor:
             cursor.execute("begin")
             cursor.execute(
@@ -197,7 +207,7 @@ def test_a_branch_that_nobody_has_ended_keeps_nobody_else_waiting(bank: Bank, de
             assert outcomes == [Outcome.PREPARED, Outcome.ABORTED, Outcome.COMMITTED, Outcome.ABORTED]
             cursor.execute("rollback")
         run(stock, "tidy", old[2].gtid.deadline + 0.001, "facts")
-        assert run(stock, "outcome", old[1]) is Outcome.ABORTED, "nobody remembers"
+        assert run(stock, "outcome", old[1]) is Outcome.ABORTED, "the witness row must be deleted"
         run(stock, "rollback", held)
     finally:
         stock.let_go(held)
@@ -207,8 +217,8 @@ def test_a_branch_that_nobody_has_ended_keeps_nobody_else_waiting(bank: Bank, de
     bank.check(moved=7)
 
 
-def test_tidying_that_fails_leaves_no_snapshot_behind(bank: Bank) -> None:
-    """MariaDB does not say with an error that a transaction is open: whoever asks on that connection later would be told of the past."""
+def test_failed_cleanup_leaves_no_stale_snapshot(bank: Bank) -> None:
+    """A MariaDB error does not show that a transaction is open, so later queries could read from its old snapshot."""
     bank.my_run("drop table if exists quorate_txn")
     (_, stock), (_, other) = bank.participants(), bank.participants()
     run(stock, "tidy", time.time(), "facts")
@@ -224,8 +234,8 @@ def test_tidying_that_fails_leaves_no_snapshot_behind(bank: Bank) -> None:
         one.pool.close()
 
 
-def test_the_witness_of_a_single_commit_is_kept_by_the_servers_clock(bank: Bank) -> None:
-    """A sweeper whose clock is a day ahead does not take it from a coordinator that is just about to ask for it."""
+def test_one_phase_witness_row_expires_by_the_server_clock(bank: Bank) -> None:
+    """A sweeper whose clock is a day ahead does not delete a row that a coordinator is about to query."""
     (_, stock) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 79), "stock")
     session = stock.connect()
@@ -238,10 +248,12 @@ def test_the_witness_of_a_single_commit_is_kept_by_the_servers_clock(bank: Bank)
     stock.pool.close()
 
 
-def test_counters_that_begin_anew_do_not_make_a_reader_of_a_writer(bank: Bank, decisions: Path) -> None:
-    """FLUSH STATUS between two transactions of a connection: whether rows were written is told by counting. Who is taken for a reader commits at its vote, whatever
-    the others vote."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_flush_status_does_not_make_a_writer_read_only(bank: Bank, decisions: Path) -> None:
+    """FLUSH STATUS between two transactions resets the counters that show whether a connection wrote rows.
+
+    A branch that is mistaken for read-only would commit when it votes, regardless of the other votes.
+    """
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         connection = bank.my()
         with coordinator.transaction() as tx:
             tx.enlist("orders").execute(PG_OUT)
@@ -263,9 +275,9 @@ def test_counters_that_begin_anew_do_not_make_a_reader_of_a_writer(bank: Bank, d
     bank.check(moved=7)
 
 
-def test_a_lost_connection_before_a_single_commit_is_an_abort_at_once(bank: Bank, decisions: Path) -> None:
-    """Nothing was asked of PostgreSQL yet: there is no doubt."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, decisions: Path) -> None:
+    """The commit was never sent to PostgreSQL, so the outcome is not in doubt."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute(PG_OUT)
         (part,) = tx._txn.parts
@@ -278,26 +290,26 @@ def test_a_lost_connection_before_a_single_commit_is_an_abort_at_once(bank: Bank
 
 
 @pytest.mark.parametrize(
-    ("others", "told", "forgotten"),
+    ("others", "expected", "forgotten"),
     [
         ("commit", InDoubtError, False),
         ("commit", InDoubtError, True),
         ("rollback", AbortedError, False),
         (None, AbortedError, False),
     ],
-    ids=["commits", "commits, and the server was to be looked at again", "rolls back", "none"],
+    ids=["commits", "commits, with the server check reset", "rolls back", "none"],
 )
-def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_outcome(
+def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
     bank: Bank,
     decisions: Path,
     monkeypatch: pytest.MonkeyPatch,
     others: str | None,
-    told: type[Exception],
+    expected: type[Exception],
     forgotten: bool,
 ) -> None:
-    """PostgreSQL goes down in a commit in one phase, with all of it, and gives its number to somebody else."""
+    """PostgreSQL crashes during a one-phase commit, loses the whole transaction, and reuses its ID."""
     monkeypatch.setattr(protocol, "DECISION_SECONDS", 0.5)
-    # nobody is to flush the transaction in passing
+    # Keep the WAL writer from flushing the transaction.
     bank.pg_run("alter system set wal_writer_delay = '10s'")
     bank.pg_run("select pg_reload_conf()")
     seen: list[bool] = []
@@ -316,18 +328,20 @@ def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_ou
                 connection.execute(others.encode())
 
     try:
-        # a checkpoint may flush it all the same
+        # Repeat, because a checkpoint may still flush it.
         while True not in seen:
             assert len(seen) < 5
             watch = at_point("before", "orders: commit", crashes)
-            with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+            with Coordinator(
+                decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+            ) as coordinator:
                 tx = coordinator.transaction(timeout=5.0)
                 tx.enlist("orders").execute(PG_OUT)
                 if forgotten:
                     tx._txn.parts[0].participant._setup.forget()
-                with pytest.raises((told, AbortedError)) as found:
+                with pytest.raises((expected, AbortedError)) as found:
                     tx.commit()
-                assert isinstance(found.value, told if seen[-1] else AbortedError)
+                assert isinstance(found.value, expected if seen[-1] else AbortedError)
     finally:
         bank.pg_run("alter system reset wal_writer_delay")
         bank.pg_run("select pg_reload_conf()")
@@ -344,7 +358,7 @@ def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_ou
         (7, (5 << 32) + 9, (5 << 32) + 7),
     ],
 )
-def test_the_whole_number_of_a_prepared_transaction(bank: Bank, listed: int, near: int, whole: int) -> None:
-    """Also of one that was prepared after the snapshot was taken, and where the lower half begins anew in between."""
+def test_prepared_transaction_id_is_extended_to_64_bits(bank: Bank, listed: int, near: int, whole: int) -> None:
+    """The cases include a transaction that was prepared after the snapshot, and wraparound of the lower 32 bits."""
     statement = f"select {WHOLE_NUMBER} from (select {listed}::bigint as transaction, {near}::bigint as x) s"
     assert bank.pg_run(statement) == [(whole,)]

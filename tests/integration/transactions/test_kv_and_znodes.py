@@ -1,4 +1,7 @@
-"""One transaction over the key-value store and a znode tree, Apache's and ours: the tree carries the decision, the store's keys wait for it as intents."""
+"""Tests of one transaction over the key-value store and a ZooKeeper ensemble, both Apache's and Quorate's.
+
+The ensemble holds the decision. The store holds its writes as intents until then.
+"""
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -16,14 +19,16 @@ from quorate.transactions.executors.aio import StepHook
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.sync import Coordinator, Transaction
 
-PATIENCE = 60.0
-"""Seconds for an answer or a transaction that is not meant to time out. On a busy machine Apache's server was silent for over five."""
+LONG_TIMEOUT = 60.0
+"""The timeout in seconds for operations that must not time out. Under load, Apache's server has stalled for over 5
+s.
+"""
 
 _numbers = count()
 
 
-class Died(BaseException):
-    """What a process that is killed does not catch."""
+class SimulatedCrash(BaseException):
+    """A simulated process crash, which ``except Exception`` does not catch."""
 
 
 @pytest.fixture(scope="module")
@@ -38,8 +43,8 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield made
 
 
-class Both:
-    """Ten apples at a znode, and none under a key."""
+class Stores:
+    """A znode that starts with ten apples, and a key that starts with none."""
 
     def __init__(self, cluster: KvCluster, ensemble: Ensemble, kv: Client, zk: KazooClient) -> None:
         self.kv, self.zk = kv, zk
@@ -52,8 +57,8 @@ class Both:
     def coordinator(self, watch: StepHook = lambda when, point: None) -> Iterator[Coordinator]:
         inventory = Kv("inventory", self._members)
         with (
-            closing(ZooKeeperLog(self._decisions, timeout=PATIENCE)) as log,
-            Coordinator(log, [inventory], timeout=PATIENCE, sweep_every=None, watch=watch) as made,
+            closing(ZooKeeperLog(self._decisions, timeout=LONG_TIMEOUT)) as log,
+            Coordinator(log, [inventory], timeout=LONG_TIMEOUT, sweep_every=None, watch=watch) as made,
         ):
             yield made
 
@@ -74,62 +79,64 @@ class Both:
 
 
 @pytest.fixture
-def both(cluster: KvCluster, ensemble: Ensemble) -> Iterator[Both]:
+def stores(cluster: KvCluster, ensemble: Ensemble) -> Iterator[Stores]:
     client = KazooClient(ensemble.addresses)
     client.start()
     with cluster.client() as kv:
-        made = Both(cluster, ensemble, kv, client)
+        made = Stores(cluster, ensemble, kv, client)
         yield made
         assert made.prepared() == 0
     client.stop()
     client.close()
 
 
-def test_both_or_neither(both: Both) -> None:
-    with both.coordinator() as coordinator:
+def test_key_and_znode_change_atomically(stores: Stores) -> None:
+    with stores.coordinator() as coordinator:
         with coordinator.transaction() as tx:
-            both.move(tx, 3)
-        assert both.found() == (7, 3)
+            stores.move(tx, 3)
+        assert stores.found() == (7, 3)
         tx = coordinator.transaction()
-        both.move(tx, 3)
+        stores.move(tx, 3)
         tx.rollback()
-    assert both.found() == (7, 3)
+    assert stores.found() == (7, 3)
 
 
-def test_what_was_read_of_either_has_to_hold(both: Both) -> None:
-    with both.coordinator() as coordinator:
+def test_conflict_in_either_store_aborts(stores: Stores) -> None:
+    with stores.coordinator() as coordinator:
         tx = coordinator.transaction()
-        both.move(tx, 3)
-        both.zk.set(both.znode, b"9")
+        stores.move(tx, 3)
+        stores.zk.set(stores.znode, b"9")
         with pytest.raises(AbortedError):
             tx.commit()
         tx = coordinator.transaction()
-        both.move(tx, 3)
-        both.kv.put(both.key, b"1")
+        stores.move(tx, 3)
+        stores.kv.put(stores.key, b"1")
         with pytest.raises(AbortedError):
             tx.commit()
-    assert both.found() == (9, 1)
+    assert stores.found() == (9, 1)
 
 
 @pytest.mark.parametrize(
-    ("strike", "moved"), [("inventory: prepare", 0), ("log: decide", 0), ("inventory: commit", 3)], ids=lambda value: str(value)
-)  # fmt: skip
-def test_the_coordinator_dies(both: Both, strike: str, moved: int) -> None:
-    """Another one finishes what it has decided, and aborts what it has not."""
+    ("crash_point", "moved"),
+    [("inventory: prepare", 0), ("log: decide", 0), ("inventory: commit", 3)],
+    ids=lambda value: str(value),
+)
+def test_recovery_after_coordinator_crash(stores: Stores, crash_point: str, moved: int) -> None:
+    """A second coordinator commits the transaction if it was decided, and aborts it otherwise."""
 
     def watch(when: str, point: str) -> None:
-        if (when, point) == ("before", strike):
-            raise Died
+        if (when, point) == ("before", crash_point):
+            raise SimulatedCrash
 
-    with both.coordinator(watch) as dying, both.coordinator() as other:
+    with stores.coordinator(watch) as dying, stores.coordinator() as other:
         tx = dying.transaction(timeout=4.0)
-        both.move(tx, 3)
-        with pytest.raises(Died):
+        stores.move(tx, 3)
+        with pytest.raises(SimulatedCrash):
             tx.commit()
 
         def swept() -> bool:
             report = other.sweep()
             return not report.in_doubt and not report.unknown and not report.unreachable
 
-        until(swept, "recovery", 2 * PATIENCE)
-    assert both.found() == (10 - moved, moved)
+        until(swept, "recovery", 2 * LONG_TIMEOUT)
+    assert stores.found() == (10 - moved, moved)

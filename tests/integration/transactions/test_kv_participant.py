@@ -1,5 +1,8 @@
-"""Our own store in transactions: over its shards, beside others, and where the decisions lie elsewhere. A coordinator that dies is a thread or a task that is
-never heard of again: what it left is finished by readers, writers or recovery."""
+"""Tests of Quorate's key-value store as a participant: across shards, with other participants, and with an external
+log.
+
+A coordinator crash is simulated by abandoning the transaction. Readers, writers or recovery then resolve it.
+"""
 
 import asyncio
 import time
@@ -11,7 +14,7 @@ from typing import Any
 
 import pytest
 from tests.support import snippets
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, SPACE, Steps
@@ -34,13 +37,13 @@ from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
 
 KEYS = ("a", "n", "z")
-"""In three shards, none of which has the decisions."""
-RIDES = "quorate/other"
-"""In the shard that has the decisions."""
+"""Keys in three different shards, none of which holds the decisions."""
+DECISION_SHARD_KEY = "quorate/other"
+"""A key in the shard that holds the decisions."""
 
 
-class Died(BaseException):
-    """What a process that is killed does not catch."""
+class SimulatedCrash(BaseException):
+    """A simulated process crash, which ``except Exception`` does not catch."""
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +54,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 @pytest.fixture
 def kv(cluster: KvCluster) -> Iterator[Client]:
-    """Empty but for KEYS with the value ``old``. At the end nothing may be prepared."""
+    """Yield a client of a store that has only KEYS, set to ``old``. Check afterwards that nothing is prepared."""
     with cluster.client() as client:
         for item in client.list():
             if not item.key.startswith("quorate/txn/"):
@@ -67,26 +70,28 @@ def values(kv: Client, *keys: str) -> list[bytes | None]:
 
 
 def coordinator(cluster: KvCluster, **options: Any) -> Coordinator:
-    return Coordinator(",".join(cluster.addresses), space=SPACE, sweep_every=None, **options)
+    return Coordinator(
+        ",".join(cluster.addresses), space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT, **options
+    )
 
 
-def die_at(point: str, when: str = "before") -> Callable[[str, str], None]:
+def crash_at(point: str, when: str = "before") -> Callable[[str, str], None]:
     def watch(at: str, name: str) -> None:
         if (at, name) == (when, point):
-            raise Died
+            raise SimulatedCrash
 
     return watch
 
 
-def undone(kv: Client, gtid: str) -> list[int]:
+def shard_outcomes(kv: Client, gtid: str) -> list[int]:
     return [kv.outcome(group, f"{gtid}/{STORE}")[0] for group in kv.groups(KEYS)]
 
 
-# ---- over the shards of the store that the decisions lie in
+# ---- Across the shards of the store that holds the decisions
 
 
-def test_transactions_that_lose_races_are_done_again(kv: Client, cluster: KvCluster, bank: Bank) -> None:
-    """The program of docs/transactions/kv.md, by several threads."""
+def test_conflicting_transactions_are_retried(kv: Client, cluster: KvCluster, bank: Bank) -> None:
+    """Run the example of docs/transactions/kv.md in several threads."""
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     kv.put("stock/pears", b"100")
@@ -99,27 +104,29 @@ def test_transactions_that_lose_races_are_done_again(kv: Client, cluster: KvClus
     assert bank.pg_run("select count(*) from orders") == [(20,)]
 
 
-def test_a_transaction_over_shards_and_with_the_decision(kv: Client, cluster: KvCluster) -> None:
+def test_cross_shard_transaction_commits(kv: Client, cluster: KvCluster) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point) if when == "before" else None) as co:
         with co.transaction() as tx:
             assert [tx.kv.get(key) for key in KEYS] == [b"old"] * 3
-            assert tx.kv.get(RIDES) is None
-            for key in (*KEYS, RIDES):
+            assert tx.kv.get(DECISION_SHARD_KEY) is None
+            for key in (*KEYS, DECISION_SHARD_KEY):
                 tx.kv.put(key, b"new")
         assert tx.state == "committed"
     assert points.count(f"{STORE}: prepare") == points.count(f"{STORE}: commit") == 3 + 1
     assert points.count("log: commit") == 1
-    assert values(kv, *KEYS, RIDES) == [b"new"] * 4
-    assert undone(kv, tx.gtid) == [commands.COMMITTED] * 3
+    assert values(kv, *KEYS, DECISION_SHARD_KEY) == [b"new"] * 4
+    assert shard_outcomes(kv, tx.gtid) == [commands.COMMITTED] * 3
 
 
-def test_the_same_on_an_event_loop(kv: Client, cluster: KvCluster) -> None:
+def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvCluster) -> None:
     async def work() -> str:
-        async with AsyncCoordinator(",".join(cluster.addresses), space=SPACE, sweep_every=None) as co:
+        async with AsyncCoordinator(
+            ",".join(cluster.addresses), space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as co:
             async with co.transaction() as tx:
                 assert [await tx.kv.get(key) for key in KEYS] == [b"old"] * 3
-                for key in (*KEYS, RIDES):
+                for key in (*KEYS, DECISION_SHARD_KEY):
                     tx.kv.put(key, b"new")
                 tx.kv.delete("z")
             lost = co.transaction()
@@ -127,19 +134,19 @@ def test_the_same_on_an_event_loop(kv: Client, cluster: KvCluster) -> None:
             lost.kv.put("a", b"newest", version=1)
             with pytest.raises(AbortedError, match="conflict: a is at version 2"):
                 await lost.commit()
-            assert undone(kv, lost.gtid)[:2] == [commands.ABORTED] * 2
+            assert shard_outcomes(kv, lost.gtid)[:2] == [commands.ABORTED] * 2
             return tx.gtid
 
     gtid = asyncio.run(work())
-    assert values(kv, *KEYS, RIDES) == [b"new", b"new", None, b"new"]
-    assert undone(kv, gtid) == [commands.COMMITTED] * 3
+    assert values(kv, *KEYS, DECISION_SHARD_KEY) == [b"new", b"new", None, b"new"]
+    assert shard_outcomes(kv, gtid) == [commands.COMMITTED] * 3
 
 
-@pytest.mark.parametrize("key", [*KEYS, RIDES])
-def test_what_was_read_has_to_hold_in_every_shard(kv: Client, cluster: KvCluster, key: str) -> None:
+@pytest.mark.parametrize("key", [*KEYS, DECISION_SHARD_KEY])
+def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvCluster, key: str) -> None:
     with coordinator(cluster) as co:
         tx = co.transaction()
-        for each in (*KEYS, RIDES):
+        for each in (*KEYS, DECISION_SHARD_KEY):
             tx.kv.get(each)
         tx.kv.put("b", b"mine")
         tx.kv.put("y", b"mine")
@@ -149,8 +156,8 @@ def test_what_was_read_has_to_hold_in_every_shard(kv: Client, cluster: KvCluster
     assert values(kv, "b", "y", key) == [None, None, b"theirs"]
 
 
-def test_what_was_read_and_not_written_is_locked_until_the_end(kv: Client, cluster: KvCluster) -> None:
-    """No write skew: who reads one and writes the other excludes who does it the other way round."""
+def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvCluster) -> None:
+    """This prevents write skew between two transactions that each read the key that the other writes."""
     steps: list[Steps] = []
 
     def between(when: str, point: str) -> None:
@@ -166,7 +173,7 @@ def test_what_was_read_and_not_written_is_locked_until_the_end(kv: Client, clust
     assert values(kv, "a", "n") == [b"mine", b"old"]
 
 
-def test_everything_in_one_other_shard_needs_no_decision(kv: Client, cluster: KvCluster) -> None:
+def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvCluster) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point)) as co:
         with co.transaction() as tx:
@@ -179,19 +186,20 @@ def test_everything_in_one_other_shard_needs_no_decision(kv: Client, cluster: Kv
             lost.commit()
     assert "log: commit" not in points
     assert values(kv, "na", "nb") == [b"new"] * 2
-    assert kv.decisions("get", KvLog(kv, SPACE).key(parse(tx.gtid))) is None  # type: ignore[arg-type]  # it is one
-    assert undone(kv, lost.gtid)[1] == commands.ABORTED
+    # the ID is valid
+    assert kv.decisions("get", KvLog(kv, SPACE).key(parse(tx.gtid))) is None  # type: ignore[arg-type]
+    assert shard_outcomes(kv, lost.gtid)[1] == commands.ABORTED
 
 
-def test_everything_in_the_shard_of_the_decision_needs_no_prepare(kv: Client, cluster: KvCluster) -> None:
+def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster: KvCluster) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point)) as co, co.transaction() as tx:
-        tx.kv.put(RIDES, b"new")
+        tx.kv.put(DECISION_SHARD_KEY, b"new")
     assert not any("prepare" in point for point in points)
-    assert values(kv, RIDES) == [b"new"]
+    assert values(kv, DECISION_SHARD_KEY) == [b"new"]
 
 
-def test_what_is_rolled_back_or_does_nothing_leaves_nothing(kv: Client, cluster: KvCluster) -> None:
+def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: KvCluster) -> None:
     before = [kv.status()["shards"][group - 1]["applied"] for group in (1, 2, 4)]
     with coordinator(cluster) as co:
         tx = co.transaction()
@@ -202,11 +210,11 @@ def test_what_is_rolled_back_or_does_nothing_leaves_nothing(kv: Client, cluster:
             assert nothing.kv is not None
     assert nothing.state == "committed"
     assert values(kv) == [b"old"] * 3
-    assert undone(kv, tx.gtid) == [commands.UNDECIDED] * 3
+    assert shard_outcomes(kv, tx.gtid) == [commands.UNDECIDED] * 3
     assert [kv.status()["shards"][group - 1]["applied"] for group in (1, 2, 4)] == before
 
 
-# ---- a coordinator that dies
+# ---- Coordinator crashes
 
 
 @pytest.mark.parametrize(
@@ -220,29 +228,33 @@ def test_what_is_rolled_back_or_does_nothing_leaves_nothing(kv: Client, cluster:
     ],
 )
 @pytest.mark.parametrize("by", ["readers", "writers", "recovery"])
-def test_a_coordinator_that_dies_is_finished_by_whoever_comes(
+def test_transaction_of_a_crashed_coordinator_is_resolved(
     kv: Client, cluster: KvCluster, when: str, point: str, committed: bool, by: str
 ) -> None:
-    dead = coordinator(cluster, watch=die_at(point, when))
-    # enough to come to the point, also on a busy machine; what is undecided then ends only when it is over
+    dead = coordinator(cluster, watch=crash_at(point, when))
+    # Long enough to reach the crash point under load. An undecided transaction is aborted only after its timeout.
     tx = dead.transaction(timeout=30.0 if committed else 2.0)
-    for key in (*KEYS, RIDES):
+    for key in (*KEYS, DECISION_SHARD_KEY):
         tx.kv.put(key, b"new")
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedCrash):
         tx.commit()
     if (when, point) != ("after", f"{STORE}: commit"):
-        assert commands.PREPARED in undone(kv, tx.gtid)
+        assert commands.PREPARED in shard_outcomes(kv, tx.gtid)
     expected = b"new" if committed else b"old"
-    rides = b"new" if committed else None
+    expected_in_decision_shard = b"new" if committed else None
     if by == "readers":
-        # at once what is decided, and the rest once its time is up
-        assert values(kv, *KEYS, RIDES) == [expected] * 3 + [rides]
+        # A decided transaction is resolved immediately, an undecided one after its timeout.
+        assert values(kv, *KEYS, DECISION_SHARD_KEY) == [expected] * 3 + [expected_in_decision_shard]
         if not committed:
-            wait_until(lambda: bool(values(kv)) and commands.PREPARED not in undone(kv, tx.gtid), 30.0, "it is aborted")
+            wait_until(
+                lambda: bool(values(kv)) and commands.PREPARED not in shard_outcomes(kv, tx.gtid),
+                30.0,
+                "the transaction aborts",
+            )
     elif by == "writers":
         for key in KEYS:
             assert kv.put(key, b"later") == (3 if committed else 2)
-        assert values(kv, RIDES) == [rides]
+        assert values(kv, DECISION_SHARD_KEY) == [expected_in_decision_shard]
     else:
         with coordinator(cluster) as other:
 
@@ -250,36 +262,38 @@ def test_a_coordinator_that_dies_is_finished_by_whoever_comes(
                 report = other.sweep()
                 assert not report.heuristic
                 assert not report.foreign
-                return commands.PREPARED not in undone(kv, tx.gtid)
+                return commands.PREPARED not in shard_outcomes(kv, tx.gtid)
 
             wait_until(swept, 30.0, "recovery finishes it")
-        assert values(kv, *KEYS, RIDES) == [expected] * 3 + [rides]
+        assert values(kv, *KEYS, DECISION_SHARD_KEY) == [expected] * 3 + [expected_in_decision_shard]
     found = {commands.COMMITTED} if committed else {commands.ABORTED, commands.UNDECIDED}
-    assert set(undone(kv, tx.gtid)) <= found
+    assert set(shard_outcomes(kv, tx.gtid)) <= found
     dead.close()
 
 
-def test_a_prepare_that_comes_after_the_abort_is_refused(kv: Client, cluster: KvCluster) -> None:
-    """The coordinator slept before its prepares, and recovery came by meanwhile."""
+def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvCluster) -> None:
+    """The coordinator stalls before it prepares, and recovery runs in the meantime."""
     with coordinator(cluster) as co:
         tx = co.transaction(timeout=30)
         with coordinator(cluster) as other:
-            branch = Branch(parse(tx.gtid), STORE)  # type: ignore[arg-type]  # it is one
+            branch = Branch(parse(tx.gtid), STORE)  # type: ignore[arg-type]  # the ID is valid
             tx.kv.put("a", b"new")
             tx.kv.put("n", b"new")
-            # what recovery does for a transaction that it decided to abort
+            # Recovery does this for a transaction that it decided to abort.
             other.executor.run(other.engine.participants[STORE].rollback(branch))
         with pytest.raises(AbortedError, match="aborted before it was prepared"):
             tx.commit()
     assert values(kv) == [b"old"] * 3
 
 
-def test_a_late_coordinator_loses_to_a_reader_that_aborted(kv: Client, cluster: KvCluster) -> None:
+def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvCluster) -> None:
     def sleep(when: str, point: str) -> None:
         if (when, point) == ("before", "log: commit"):
             (held,) = {found.id: found for group in kv.groups(KEYS) for found in kv.held(group)}.values()
             wait_until(
-                lambda: bool(values(kv)) and kv.outcome(1, held.id)[0] == commands.ABORTED, 30.0, "somebody aborts it"
+                lambda: bool(values(kv)) and kv.outcome(1, held.id)[0] == commands.ABORTED,
+                30.0,
+                "a reader aborts the transaction",
             )
 
     with coordinator(cluster, watch=sleep) as co:
@@ -291,8 +305,8 @@ def test_a_late_coordinator_loses_to_a_reader_that_aborted(kv: Client, cluster: 
     assert values(kv) == [b"old"] * 3
 
 
-def test_transactions_that_wait_for_one_another_do_not_wait_for_long(kv: Client, cluster: KvCluster) -> None:
-    """Each holds what the other wants. The younger gives way; the older one goes on."""
+def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvCluster) -> None:
+    """Each transaction holds the key that the other needs. The younger one fails, and the older one continues."""
     older, younger = Steps(kv, timeout=30.0, random=1), Steps(kv, timeout=30.0, random=2)
     older.gtid.text, younger.gtid.text = sorted((older.gtid.text, younger.gtid.text))
     for steps in (older, younger):
@@ -309,31 +323,33 @@ def test_transactions_that_wait_for_one_another_do_not_wait_for_long(kv: Client,
     assert values(kv, "a", "n") == [b"new"] * 2
 
 
-def test_one_whose_ride_meets_another_gives_way(kv: Client, cluster: KvCluster) -> None:
-    """Its decision cannot be written while an older transaction holds a key that rides."""
+def test_locked_key_in_the_decision_shard_aborts(kv: Client, cluster: KvCluster) -> None:
+    """The decision cannot be written while an older transaction locks a key of its write set."""
     other = Steps(kv, timeout=30.0)
-    (group,) = kv.groups([RIDES])
-    kv.prepare(group, other.id, other.decision, other.gtid.deadline, [], [_put(RIDES)])
+    (group,) = kv.groups([DECISION_SHARD_KEY])
+    kv.prepare(group, other.id, other.decision, other.gtid.deadline, [], [_put(DECISION_SHARD_KEY)])
     with coordinator(cluster) as co:
         tx = co.transaction(timeout=20)
-        tx.kv.put(RIDES, b"mine")
+        tx.kv.put(DECISION_SHARD_KEY, b"mine")
         tx.kv.put("a", b"mine")
         with pytest.raises(AbortedError, match=f"locked by transaction {other.gtid.text}"):
             tx.commit()
     other.decide()
-    assert values(kv, RIDES, "a") == [b"theirs", b"old"]
+    assert values(kv, DECISION_SHARD_KEY, "a") == [b"theirs", b"old"]
 
 
 def _put(key: str) -> Write:
     return put(key, b"theirs")
 
 
-# ---- decisions elsewhere
+# ---- External decision log
 
 
-def test_a_store_of_its_own_with_decisions_in_a_file(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_store_participant_with_a_file_log(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     addresses = ",".join(cluster.addresses)
-    with Coordinator(tmp_path / "log", [Kv("inventory", addresses)], space="file", sweep_every=None) as co:
+    with Coordinator(
+        tmp_path / "log", [Kv("inventory", addresses)], space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as co:
         with co.transaction() as tx:
             store = tx.enlist("inventory")
             assert tx.enlist("inventory") is store
@@ -357,10 +373,12 @@ def test_a_store_of_its_own_with_decisions_in_a_file(kv: Client, cluster: KvClus
     assert values(kv) == [b"one", b"new", b"new"]
 
 
-def test_the_same_on_an_event_loop_with_two_stores(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_two_store_participants_with_asyncio(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     async def work() -> None:
         stores = [Kv("one", cluster.addresses), Kv("two", ",".join(cluster.addresses))]
-        async with AsyncCoordinator(tmp_path / "log", stores, space="file", sweep_every=None) as co:
+        async with AsyncCoordinator(
+            tmp_path / "log", stores, space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as co:
             async with co.transaction() as tx:
                 one, two = await tx.enlist("one"), await tx.enlist(stores[1])
                 assert await one.get("a") == b"old"
@@ -378,23 +396,29 @@ def test_the_same_on_an_event_loop_with_two_stores(kv: Client, cluster: KvCluste
     assert values(kv) == [b"new"] * 3
 
 
-def test_recovery_finishes_what_lies_in_a_store_that_knows_no_decisions(
+def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
     kv: Client, cluster: KvCluster, tmp_path: Path
 ) -> None:
     for point, when, expected in (("log: ", "", b"new"), ("inventory: commit", "before", b"newer")):
         dead = Coordinator(
             tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
-            watch=die_at(point, when) if when else die_at("log: decide", "after"),
+            watch=crash_at(point, when) if when else crash_at("log: decide", "after"),
         )  # fmt: skip
         tx = dead.transaction(timeout=30.0)
         store = tx.enlist("inventory")
         for key in KEYS:
             store.put(key, expected)
-        with pytest.raises(Died):
+        with pytest.raises(SimulatedCrash):
             tx.commit()
         with pytest.raises(LockedError, match=f"{tx.gtid}, whose decision is stored elsewhere"):
             kv.put("a", b"mine", timeout=3.0)
-        with Coordinator(tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None) as co:
+        with Coordinator(
+            tmp_path / "log",
+            [Kv("inventory", cluster.addresses)],
+            space="file",
+            sweep_every=None,
+            timeout=TRANSACTION_TIMEOUT,
+        ) as co:
             report = co.sweep()
         assert report.committed == [(tx.gtid, "inventory")]
         assert values(kv) == [expected] * 3
@@ -404,24 +428,30 @@ def test_recovery_finishes_what_lies_in_a_store_that_knows_no_decisions(
 def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     dead = Coordinator(
         tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
-        watch=die_at("inventory: prepare", "after"),
+        watch=crash_at("inventory: prepare", "after"),
     )  # fmt: skip
     tx = dead.transaction(timeout=5.0)
     store = tx.enlist("inventory")
     for key in KEYS:
         store.put(key, b"new")
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedCrash):
         tx.commit()
-    with Coordinator(tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None) as co:
+    with Coordinator(
+        tmp_path / "log",
+        [Kv("inventory", cluster.addresses)],
+        space="file",
+        sweep_every=None,
+        timeout=TRANSACTION_TIMEOUT,
+    ) as co:
         wait_until(lambda: co.sweep().aborted == [(tx.gtid, "inventory")], 30.0, "recovery aborts it")
     dead.close()
-    for key, group in zip((*KEYS, RIDES), kv.groups((*KEYS, RIDES)), strict=True):
+    for key, group in zip((*KEYS, DECISION_SHARD_KEY), kv.groups((*KEYS, DECISION_SHARD_KEY)), strict=True):
         with pytest.raises(QuorateError, match="aborted before it was prepared"):
             kv.prepare(group, f"{tx.gtid}/inventory", "", 0.0, [], [_put(key)])
     assert values(kv) == [b"old"] * 3
 
 
-def test_what_an_operator_did_is_told(kv: Client, cluster: KvCluster) -> None:
+def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvCluster) -> None:
     def operator(when: str, point: str) -> None:
         if (when, point) == ("after", "log: commit"):
             (held,) = kv.held(kv.groups(["n"])[0])
@@ -436,11 +466,11 @@ def test_what_an_operator_did_is_told(kv: Client, cluster: KvCluster) -> None:
     assert values(kv) == [b"new", b"old", b"new"]
 
 
-# ---- one phase, and answers that are lost
+# ---- One-phase commit and lost responses
 
 
-class Lossy:
-    """A client whose next prepare loses its answer: ``done``: it is carried out all the same."""
+class LossyClient:
+    """A client that loses the response to a prepare. If ``done`` is true, the prepare is still executed."""
 
     def __init__(self, client: Client, done: bool) -> None:
         self._client = client
@@ -456,9 +486,13 @@ class Lossy:
 
 
 @pytest.mark.parametrize("done", [True, False])
-def test_a_lost_answer_in_one_phase_is_asked_after(kv: Client, cluster: KvCluster, tmp_path: Path, done: bool) -> None:
-    lossy: Any = Lossy(kv, done)
-    with Coordinator(tmp_path / "log", [Kv("inventory", lossy)], space="file", sweep_every=None) as co:
+def test_outcome_is_queried_after_a_lost_one_phase_response(
+    kv: Client, cluster: KvCluster, tmp_path: Path, done: bool
+) -> None:
+    lossy: Any = LossyClient(kv, done)
+    with Coordinator(
+        tmp_path / "log", [Kv("inventory", lossy)], space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as co:
         tx = co.transaction()
         participant = co.engine.participants["inventory"]
         co.executor.run(tx._txn.begin(participant, None)).given.put("n", b"new")
@@ -468,19 +502,19 @@ def test_a_lost_answer_in_one_phase_is_asked_after(kv: Client, cluster: KvCluste
             with pytest.raises(AbortedError):
                 tx.commit()
     assert values(kv) == [b"old", b"new" if done else b"old", b"old"]
-    # and it stays so
+    # The outcome is final.
     with nullcontext() if done else pytest.raises(QuorateError):
         assert kv.prepare(2, f"{tx.gtid}/inventory", "", 0.0, [], [_put("n")], at_once=True)[0] == commands.COMMITTED
     assert values(kv)[1] == (b"new" if done else b"old")
 
 
-def test_outcomes_are_kept_as_long_as_they_are_asked_for(kv: Client, cluster: KvCluster) -> None:
+def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvCluster) -> None:
     with coordinator(cluster, keep=0.001) as co:
         tx = co.transaction(timeout=30.0)
         for key in KEYS:
             tx.kv.put(key, b"new")
         tx.commit()
-        branch = Branch(parse(tx.gtid), STORE, "1,2,4")  # type: ignore[arg-type]  # it is one
+        branch = Branch(parse(tx.gtid), STORE, "1,2,4")  # type: ignore[arg-type]  # the ID is valid
         participant = co.engine.participants[STORE]
         assert co.executor.run(participant.outcome(branch)) is Outcome.COMMITTED
         assert co.executor.run(participant.outcome(Branch(branch.gtid, STORE))) is Outcome.COMMITTED
@@ -490,7 +524,7 @@ def test_outcomes_are_kept_as_long_as_they_are_asked_for(kv: Client, cluster: Kv
             kv.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
 
 
-def test_it_is_said_what_is_wrong(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_usage_errors(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="'nowhere' is not a valid member address"):
         Coordinator(tmp_path / "log", [Kv("inventory", "nowhere")])
     with pytest.raises(
@@ -509,8 +543,11 @@ def test_it_is_said_what_is_wrong(kv: Client, cluster: KvCluster, tmp_path: Path
         coordinator(cluster, participants=[Kv(STORE, kv)])
 
 
-def test_a_decision_that_was_taken_while_the_horizon_was_raised_is_found(kv: Client) -> None:
-    """Whoever asks slept between looking for the record and for the horizon: "nothing, and it is too late for anything" would be an abort."""
+def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> None:
+    """The reader stalls between reading the record and the horizon.
+
+    A missing record below the horizon would wrongly count as an abort.
+    """
     steps = Steps(kv, timeout=0.5)
     horizon = steps.log.prefix + "horizon"
 

@@ -1,4 +1,4 @@
-"""What follows a commit, as the documentation shows it."""
+"""Tests of ``on_commit`` hooks, as the documentation shows them."""
 
 import asyncio
 from pathlib import Path
@@ -7,24 +7,28 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from tests.support import snippets
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
 
 
-def test_notify_after_the_commit(bank: Bank, decisions: Path) -> None:
+def test_notify_after_commit(bank: Bank, decisions: Path) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
     bank.my_run("insert into stock values ('pears', 10)")
     orders, stock = bank.participants()
-    with bank.pg() as listener, bank.pg() as listeners, Coordinator(decisions, [orders, stock]) as coordinator:
+    with (
+        bank.pg() as listener,
+        bank.pg() as listeners,
+        Coordinator(decisions, [orders, stock], timeout=TRANSACTION_TIMEOUT) as coordinator,
+    ):
         listener.execute("listen orders")
         snippets.run(
             "transactions.md", "notify orders", coordinator=coordinator, orders=orders, stock=stock, listeners=listeners
         )
-        assert [told.payload for told in listener.notifies(timeout=30, stop_after=1)] == ["pears"]
+        assert [notification.payload for notification in listener.notifies(timeout=30, stop_after=1)] == ["pears"]
     assert bank.my_run("select amount from stock") == [(8,)]
     assert bank.pg_run("select * from orders") == [("pears", 2)]
 
@@ -34,11 +38,14 @@ PG_OUT = text("update accounts set balance = balance - 7 where id = 1")
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 
-def test_a_hook_uses_the_session_that_took_part(bank: Bank, decisions: Path) -> None:
-    """SQLAlchemy has seen the commit by then, and the session is free."""
+def test_hook_can_use_the_enlisted_session(bank: Bank, decisions: Path) -> None:
+    """When the hook runs, SQLAlchemy has seen the commit and the session is free."""
     seen: list[int] = []
     engine = create_engine(bank.postgres.url)
-    with Session(engine) as session, Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with (
+        Session(engine) as session,
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+    ):
         with coordinator.transaction() as tx:
             tx.enlist(session).execute(PG_OUT)
             tx.enlist("stock").cursor().execute(MY_IN)
@@ -50,7 +57,9 @@ def test_a_hook_uses_the_session_that_took_part(bank: Bank, decisions: Path) -> 
         asynchronous = create_async_engine(bank.postgres.url)
         async with (
             AsyncSession(asynchronous) as session,
-            AsyncCoordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+            AsyncCoordinator(
+                decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            ) as coordinator,
         ):
 
             async def hook() -> None:

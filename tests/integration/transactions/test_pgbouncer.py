@@ -1,4 +1,4 @@
-"""PgBouncer between us and PostgreSQL: for the program's connections, and for recovery's."""
+"""Tests with PgBouncer in front of PostgreSQL, for both the application's and recovery's connections."""
 
 import threading
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.databases import PgBouncer, why_no_pgbouncer
 
 from quorate import transactions
@@ -23,7 +23,7 @@ EACH = 8
 
 @pytest.fixture(params=["session", "transaction"])
 def pooled(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Iterator[list[Any]]:
-    """Makes the bank's participants, its PostgreSQL behind PgBouncer."""
+    """Yield the bank's participants, with PostgreSQL behind PgBouncer."""
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
     with PgBouncer(tmp_path / "pgbouncer", bank.postgres, request.param) as bouncer:
@@ -32,7 +32,7 @@ def pooled(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Iterat
 
 def behind(bouncer: PgBouncer, bank: Bank) -> list[Any]:
     _, stock = bank.participants()
-    # prepared statements are a session's, and a session is anybody's
+    # Prepared statements belong to a server session, and PgBouncer shares sessions among clients.
     return [transactions.Postgres("orders", bouncer.conninfo, prepare_threshold=None), stock]
 
 
@@ -40,8 +40,8 @@ def run(participant: Any, method: str, *arguments: Any) -> Any:
     return BlockingExecutor().run(call(method, getattr(participant, method), *arguments))
 
 
-def test_transfers_of_many_threads(pooled: list[Any], bank: Bank, decisions: Path) -> None:
-    with Coordinator(decisions, pooled, sweep_every=None) as coordinator:
+def test_concurrent_transfers(pooled: list[Any], bank: Bank, decisions: Path) -> None:
+    with Coordinator(decisions, pooled, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
 
         def work(number: int) -> None:
             for _ in range(EACH):
@@ -56,7 +56,7 @@ def test_transfers_of_many_threads(pooled: list[Any], bank: Bank, decisions: Pat
         for thread in threads:
             thread.join()
         with coordinator.transaction() as tx:
-            # one participant alone, and one that reads
+            # Also run a transaction with a single participant, and one with a participant that only reads.
             tx.enlist("orders").execute("update accounts set balance = balance where id = 1")
         with coordinator.transaction() as tx:
             tx.enlist("orders").execute("select 1")
@@ -65,11 +65,9 @@ def test_transfers_of_many_threads(pooled: list[Any], bank: Bank, decisions: Pat
     bank.check(moved=WORKERS * EACH)
 
 
-def test_recovery_ends_what_is_prepared_and_fences_what_is_at_work(
-    pooled: list[Any], bank: Bank, decisions: Path
-) -> None:
+def test_recovery_ends_prepared_branches_and_fences_active_ones(pooled: list[Any], bank: Bank, decisions: Path) -> None:
     orders, _ = pooled
-    with Coordinator(decisions, pooled, sweep_every=None) as coordinator:
+    with Coordinator(decisions, pooled, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
         (part,) = tx._txn.parts
@@ -92,13 +90,13 @@ def test_recovery_ends_what_is_prepared_and_fences_what_is_at_work(
     bank.check(moved=0)
 
 
-def test_a_statement_at_a_time_is_refused(bank: Bank, decisions: Path, tmp_path: Path) -> None:
-    """By PgBouncer itself, before any work is done."""
+def test_statement_pooling_is_rejected(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+    """PgBouncer itself rejects the transaction, before any work is done."""
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
     with (
         PgBouncer(tmp_path / "pgbouncer", bank.postgres, "statement") as bouncer,
-        Coordinator(decisions, behind(bouncer, bank), sweep_every=None) as coordinator,
+        Coordinator(decisions, behind(bouncer, bank), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
     ):
         tx = coordinator.transaction()
         with pytest.raises((ParticipantError, psycopg.Error), match="transaction blocks not allowed"):

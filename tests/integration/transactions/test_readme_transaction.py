@@ -1,4 +1,4 @@
-"""The transaction of the README, as a program of its own. Only its addresses and its time limit are replaced."""
+"""Runs the README's transaction example as a separate program, with only its addresses and timeout replaced."""
 
 import subprocess
 import sys
@@ -10,7 +10,7 @@ from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
 
-def test_the_readme_commits_in_both_databases_and_the_store(bank: Bank) -> None:
+def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")

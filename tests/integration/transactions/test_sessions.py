@@ -1,6 +1,6 @@
-"""Connections: what becomes of them when a statement's answer is not waited for, when the work on them fails, and when their transaction is at its end.
+"""Tests of a connection's state after an abandoned statement, a failure, or the end of its transaction.
 
-A connection whose answers are out of step with its statements is the worst thing that can be given back: it answers, and says something else.
+A connection with an unread response must never be reused: it would return that response for the next statement.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ import asyncpg
 import pymysql
 import pytest
 from psycopg.rows import dict_row
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.transactions import AbortedError, MariaDB, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
@@ -25,20 +25,20 @@ from quorate.transactions.sync import Coordinator
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 LONG_LOCK_WAIT = "set session innodb_lock_wait_timeout = 300"
-"""The coordinator sets this timeout to the transaction's own, so the server could otherwise answer just before the deadline."""
+"""The coordinator sets this timeout to the transaction's, so the server could otherwise respond just before it."""
 
 
 BLOCKING: dict[str, Callable[[Bank], Any]] = {"PyMySQL": Bank.my, "psycopg": Bank.pg}
 
 
 @pytest.mark.parametrize("driver", ["PyMySQL", "psycopg"])
-def test_a_session_whose_answer_was_not_taken_is_of_no_use(bank: Bank, driver: str) -> None:
+def test_session_with_an_unread_response_is_broken(bank: Bank, driver: str) -> None:
     with contextlib.closing(BLOCKING[driver](bank)) as connection:
         session = session_for(connection)
         request = session.execute("select 1")
         assert session.state() == "broken"
         while not request.advance():
-            """It comes."""
+            """Poll until the response arrives."""
         assert [str(value) for (value,) in request.result().rows] == ["1"]
         assert session.state() == "idle"
 
@@ -46,43 +46,49 @@ def test_a_session_whose_answer_was_not_taken_is_of_no_use(bank: Bank, driver: s
 @pytest.mark.parametrize(
     ("statement", "hung_up"), [("commit", True), ("select pg_sleep(60)", True), ("select pg_sleep(60)", False)]
 )
-def test_asyncpg_closed_by_somebody_else_has_not_answered(bank: Bank, statement: str, hung_up: bool) -> None:
-    """It gives None for what was under way then, which is no command's tag, or an error of its own: the statement may have been carried out."""
+def test_asyncpg_close_during_a_statement_is_not_a_response(bank: Bank, statement: str, hung_up: bool) -> None:
+    """asyncpg then returns None, which is not a command tag, or raises its own error. The statement may have run."""
 
     async def main() -> None:
         connection = await asyncpg.connect(bank.postgres.url.replace("postgresql+psycopg", "postgresql"))
         session = session_for(connection)
         server_process = connection.get_server_pid()
         await session.execute("begin")
-        # the commit takes its time
+        # Make the commit slow.
         await session.execute(
             "create temporary table slow (id int); "
-            "create function pg_temp.sleeps() returns trigger language plpgsql as 'begin perform pg_sleep(60); return null; end'; "
-            "create constraint trigger slow after insert on slow deferrable initially deferred for each row execute function pg_temp.sleeps(); "
+            "create function pg_temp.sleeps() returns trigger language plpgsql as 'begin perform pg_sleep(60); "
+            "return null; end'; "
+            "create constraint trigger slow after insert on slow deferrable initially deferred for each row execute "
+            "function pg_temp.sleeps(); "
             "insert into slow values (1)"
         )
-        asked = asyncio.ensure_future(session.execute(statement))
+        pending = asyncio.ensure_future(session.execute(statement))
         await asyncio.sleep(0)
-        # as is done with the connection of whoever was cancelled in SQLAlchemy
+        # SQLAlchemy closes the connection of a cancelled task in this way.
         if hung_up:
             session.disconnect()
         closing = asyncio.ensure_future(connection.close())
-        with pytest.raises(ParticipantError) as told:
-            await asked
-        # it also asks the server to cancel, and now and then hears that this was done
-        assert isinstance(told.value, ConnectionBrokenError) or told.value.code == "57014"
+        with pytest.raises(ParticipantError) as raised:
+            await pending
+        # asyncpg also sends a cancel request, and sometimes receives the resulting error.
+        assert isinstance(raised.value, ConnectionBrokenError) or raised.value.code == "57014"
         await asyncio.wait({closing})
         assert session.state() == "broken"
-        # it sees that nobody is there only when it has slept
+        # The backend would notice the disconnect only after its sleep.
         bank.pg_run(f"select pg_terminate_backend({server_process})")
 
     asyncio.run(main())
 
 
-def test_connections_are_opened_as_the_user_says(bank: Bank, decisions: Path) -> None:
+def test_connections_use_the_configured_options(bank: Bank, decisions: Path) -> None:
     postgres = Postgres("orders", bank.postgres.conninfo, row_factory=dict_row, prepare_threshold=None)
-    mariadb = MariaDB("stock", **bank.mariadb.parameters, cursorclass=pymysql.cursors.DictCursor)  # type: ignore[arg-type]  # a dict of several types
-    with Coordinator(decisions, [postgres, mariadb], sweep_every=None) as coordinator, coordinator.transaction() as tx:
+    # a dict of several types
+    mariadb = MariaDB("stock", **bank.mariadb.parameters, cursorclass=pymysql.cursors.DictCursor)  # type: ignore[arg-type]
+    with (
+        Coordinator(decisions, [postgres, mariadb], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        coordinator.transaction() as tx,
+    ):
         connection = tx.enlist("orders")
         assert connection.prepare_threshold is None
         assert connection.execute("select 1 as one").fetchone() == {"one": 1}
@@ -93,7 +99,7 @@ def test_connections_are_opened_as_the_user_says(bank: Bank, decisions: Path) ->
     async def main() -> None:
         postgres = Postgres("orders", bank.postgres.conninfo, row_factory=dict_row)
         async with (
-            AsyncCoordinator(decisions, [postgres], sweep_every=None) as coordinator,
+            AsyncCoordinator(decisions, [postgres], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
             coordinator.transaction() as tx,
         ):
             cursor = await (await tx.enlist("orders")).execute("select 1 as one")
@@ -102,8 +108,8 @@ def test_connections_are_opened_as_the_user_says(bank: Bank, decisions: Path) ->
     asyncio.run(main())
 
 
-class InTheWay:
-    """Makes a branch's witness row, and does not commit: its prepare waits, until just after the coordinator has given it up."""
+class PrepareBlocker:
+    """Inserts a branch's witness row without committing, which blocks the prepare until the coordinator gives up."""
 
     def __init__(self, bank: Bank) -> None:
         self._connection = bank.my()
@@ -126,22 +132,22 @@ class InTheWay:
 
 
 @pytest.fixture
-def in_the_way(bank: Bank) -> Iterator[InTheWay]:
-    with contextlib.closing(InTheWay(bank)) as made:
+def blocker(bank: Bank) -> Iterator[PrepareBlocker]:
+    with contextlib.closing(PrepareBlocker(bank)) as made:
         yield made
 
 
-def test_a_connection_that_does_not_answer_in_time_answers_nothing_wrong_later(
-    bank: Bank, decisions: Path, in_the_way: InTheWay
-) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=in_the_way.watch) as coordinator:
+def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
+    with Coordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
+    ) as coordinator:
         connection = bank.my()
         tx = coordinator.transaction(timeout=5.0)
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist(connection, resource="stock").cursor() as cursor:
             cursor.execute(MY_IN)
             cursor.execute(LONG_LOCK_WAIT)
-        in_the_way.insert(tx.gtid)
+        blocker.insert(tx.gtid)
         with pytest.raises(AbortedError, match="no response in time"):
             tx.commit()
         with contextlib.suppress(pymysql.Error, OSError), connection.cursor() as cursor:
@@ -151,17 +157,19 @@ def test_a_connection_that_does_not_answer_in_time_answers_nothing_wrong_later(
             connection.close()
 
 
-def test_nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way: InTheWay) -> None:
-    asyncio.run(_nor_does_an_asynchronous_one(bank, decisions, in_the_way))
+def test_timed_out_async_connection_returns_no_stale_response(
+    bank: Bank, decisions: Path, blocker: PrepareBlocker
+) -> None:
+    asyncio.run(_check_timed_out_async_connection(bank, decisions, blocker))
 
 
-async def _nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way: InTheWay) -> None:
-    import aiomysql  # type: ignore[import-untyped]  # it has no types
+async def _check_timed_out_async_connection(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
+    import aiomysql  # type: ignore[import-untyped]  # no type stubs
 
     parameters = dict(bank.mariadb.parameters)
     parameters["db"] = parameters.pop("database")
     async with AsyncCoordinator(
-        decisions, bank.participants(), sweep_every=None, watch=in_the_way.watch
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
     ) as coordinator:
         connection = await aiomysql.connect(**parameters, autocommit=True)
         tx = coordinator.transaction(timeout=5.0)
@@ -169,7 +177,7 @@ async def _nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way:
         async with (await tx.enlist(connection, resource="stock")).cursor() as cursor:
             await cursor.execute(MY_IN)
             await cursor.execute(LONG_LOCK_WAIT)
-        await asyncio.to_thread(in_the_way.insert, tx.gtid)
+        await asyncio.to_thread(blocker.insert, tx.gtid)
         with pytest.raises(AbortedError, match="no response in time"):
             await tx.commit()
         with contextlib.suppress(pymysql.Error, OSError, RuntimeError):

@@ -1,6 +1,8 @@
-"""What a branch does without a row of its own: nothing of it may be there after an abort, and locks are kept until the others have committed.
+"""Tests of branches with effects other than local row writes.
 
-The tables of docs/transactions/limits.md are read here, and each of their rows is tried."""
+An abort must undo these effects, and locks must be held until the other branches have committed. Every row of the
+tables in docs/transactions/limits.md is also checked here.
+"""
 
 import contextlib
 import re
@@ -12,7 +14,7 @@ from typing import Any
 import pytest
 import transaction
 from sqlalchemy import create_engine, text
-from tests.support.bank import INNODB_SECONDS, Bank, until
+from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import Postgres
 from tests.unit.transactions.memory import Memory, Store
 
@@ -28,15 +30,18 @@ ENTRY = "insert into ledger values ('x', 1)"
 
 
 def foreign(postgres: Postgres) -> list[str]:
-    """A table of the server's own, as another server would see it."""
+    """Return the statements that create a foreign table that points back at the same server."""
     return [
-        "create extension if not exists postgres_fdw", "create extension if not exists dblink",
-        "drop server if exists itself cascade", "drop table if exists ledger_rows",
-        f"create server itself foreign data wrapper postgres_fdw options (host '127.0.0.1', port '{postgres.port}', dbname 'postgres')",
+        "create extension if not exists postgres_fdw",
+        "create extension if not exists dblink",
+        "drop server if exists itself cascade",
+        "drop table if exists ledger_rows",
+        f"create server itself foreign data wrapper postgres_fdw options (host '127.0.0.1', port '{postgres.port}', "
+        "dbname 'postgres')",
         "create user mapping for postgres server itself options (user 'postgres')",
         "create table ledger_rows (what text, amount int)",
         "create foreign table ledger (what text, amount int) server itself options (table_name 'ledger_rows')",
-    ]  # fmt: skip
+    ]
 
 
 @pytest.fixture
@@ -46,23 +51,23 @@ def ledger(bank: Bank) -> Bank:
     return bank
 
 
-def refuses() -> Memory:
+def no_voter() -> Memory:
     return Memory(Store("refuses"), Vote.NO)
 
 
-# ---- a branch that seems to have only read
+# ---- Branches that appear to be read-only
 
 
 @pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy", "Zope"])
-def test_a_row_in_a_foreign_table_is_not_there_after_an_abort(ledger: Bank, decisions: Path, through: str) -> None:
+def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Path, through: str) -> None:
     def work(coordinator: Coordinator) -> None:
         if through == "Zope":
             with (
-                transaction.TransactionManager() as zopes
-            ):  # the thread's own would keep the failed transaction for the next test
-                ours = join(coordinator, zopes)
-                ours.enlist("orders").execute(ENTRY)
-                ours.enlist("refuses")
+                transaction.TransactionManager() as manager
+            ):  # the thread-local manager would carry the failed transaction into the next test
+                data_manager = join(coordinator, manager)
+                data_manager.enlist("orders").execute(ENTRY)
+                data_manager.enlist("refuses")
             return
         with coordinator.transaction() as tx:
             if through == "SQLAlchemy":
@@ -72,24 +77,29 @@ def test_a_row_in_a_foreign_table_is_not_there_after_an_abort(ledger: Bank, deci
             tx.enlist("refuses")
 
     engine = create_engine(ledger.postgres.url)
-    participants = [*ledger.participants(), refuses()]
-    with Coordinator(decisions, participants, sweep_every=None) as coordinator, pytest.raises(AbortedError):
+    participants = [*ledger.participants(), no_voter()]
+    with (
+        Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        pytest.raises(AbortedError),
+    ):
         work(coordinator)
     engine.dispose()
     assert ledger.pg_run("select * from ledger_rows") == []
 
 
-def test_a_single_participant_may_do_all_that_its_database_can(ledger: Bank, decisions: Path) -> None:
-    """And if the answer to its commit is lost, the program is told what came of it."""
+def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Bank, decisions: Path) -> None:
+    """If the response to the commit is lost, the application still gets the outcome."""
     losing: list[str] = []
 
     def watch(when: str, point: str) -> None:
         if losing and (when, point) == ("after", "orders: commit"):
-            raise ConnectionBrokenError("the answer is lost")
+            raise ConnectionBrokenError("the response is lost")
 
     with (
         ledger.pg() as listener,
-        Coordinator(decisions, ledger.participants(), sweep_every=None, watch=watch) as coordinator,
+        Coordinator(
+            decisions, ledger.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+        ) as coordinator,
     ):
         listener.execute("listen news")
         for _ in range(2):
@@ -106,9 +116,9 @@ GUARDS = ["select pg_advisory_xact_lock(60)", "lock table accounts in share row 
 
 
 @pytest.mark.parametrize("guard", GUARDS)
-def test_a_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: Path, guard: str) -> None:
-    """It is let go of when the new value can be read."""
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: Path, guard: str) -> None:
+    """The lock is released only after the new value is visible."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
 
         def work() -> None:
             for _ in range(10):
@@ -127,17 +137,19 @@ def test_a_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: Pa
     assert bank.my_run("select balance from accounts where id = 1") == [(1040,)]
 
 
-# ---- declared
+# ---- Declared options
 
 
-def test_a_declared_reader_keeps_its_locks_and_is_not_prepared(ledger: Bank, decisions: Path) -> None:
+def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, decisions: Path) -> None:
     free: dict[str, bool] = {}
 
     def watch(when: str, point: str) -> None:
         if when == "after" and point in ("log: decide", "stock: commit"):
             ((free[point],),) = ledger.pg_run("select pg_try_advisory_lock(61)")
 
-    with Coordinator(decisions, ledger.participants(), sweep_every=None, watch=watch) as coordinator:
+    with Coordinator(
+        decisions, ledger.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         with ledger.pg() as own, coordinator.transaction() as tx:
             assert tx.enlist(own, read_only=True).execute("select * from ledger").fetchall() == []
             own.execute("select pg_advisory_xact_lock(61)")
@@ -155,25 +167,25 @@ def test_a_declared_reader_keeps_its_locks_and_is_not_prepared(ledger: Bank, dec
         with coordinator.transaction() as tx, tx.enlist("stock", read_only=True).cursor() as cursor:
             cursor.execute("select * from accounts")
         assert len(coordinator.engine.log.records()) == 1
-        for name, refusal in (("orders", "read-only transaction"), ("stock", "READ ONLY transaction")):
-            with pytest.raises(Exception, match=refusal), coordinator.transaction() as tx:
+        for name, message in (("orders", "read-only transaction"), ("stock", "READ ONLY transaction")):
+            with pytest.raises(Exception, match=message), coordinator.transaction() as tx:
                 tx.enlist(name, read_only=True).cursor().execute(PG_OUT)
     ledger.check(moved=0)
 
 
-def test_the_isolation_level_can_be_chosen(bank: Bank, decisions: Path) -> None:
+def test_isolation_level_can_be_chosen(bank: Bank, decisions: Path) -> None:
     known: list[str] = []
 
     def levels(tx: Transaction) -> tuple[str, str]:
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute("select * from accounts")
-        # InnoDB's list may be 0.1 s old
+        # InnoDB's transaction list can be 0.1 s old.
         ((number, stock),) = until_listed(bank, known)
         known.append(number)
         ((orders,),) = tx.enlist("orders").execute("show transaction_isolation").fetchall()
         return orders, stock
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             tx.enlist("orders", isolation="serializable")
             tx.enlist("stock", isolation="READ_COMMITTED")
@@ -193,7 +205,9 @@ def test_the_isolation_level_can_be_chosen(bank: Bank, decisions: Path) -> None:
 
 
 def until_listed(bank: Bank, known: Sequence[str] = ()) -> list[Any]:
-    """The number and the isolation level of the one transaction that is not among the ``known``."""
+    """Wait until InnoDB lists exactly one transaction that is not in ``known``, and return its ID and isolation
+    level.
+    """
     found: list[Any] = []
 
     def listed() -> bool:
@@ -207,7 +221,7 @@ def until_listed(bank: Bank, known: Sequence[str] = ()) -> list[Any]:
     return found
 
 
-# ---- the tables of the docs
+# ---- The tables in the documentation
 
 
 def rows(server: str) -> list[tuple[str, str]]:
@@ -229,7 +243,7 @@ def scene(ledger: Bank) -> Iterator[Bank]:
     Path("/tmp/rows").unlink(missing_ok=True)
 
 
-LOOKS = {
+EFFECT_QUERIES = {
     "nextval('numbers')": ("select last_value, is_called from numbers", [(1, True)]),
     "search_path": ("show search_path", [("elsewhere",)]),
     "pg_advisory_lock": (
@@ -245,24 +259,27 @@ LOOKS = {
     "temporary": ("select count(*) from mine", [(0,)]),
     "loose": ("select * from loose", [(1,)]),
 }
-"""How what stays can be seen in the same session."""
+"""For each effect that survives an abort, a query that shows it in the same session, and the expected rows."""
 
 
-def test_the_tables_of_the_docs_are_true(scene: Bank, decisions: Path) -> None:
+def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> None:
     orders, _ = scene.participants()
-    stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)  # type: ignore[arg-type]  # a dict of several types
+    # a dict of several types
+    stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)  # type: ignore[arg-type]
     seen: dict[str, int] = {}
-    with Coordinator(decisions, [orders, stock, refuses()], sweep_every=None) as coordinator:
+    with Coordinator(
+        decisions, [orders, stock, no_voter()], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
         for server, name, open_ in (("PostgreSQL", "orders", scene.pg), ("MariaDB", "stock", scene.my)):
             for statement, then in rows(server):
                 seen[then] = seen.get(then, 0) + 1
                 statement = statement.replace("dbname=postgres", scene.postgres.conninfo)
                 with contextlib.closing(open_()) as connection:
-                    found = _found(coordinator, connection, name, statement)
+                    found = _result_of(coordinator, connection, name, statement)
                     assert found == (then if then.startswith("refused") else "aborted"), statement
                     if then == "stays":
-                        (look,) = [look for part, look in LOOKS.items() if part in statement]
-                        assert _execute(connection, look[0]) == look[1], statement
+                        (query,) = [query for part, query in EFFECT_QUERIES.items() if part in statement]
+                        assert _execute(connection, query[0]) == query[1], statement
     assert seen == {"refused when": 8, "refused at once": 9, "stays": 12, "is rolled back": 1, "is kept": 3}
     assert scene.pg_run("select to_regclass('mine')") == [(None,)]
     scene.check(moved=0)
@@ -274,8 +291,8 @@ def _execute(connection: Any, statement: str) -> list[Any]:
         return list(cursor.fetchall())
 
 
-def _found(coordinator: Coordinator, connection: Any, name: str, statement: str) -> str:
-    """What becomes of the statement if another participant votes no."""
+def _result_of(coordinator: Coordinator, connection: Any, name: str, statement: str) -> str:
+    """Return the result of the statement's transaction when another participant votes no."""
     try:
         with coordinator.transaction() as tx, tx.enlist(connection, name).cursor() as cursor:
             tx.enlist("refuses")

@@ -1,4 +1,7 @@
-"""SQLAlchemy's sessions, connections and engines in our transactions, and its own two-phase transactions with our decisions, on real servers."""
+"""Tests of the SQLAlchemy integration on real servers.
+
+They cover enlisted sessions, connections and engines, and SQLAlchemy's own two-phase transactions on bound engines.
+"""
 
 import asyncio
 import gc
@@ -44,7 +47,7 @@ class Base(DeclarativeBase):
 
 
 class Out(Base):
-    """In PostgreSQL."""
+    """An account in PostgreSQL."""
 
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
@@ -56,7 +59,7 @@ class OtherBase(DeclarativeBase):
 
 
 class In(OtherBase):
-    """In MariaDB."""
+    """An account in MariaDB."""
 
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
@@ -64,20 +67,25 @@ class In(OtherBase):
 
 
 class Shop:
-    """An engine of each, and a coordinator. ``points``: of the protocol, in their order; ``strike``: called at each, before and after."""
+    """An engine for each database, and a coordinator.
+
+    Attributes:
+        points: the protocol steps reached so far, in order.
+        inject: a hook that is called before and after each step.
+    """
 
     def __init__(self, bank: Bank, path: Path, mysql: str = "pymysql") -> None:
         self.bank = bank
         self.orders: Engine = sqlalchemy.create_engine(bank.postgres.url)
         self.stock: Engine = sqlalchemy.create_engine(bank.mariadb.url.replace("pymysql", mysql))
         self.points: list[str] = []
-        self.strike: Callable[[str, str], None] = lambda when, point: None
+        self.inject: Callable[[str, str], None] = lambda when, point: None
         self.coordinator = Coordinator(path, bank.participants(), sweep_every=None, timeout=30, watch=self._watch)
 
     def _watch(self, when: str, point: str) -> None:
         if when == "before":
             self.points.append(point)
-        self.strike(when, point)
+        self.inject(when, point)
 
     def bind(self) -> None:
         self.coordinator.bind(self.orders)
@@ -87,7 +95,7 @@ class Shop:
         return Session(binds={Out: self.orders, In: self.stock}, **options)
 
     def fails(self, kind: type[BaseException], match: str | None, work: Callable[[Transaction], object]) -> Transaction:
-        """``work`` in a transaction, which does not come to a good end."""
+        """Run ``work`` in a transaction that must raise ``kind``, and return the transaction."""
         tx = self.coordinator.transaction()
         with pytest.raises(kind, match=match), tx:
             work(tx)
@@ -97,8 +105,8 @@ class Shop:
     def records(self) -> list[Any]:
         return list(self.coordinator.engine.log.records())
 
-    def clean(self) -> None:
-        """Every connection is in its pool, and works; nobody remembers a branch."""
+    def assert_clean(self) -> None:
+        """Check that every connection is back in its pool and works, and that no participant tracks a branch."""
         for engine in (self.orders, self.stock):
             assert engine.pool.checkedout() == 0  # type: ignore[attr-defined]  # QueuePool has it
             with engine.connect() as connection:
@@ -129,12 +137,12 @@ def transfer(session: Session) -> tuple[Out, In]:
     return source, target
 
 
-# ---- in a transaction of the coordinator's
+# ---- Coordinator transactions
 
 
 @pytest.mark.parametrize("mysql", BLOCKING)
 @pytest.mark.parametrize("twophase", [False, True])
-def test_a_session_over_two_databases(bank: Bank, decisions: Path, mysql: str, twophase: bool) -> None:
+def test_session_over_two_databases(bank: Bank, decisions: Path, mysql: str, twophase: bool) -> None:
     shop = Shop(bank, decisions, mysql)
     if twophase or mysql == "mysqldb":
         shop.bind()
@@ -152,12 +160,12 @@ def test_a_session_over_two_databases(bank: Bank, decisions: Path, mysql: str, t
     assert [sorted(branch.participant for branch in record.branches) for record in shop.records] == [
         ["orders", "stock"]
     ] * 2
-    shop.clean()
+    shop.assert_clean()
     shop.close()
     bank.check(moved=14)
 
 
-def test_what_is_raised_inside_rolls_back(shop: Shop) -> None:
+def test_exception_rolls_back(shop: Shop) -> None:
     with shop.session() as session:
         added = Out(id=100, balance=1)
 
@@ -174,11 +182,11 @@ def test_what_is_raised_inside_rolls_back(shop: Shop) -> None:
         source = session.get(Out, 1)
         assert source is not None
         assert source.balance == START
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
-def test_a_flush_that_fails_at_the_commit(shop: Shop) -> None:
+def test_failed_flush_at_commit_aborts(shop: Shop) -> None:
     with shop.session() as session:
 
         def work(tx: Transaction) -> None:
@@ -189,11 +197,11 @@ def test_a_flush_that_fails_at_the_commit(shop: Shop) -> None:
         tx = shop.fails(exc.IntegrityError, "Duplicate", work)
         assert tx.state == "aborted"
         assert not session.in_transaction()
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
-def test_engines_connections_and_makers(shop: Shop) -> None:
+def test_engines_connections_and_sessionmakers_are_enlisted(shop: Shop) -> None:
     maker = sessionmaker(binds={In: shop.stock})
     with shop.orders.connect() as connection:
         with shop.coordinator.transaction() as tx:
@@ -208,12 +216,12 @@ def test_engines_connections_and_makers(shop: Shop) -> None:
         tx.enlist(shop.stock).execute(text(IN))
         raw = tx.enlist("orders")
         raw.execute(OUT)
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=14)
 
 
-def test_all_have_flushed_before_anything_is_prepared(shop: Shop) -> None:
-    """Two Sessions, one of which writes only when it is told of the commit, and a savepoint that is rolled back."""
+def test_all_sessions_flush_before_any_prepare(shop: Shop) -> None:
+    """One of two sessions writes only in its ``before_commit`` hook. The other rolls back a savepoint."""
     seen: list[str] = []
     with shop.session() as one, shop.session() as other, shop.coordinator.transaction() as tx:
         tx.enlist(one)
@@ -236,11 +244,11 @@ def test_all_have_flushed_before_anything_is_prepared(shop: Shop) -> None:
 
     assert len(seen) == 1
     assert "prepare" not in seen[0]
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7)
 
 
-def test_it_is_not_committed_by_itself(shop: Shop) -> None:
+def test_direct_commit_is_rejected(shop: Shop) -> None:
     def by_session(session: Session) -> None:
         session.commit()
 
@@ -257,12 +265,12 @@ def test_it_is_not_committed_by_itself(shop: Shop) -> None:
                 misuse(session)
 
             assert shop.fails(UsageError, "not by itself", work).state == "aborted"
-        shop.clean()
+        shop.assert_clean()
     shop.bank.check(moved=0)
 
 
 @pytest.mark.parametrize("misuse", [Session.rollback, Session.close])
-def test_what_was_rolled_back_by_itself_is_not_committed(shop: Shop, misuse: Callable[[Session], None]) -> None:
+def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Session], None]) -> None:
     with shop.session() as session:
 
         def work(tx: Transaction) -> None:
@@ -272,11 +280,11 @@ def test_what_was_rolled_back_by_itself_is_not_committed(shop: Shop, misuse: Cal
             misuse(session)
 
         assert shop.fails(AbortedError, "ended by itself", work).state == "aborted"
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
-def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> None:
+def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: Path) -> None:
     coordinator = shop.coordinator
     with shop.session() as session, coordinator.transaction() as tx:
         session.get(Out, 1)
@@ -312,12 +320,12 @@ def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> N
             tx.enlist(session)
             session.execute(text("select 1"))
 
-        def goes_on(tx: Transaction) -> None:
+        def ignore_error(tx: Transaction) -> None:
             with suppress(UsageError):
                 works_elsewhere(tx)
 
         shop.fails(UsageError, "to the database template1, and recovery's to postgres", works_elsewhere)
-        shop.fails(AbortedError, "could not take part", goes_on)
+        shop.fails(AbortedError, "could not take part", ignore_error)
     shop.bind()
     shop.bind()
     with Coordinator(decisions, bank.participants(), sweep_every=None) as other:
@@ -326,10 +334,10 @@ def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> N
         with pytest.raises(UsageError, match="bound to another coordinator"), other.transaction() as tx:
             tx.enlist(shop.orders)
     elsewhere.dispose()
-    shop.clean()
+    shop.assert_clean()
 
 
-def test_two_connections_of_one_participant_are_refused(shop: Shop) -> None:
+def test_two_connections_of_one_participant_are_rejected(shop: Shop) -> None:
     second = sqlalchemy.create_engine(shop.bank.postgres.url)
     shop.bind()
     shop.coordinator.bind(second, "orders")
@@ -340,12 +348,12 @@ def test_two_connections_of_one_participant_are_refused(shop: Shop) -> None:
         with pytest.raises(AbortedError, match="takes part already, with another connection"):
             session.commit()
     second.dispose()
-    shop.clean()
+    shop.assert_clean()
 
 
 @pytest.mark.parametrize("then", ["another statement", "the commit"])
-def test_a_connection_that_was_cut(shop: Shop, then: str) -> None:
-    """Both sides see it, and no pool keeps it."""
+def test_killed_connection_aborts(shop: Shop, then: str) -> None:
+    """Both SQLAlchemy and the coordinator notice, and no pool keeps the connection."""
     for name in ("orders", "stock"):
         with shop.session() as session:
 
@@ -365,17 +373,17 @@ def test_a_connection_that_was_cut(shop: Shop, then: str) -> None:
             tx = shop.fails(exc.DBAPIError if then == "another statement" else AbortedError, None, work)
             assert tx.state == "aborted"
             assert not session.in_transaction()
-        shop.clean()
+        shop.assert_clean()
     shop.bank.check(moved=0)
 
 
 @pytest.mark.parametrize("twophase", [False, True])
 @pytest.mark.parametrize("name", ["orders", "stock"])
-def test_a_server_that_dies_once_it_is_decided(
+def test_server_crash_after_the_decision(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, name: str, twophase: bool
 ) -> None:
-    """The Session knows that it is committed; the rest is recovery's."""
-    # told once is enough, the other one is dead
+    """The session treats the transaction as committed, and recovery completes it."""
+    # One commit attempt per branch is enough, because the failing server is down.
     monkeypatch.setattr(protocol, "APPLY_SECONDS", -30.0)
     server = shop.bank.postgres if name == "orders" else shop.bank.mariadb
 
@@ -383,7 +391,7 @@ def test_a_server_that_dies_once_it_is_decided(
         if (when, point) == ("after", "log: decide"):
             server.kill()
 
-    shop.strike = dies
+    shop.inject = dies
     objects: list[Any] = []
     with shop.session(twophase=twophase) as session:
         if twophase:
@@ -402,16 +410,16 @@ def test_a_server_that_dies_once_it_is_decided(
         assert not session.in_transaction()
         assert all(instance_state(found).expired for found in objects)
         server.start()
-        shop.strike = lambda when, point: None
+        shop.inject = lambda when, point: None
         report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
         while not report.committed:
             report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
         assert [participant for _, participant in report.committed] == [name]
         for engine in (shop.orders, shop.stock):
-            # those of other tests that the dead server had
+            # Discard pooled connections to the killed server.
             engine.dispose()
         assert [found.balance for found in objects] == [START - 7, START + 7]
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7)
 
 
@@ -424,18 +432,18 @@ def test_isolation_levels_are_kept(shop: Shop) -> None:
 # ---- SQLAlchemy's two-phase transactions
 
 
-def test_plain_sqlalchemy_splits_on_a_lost_answer(shop: Shop) -> None:
-    """The trap: the server committed the first, whichever that is; its answer is lost, and the second is rolled back."""
+def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None:
+    """The pitfall: the first branch commits, its response is lost, and the second branch is rolled back."""
     lost: list[str] = []
     for engine in (shop.orders, shop.stock):
-        genuine = engine.dialect.do_commit_twophase
+        original = engine.dialect.do_commit_twophase
 
-        def loses(connection: Any, xid: Any, is_prepared: bool = True, genuine: Any = genuine) -> None:
-            genuine(connection, xid, is_prepared)
+        def loses(connection: Any, xid: Any, is_prepared: bool = True, original: Any = original) -> None:
+            original(connection, xid, is_prepared)
             lost.append(str(xid))
-            raise ConnectionResetError("the answer is lost")
+            raise ConnectionResetError("the response is lost")
 
-        engine.dialect.do_commit_twophase = loses  # type: ignore[assignment,method-assign]  # a fault
+        engine.dialect.do_commit_twophase = loses  # type: ignore[assignment,method-assign]  # fault injection
     with shop.session(twophase=True) as session:
         transfer(session)
         with pytest.raises(ConnectionResetError):
@@ -449,8 +457,8 @@ def test_plain_sqlalchemy_splits_on_a_lost_answer(shop: Shop) -> None:
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_ours_does_not(shop: Shop, lost: str, when: str) -> None:
-    """The connection breaks just before the server gets the statement, or just after it carried it out."""
+def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, when: str) -> None:
+    """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
 
     def breaks(at: str, point: str) -> None:
@@ -459,10 +467,10 @@ def test_ours_does_not(shop: Shop, lost: str, when: str) -> None:
             (begun,) = shop.coordinator.engine.participants[lost.partition(":")[0]]._begun.values()
             begun.session.disconnect()
             if when == "after":
-                raise ConnectionBrokenError("the answer is lost")
+                raise ConnectionBrokenError("the response is lost")
 
     shop.bind()
-    shop.strike = breaks
+    shop.inject = breaks
     with shop.session(twophase=True) as session:
         transfer(session)
         if "commit" in lost:
@@ -476,32 +484,32 @@ def test_ours_does_not(shop: Shop, lost: str, when: str) -> None:
         assert source is not None
         assert source.balance == (START - 7 if "commit" in lost else START)
     shop.coordinator.sweep()
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7 if "commit" in lost else 0)
 
 
-def test_one_decision_for_all_of_a_session(shop: Shop) -> None:
+def test_one_decision_covers_all_connections_of_a_session(shop: Shop) -> None:
     shop.bind()
     with shop.session(twophase=True) as session:
         with session.begin():
             transfer(session)
         (record,) = shop.records
         assert sorted(branch.participant for branch in record.branches) == ["orders", "stock"]
-        # and another for its next
+        # The session's next transaction gets its own decision.
         with session.begin():
             transfer(session)
         with session.begin():
             assert session.scalars(select(Out.balance).where(Out.id == 1)).one() == START - 14
-        # prepared side by side: both were asked before one was decided
+        # Both branches were prepared before the decision.
         decided = shop.points.index("log: decide")
         assert {"orders: prepare transaction", "stock: prepare"} <= set(shop.points[:decided])
     assert len(shop.records) == 2
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=14)
 
 
-def test_what_needs_no_decision(shop: Shop) -> None:
-    """One connection alone commits in one phase; one that was declared read only is not prepared."""
+def test_single_or_read_only_connection_needs_no_decision(shop: Shop) -> None:
+    """A single connection commits in one phase, and a read-only connection is not prepared."""
     shop.bind()
     with shop.session(twophase=True) as session:
         target = session.get(In, 1)
@@ -519,13 +527,13 @@ def test_what_needs_no_decision(shop: Shop) -> None:
         with shop.orders.connect() as connection, connection.begin_twophase():
             connection.execute(text(OUT))
     assert shop.records == []
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7)
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 @pytest.mark.parametrize("alone", [True, False])
-def test_a_session_that_is_told_to_prepare_is_prepared(shop: Shop, end: str, alone: bool) -> None:
+def test_explicit_session_prepare_prepares_the_branches(shop: Shop, end: str, alone: bool) -> None:
     shop.bind()
     with shop.session(twophase=True) as session:
         if alone:
@@ -536,14 +544,14 @@ def test_a_session_that_is_told_to_prepare_is_prepared(shop: Shop, end: str, alo
         assert len(shop.bank.prepared()) >= (1 if alone else 2)
         getattr(session, end)()
     assert len(shop.records) == (1 if end == "commit" else 0)
-    shop.clean()
+    shop.assert_clean()
     if alone and end == "commit":
         shop.bank.pg_run("update accounts set balance = balance + 7 where id = 1")
     shop.bank.check(moved=7 if end == "commit" and not alone else 0)
 
 
-def test_who_votes_no_is_heard(shop: Shop) -> None:
-    """PostgreSQL says yes to a prepare of a failed transaction, and rolls back; SQLAlchemy goes on."""
+def test_failed_statement_votes_no(shop: Shop) -> None:
+    """PostgreSQL acknowledges the prepare of a failed transaction and rolls back. Plain SQLAlchemy would continue."""
     shop.bind()
     with shop.session(twophase=True) as session:
         transfer(session)
@@ -553,30 +561,31 @@ def test_who_votes_no_is_heard(shop: Shop) -> None:
         with pytest.raises(AbortedError, match="orders: a statement failed"):
             session.commit()
         assert not session.in_transaction()
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
-def test_a_fenced_branch_cannot_be_prepared(shop: Shop) -> None:
+def test_fenced_branch_cannot_be_prepared(shop: Shop) -> None:
     shop.bind()
     others = {participant.name: participant for participant in shop.bank.participants()}
     for name in ("orders", "stock"):
         with shop.session(twophase=True) as session:
             transfer(session)
             session.flush()
-            gtid = parse(next(iter(session.get_transaction().connections)).get_transaction().xid.partition("/")[0])  # type: ignore[union-attr]  # it is in one
+            # a transaction is open
+            gtid = parse(next(iter(session.get_transaction().connections)).get_transaction().xid.partition("/")[0])  # type: ignore[union-attr]
             assert gtid is not None
             BlockingExecutor().run(call("fence", others[name].fence, Branch(gtid, name)))
             with pytest.raises(AbortedError, match=name):
                 session.commit()
-        shop.clean()
+        shop.assert_clean()
     for participant in others.values():
         participant.pool.close()
     shop.bank.check(moved=0)
 
 
 @pytest.mark.parametrize("name", ["orders", "stock"])
-def test_connections_of_core(shop: Shop, name: str) -> None:
+def test_core_connections(shop: Shop, name: str) -> None:
     shop.bind()
     engine = shop.orders if name == "orders" else shop.stock
     with engine.connect() as connection:
@@ -592,7 +601,7 @@ def test_connections_of_core(shop: Shop, name: str) -> None:
         begun.rollback()
         assert connection.scalar(text("select balance from accounts where id = 1")) in (START - 7, START + 7)
         connection.rollback()
-        # nothing was done in it
+        # Empty transactions work too.
         connection.begin_twophase().rollback()
         connection.begin_twophase().commit()
         begun = connection.begin_twophase()
@@ -601,10 +610,10 @@ def test_connections_of_core(shop: Shop, name: str) -> None:
         begun.rollback()
     (record,) = shop.records
     assert f"{record.gtid}/{name}" != begun.xid
-    shop.clean()
+    shop.assert_clean()
 
 
-def test_an_xid_of_the_users_own_is_left_alone(shop: Shop) -> None:
+def test_user_supplied_xid_is_left_alone(shop: Shop) -> None:
     shop.bind()
     with shop.orders.connect() as connection:
         begun = connection.begin_twophase("mine")
@@ -614,12 +623,12 @@ def test_an_xid_of_the_users_own_is_left_alone(shop: Shop) -> None:
             assert other.recover_twophase() == ["mine"]
         begun.rollback()
     assert "orders: begin" not in shop.points
-    shop.clean()
+    shop.assert_clean()
 
 
 @pytest.mark.parametrize("name", ["orders", "stock"])
-def test_a_cursor_of_the_drivers_before_the_branch_is_begun(shop: Shop, name: str) -> None:
-    """What it does would be no part of the branch."""
+def test_driver_cursor_used_before_the_branch_begins_is_rejected(shop: Shop, name: str) -> None:
+    """The cursor's work would not be part of the branch."""
     shop.bind()
     engine = shop.orders if name == "orders" else shop.stock
     with engine.connect() as connection:
@@ -629,18 +638,18 @@ def test_a_cursor_of_the_drivers_before_the_branch_is_begun(shop: Shop, name: st
         cursor.close()
         with pytest.raises(UsageError, match="in a transaction already"):
             begun.prepare()
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
 @pytest.mark.parametrize("decision", ["commit", "rollback"])
-def test_by_hand_all_branches_follow(shop: Shop, decision: str) -> None:
-    """Whoever prepared is gone: what is said of one branch holds for all, and stands."""
+def test_manual_decision_applies_to_all_branches(shop: Shop, decision: str) -> None:
+    """The session that prepared is gone. A manual decision for one branch applies to all, and is final."""
     shop.bind()
     session = shop.session(twophase=True)
     transfer(session)
     session.prepare()
-    connections = session.get_transaction().connections  # type: ignore[union-attr]  # it is in one
+    connections = session.get_transaction().connections  # type: ignore[union-attr]  # a transaction is open
     xids = {connection.get_transaction().xid for connection in connections}  # type: ignore[union-attr]  # as above
     session.invalidate()
     with shop.orders.connect() as one, shop.stock.connect() as other:
@@ -661,40 +670,40 @@ def test_by_hand_all_branches_follow(shop: Shop, decision: str) -> None:
     (record,) = shop.records
     assert record.done
     assert len(record.branches) == 2
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7 if decision == "commit" else 0)
 
 
-def test_what_was_ended_otherwise_before_it_is_ended_by_hand_is_on_record(shop: Shop) -> None:
+def test_heuristic_outcome_during_manual_commit_is_recorded(shop: Shop) -> None:
     shop.bind()
     session = shop.session(twophase=True)
     transfer(session)
     session.prepare()
-    connections = session.get_transaction().connections  # type: ignore[union-attr]  # it is in one
+    connections = session.get_transaction().connections  # type: ignore[union-attr]  # a transaction is open
     gtid = next(iter(connections)).get_transaction().xid.partition("/")[0]  # type: ignore[union-attr]  # as above
     session.invalidate()
     with shop.orders.connect() as one, shop.stock.connect() as other:
 
-        def by_hand(when: str, point: str) -> None:
+        def roll_back_manually(when: str, point: str) -> None:
             if (when, point) == ("after", "log: decide"):
                 shop.bank.pg_run(f"rollback prepared '{gtid}/orders'")
 
-        shop.strike = by_hand
+        shop.inject = roll_back_manually
         with pytest.raises(HeuristicOutcomeError, match="decided to commit, but orders rolled back"):
             other.commit_prepared(f"{gtid}/stock", recover=True)
         assert one.recover_twophase() == other.recover_twophase() == []
     (record,) = shop.records
     assert record.heuristic == {"orders": "rolled back"}
-    # mended by hand
+    # Repair the balance manually.
     shop.bank.pg_run(OUT)
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7)
 
 
 @pytest.mark.parametrize("prepared", [False, True])
 @pytest.mark.parametrize("name", ["orders", "stock"])
-def test_a_connection_that_nobody_closed(shop: Shop, name: str, prepared: bool) -> None:
-    """The garbage collector gives it back: no later user is in its transaction, and recovery finds what was prepared."""
+def test_garbage_collected_connection(shop: Shop, name: str, prepared: bool) -> None:
+    """The connection returns to the pool outside any transaction, and recovery finds a prepared branch."""
     shop.bind()
     engine = shop.orders if name == "orders" else shop.stock
     connection = engine.connect()
@@ -710,12 +719,12 @@ def test_a_connection_that_nobody_closed(shop: Shop, name: str, prepared: bool) 
         assert found == ([xid] if prepared else [])
         for one in found:
             next_one.rollback_prepared(one, recover=True)
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=0)
 
 
-def test_many_threads(shop: Shop) -> None:
-    """Each has a Session; half of them use each way; every connection comes back."""
+def test_concurrent_sessions(shop: Shop) -> None:
+    """Each thread has its own session. Half of them enlist it, and half use ``twophase``. No connection leaks."""
     shop.bind()
     failed: list[BaseException] = []
 
@@ -748,16 +757,16 @@ def test_many_threads(shop: Shop) -> None:
         thread.join()
     assert failed == []
     assert len(shop.records) == 30
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=30)
 
 
-# ---- conflicts
+# ---- Conflicts
 
 
 @pytest.mark.parametrize("way", ["enlisted", "two-phase"])
-def test_a_conflict_is_retried(shop: Shop, way: str) -> None:
-    """Two that read what the other writes: PostgreSQL tells one of them so when it is to prepare."""
+def test_conflict_is_retried(shop: Shop, way: str) -> None:
+    """Each of two transactions reads what the other writes, and PostgreSQL fails one of them at the prepare."""
     shop.bind()
     engine = shop.orders.execution_options(isolation_level="SERIALIZABLE")
     attempts: list[int] = []
@@ -773,7 +782,7 @@ def test_a_conflict_is_retried(shop: Shop, way: str) -> None:
                 )
                 assert total
                 if len(attempts) == 1:
-                    disturbs()
+                    interfere()
                 session.execute(text(OUT), bind_arguments={"mapper": Out})
                 session.execute(text(IN), bind_arguments={"mapper": In})
                 session.flush()
@@ -786,7 +795,7 @@ def test_a_conflict_is_retried(shop: Shop, way: str) -> None:
                     tx.enlist(session)
                     body()
 
-    def disturbs() -> None:
+    def interfere() -> None:
         with shop.bank.pg() as other:
             other.execute("begin isolation level serializable")
             other.execute("select sum(balance) from accounts where id in (1, 2)")
@@ -795,11 +804,11 @@ def test_a_conflict_is_retried(shop: Shop, way: str) -> None:
 
     works()
     assert len(attempts) == 2
-    shop.clean()
+    shop.assert_clean()
     shop.bank.check(moved=7)
 
 
-# ---- with an event loop
+# ---- With asyncio
 
 
 class AsyncShop:
@@ -808,15 +817,15 @@ class AsyncShop:
         self.bank = bank
         self.orders: AsyncEngine = create_async_engine(bank.postgres.url.replace("psycopg", postgres))
         self.stock: AsyncEngine = create_async_engine(bank.mariadb.url.replace("pymysql", mysql))
-        self.strike: Callable[[str, str], None] = lambda when, point: None
+        self.inject: Callable[[str, str], None] = lambda when, point: None
         self.coordinator = transactions.Coordinator(
-            path, bank.participants(), sweep_every=None, timeout=30, watch=lambda when, point: self.strike(when, point)
+            path, bank.participants(), sweep_every=None, timeout=30, watch=lambda when, point: self.inject(when, point)
         )
 
     def session(self, **options: Any) -> AsyncSession:
         return AsyncSession(binds={Out: self.orders, In: self.stock}, expire_on_commit=False, **options)
 
-    async def clean(self) -> None:
+    async def assert_clean(self) -> None:
         for engine in (self.orders, self.stock):
             assert engine.sync_engine.pool.checkedout() == 0  # type: ignore[attr-defined]  # QueuePool has it
             async with engine.connect() as connection:
@@ -844,7 +853,7 @@ def drivers(request: pytest.FixtureRequest) -> tuple[str, str]:
     return found
 
 
-def test_asynchronous_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
+def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
         async with shop.session() as session:
@@ -870,7 +879,7 @@ def test_asynchronous_sessions(bank: Bank, decisions: Path, drivers: tuple[str, 
             with pytest.raises(AbortedError, match="ended by itself"):
                 await works(tx := shop.coordinator.transaction(), session.rollback)
             assert tx.state == "aborted"
-        await shop.clean()
+        await shop.assert_clean()
         async with shop.coordinator.transaction() as tx:
             made = await tx.enlist(async_sessionmaker(binds={Out: shop.orders}))
             await made.execute(text(OUT), bind_arguments={"mapper": Out})
@@ -884,14 +893,14 @@ def test_asynchronous_sessions(bank: Bank, decisions: Path, drivers: tuple[str, 
             assert not connection.in_transaction()
         async with shop.coordinator.transaction() as tx:
             assert await (await tx.enlist(shop.orders)).scalar(text("show transaction_isolation")) == "read committed"
-        await shop.clean()
+        await shop.assert_clean()
         await shop.close()
 
     asyncio.run(main())
     bank.check(moved=14)
 
 
-def test_asynchronous_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
+def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
         assert shop.coordinator.bind(shop.orders, "orders") is shop.orders
@@ -905,13 +914,13 @@ def test_asynchronous_two_phase(bank: Bank, decisions: Path, drivers: tuple[str,
             await session.execute(text(OUT), bind_arguments={"mapper": Out})
             with pytest.raises(exc.DBAPIError):
                 await session.execute(text(DIVISION), bind_arguments={"mapper": Out})
-            # asyncpg does not tell a failed transaction before it is asked
+            # asyncpg does not report a failed transaction until the next statement.
             with pytest.raises(AbortedError, match=r"orders: (a statement failed|current transaction is aborted)"):
                 await session.commit()
         await shop.coordinator._write_completed()
         records = shop.coordinator.engine.log.records()
         assert [len(record.branches) for record in records] == [2]
-        await shop.clean()
+        await shop.assert_clean()
         await shop.close()
 
     asyncio.run(main())
@@ -920,10 +929,10 @@ def test_asynchronous_two_phase(bank: Bank, decisions: Path, drivers: tuple[str,
 
 @pytest.mark.parametrize("point", ["orders: prepare transaction", "log: decide", "stock: xa commit"])
 @pytest.mark.parametrize("twophase", [False, True])
-def test_a_commit_that_is_cancelled_is_left_to_its_end(
+def test_cancelled_commit_stays_atomic(
     bank: Bank, decisions: Path, drivers: tuple[str, str], twophase: bool, point: str
 ) -> None:
-    """Nothing is split, and no connection that is still at work goes back to its pool."""
+    """No connection that is still in use returns to its pool."""
 
     async def main() -> str:
         shop = AsyncShop(bank, decisions, drivers)
@@ -944,20 +953,20 @@ def test_a_commit_that_is_cancelled_is_left_to_its_end(
 
         def cancels(when: str, at: str) -> None:
             if (when, at) == ("before", point):
-                # once: what follows is to go on
-                shop.strike = lambda when, at: None
+                # Cancel only once, so that the cleanup can run.
+                shop.inject = lambda when, at: None
                 task.cancel()
 
-        shop.strike = cancels
+        shop.inject = cancels
         with suppress(asyncio.CancelledError):
             await task
-        shop.strike = lambda when, at: None
+        shop.inject = lambda when, at: None
         while shop.coordinator._tasks:
             await asyncio.wait(shop.coordinator._tasks)
-        await asyncio.to_thread(until, lambda: not bank.at_work(), "nobody can prepare any more")
+        await asyncio.to_thread(until, lambda: not bank.active_branches(), "no session can still prepare")
         await shop.coordinator.sweep()
-        await shop.clean()
-        # an abort is on record where a branch was left to recovery; without a token where recovery did not find it
+        await shop.assert_clean()
+        # An abort is recorded if a branch was left to recovery. A branch that recovery did not find has no token.
         ends = {
             (
                 record.decision,

@@ -1,6 +1,7 @@
-"""Participants that stop answering: every wait for one ends, at the latest some seconds after the transaction's time is up.
+"""Tests that every wait for an unresponsive participant ends at most a few seconds after the transaction's deadline.
 
-A process of PostgreSQL's or MariaDB's is stopped (SIGSTOP) where it is, or PostgreSQL waits for a standby that is gone. Each test runs with both coordinators at once.
+A PostgreSQL or MariaDB process is stopped with SIGSTOP, or PostgreSQL waits for a missing standby. Each test runs the
+blocking and the asyncio coordinator concurrently.
 """
 
 import asyncio
@@ -19,25 +20,25 @@ from tests.support.bank import Bank, until
 from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
 from quorate.transactions.executors.aio import StepHook, no_hook
 
-PATIENCE = 60.0
-SECONDS = 2.0
-"""Of a transaction whose participant stops answering."""
+LONG_TIMEOUT = 60.0
+SHORT_TIMEOUT = 2.0
+"""The timeout of a transaction whose participant stops responding."""
 WRITE = "update accounts set balance = balance + 1 where id = {}"
 BACK = "update accounts set balance = balance - 1 where id = {}"
 
 
 @pytest.fixture(autouse=True)
-def soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_grace_periods(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ROLLBACK_SECONDS", "DECISION_SECONDS"):
         monkeypatch.setattr(f"quorate.transactions.protocol.commit.{name}", 0.5)
 
 
-async def got(found: Any) -> Any:
+async def maybe_await(found: Any) -> Any:
     return await found if isawaitable(found) else found
 
 
 class Program:
-    """Uses a coordinator of either kind. ``account``: its own, so that no program waits for the locks of another."""
+    """An application with a blocking or asyncio coordinator. Each has its own ``account``, to avoid lock waits."""
 
     def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, watch: StepHook = no_hook) -> None:
         self.account = account
@@ -45,33 +46,33 @@ class Program:
         self.coordinator = kind(decisions, bank.participants(), sweep_every=None, watch=watch)
 
     async def write(self, tx: Any, name: str, statement: str = WRITE) -> Any:
-        """The connection."""
-        connection = await got(tx.enlist(name))
-        cursor = await got(connection.cursor())
-        await got(cursor.execute(statement.format(self.account)))
-        await got(cursor.close())
+        """Run the statement on the named participant and return the connection."""
+        connection = await maybe_await(tx.enlist(name))
+        cursor = await maybe_await(connection.cursor())
+        await maybe_await(cursor.execute(statement.format(self.account)))
+        await maybe_await(cursor.close())
         return connection
 
     async def warm_up(self, *names: str) -> dict[str, int]:
-        """Have a connection kept for each. The server's processes of PostgreSQL's."""
+        """Put a connection to each named participant in the pool, and return the PostgreSQL backend PIDs."""
         found: dict[str, int] = {}
-        tx = self.coordinator.transaction(timeout=PATIENCE)
+        tx = self.coordinator.transaction(timeout=LONG_TIMEOUT)
         for name in names:
             connection = await self.write(tx, name, "select balance from accounts where id = {}")
             if name == "orders":
                 found[name] = connection.info.backend_pid
-        await got(tx.commit())
+        await maybe_await(tx.commit())
         return found
 
     async def close(self) -> None:
-        await got(self.coordinator.close())
+        await maybe_await(self.coordinator.close())
 
 
 Body = Callable[[Program], Awaitable[Any]]
 
 
-def both(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> list[Any]:
-    """What comes of the body with either coordinator. Fails if one does not end."""
+def run_with_both_coordinators(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> list[Any]:
+    """Run ``body`` with each kind of coordinator and return the results. Fail if either run hangs."""
     found: dict[int, Any] = {}
 
     def run(number: int, kind: Any) -> None:
@@ -94,8 +95,8 @@ def both(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> lis
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
-    assert sorted(found) == [1, 2], "it is waited for without end"
+        thread.join(LONG_TIMEOUT)
+    assert sorted(found) == [1, 2], "a coordinator did not finish"
     for result in found.values():
         if isinstance(result, Exception):
             raise result
@@ -103,7 +104,7 @@ def both(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> lis
 
 
 def stop(process: int) -> None:
-    """All its threads: on a busy machine one may still answer after the signal was sent."""
+    """Stop the process and wait for all its threads, because under load one may still respond after the signal."""
     os.kill(process, signal.SIGSTOP)
 
     def has_stopped() -> bool:
@@ -122,14 +123,14 @@ def stopped(*processes: int) -> Iterator[None]:
         yield
     finally:
         for process in processes:
-            # it may have been told to end meanwhile
+            # The process may have been terminated in the meantime.
             with suppress(ProcessLookupError):
                 os.kill(process, signal.SIGCONT)
 
 
 async def outcome(ending: Any) -> type[BaseException] | None:
     try:
-        await got(ending())
+        await maybe_await(ending())
     except TransactionError as error:
         return type(error)
     return None
@@ -142,39 +143,39 @@ def balance(bank: Bank, name: str, account: int) -> int:
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
-def test_a_stopped_process_of_postgres(bank: Bank, tmp_path: Path, ending: str) -> None:
-    """The single participant does not say which number its transaction has: nothing can have been committed."""
+def test_stopped_postgres_backend(bank: Bank, tmp_path: Path, ending: str) -> None:
+    """The only participant never returns its transaction ID, so nothing can have been committed."""
 
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders")).values()
-        tx = program.coordinator.transaction(timeout=SECONDS)
+        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
         await program.write(tx, "orders")
         with stopped(process):
             return await outcome(getattr(tx, ending))
 
-    assert both(bank, tmp_path, body) == [AbortedError if ending == "commit" else None] * 2
-    until(lambda: bank.at_work() == 0, "the stopped processes have ended")
+    assert run_with_both_coordinators(bank, tmp_path, body) == [AbortedError if ending == "commit" else None] * 2
+    until(lambda: bank.active_branches() == 0, "the stopped processes have ended")
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1000, 1000]
 
 
-def test_a_kept_connection_whose_process_is_stopped(bank: Bank, tmp_path: Path) -> None:
+def test_pooled_connection_with_a_stopped_backend_is_discarded(bank: Bank, tmp_path: Path) -> None:
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders")).values()
-        tx = program.coordinator.transaction(timeout=SECONDS)
+        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
         with stopped(process):
             found = await outcome(lambda: tx.enlist("orders"))
-            await got(tx.rollback())
-        # the connection is not used again
+            await maybe_await(tx.rollback())
+        # The connection is not reused.
         assert process not in (await program.warm_up("orders")).values()
         return found
 
-    assert both(bank, tmp_path, body) == [AbortedError, AbortedError]
+    assert run_with_both_coordinators(bank, tmp_path, body) == [AbortedError, AbortedError]
 
 
-def test_a_process_that_is_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
-    """Another connection commits in its place, in the transaction's time."""
+def test_backend_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
+    """Another connection commits the branch before the transaction's deadline."""
     own = threading.local()
-    """Each coordinator has a thread. The other's process may still be preparing."""
+    """Each coordinator has its own thread. The other coordinator's backend may still be preparing."""
 
     def watch(when: str, point: str) -> None:
         if (when, point) == ("before", "orders: commit") and hasattr(own, "process"):
@@ -183,7 +184,7 @@ def test_a_process_that_is_stopped_after_the_decision(bank: Bank, tmp_path: Path
 
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders", "stock")).values()
-        tx = program.coordinator.transaction(timeout=SECONDS * 2)
+        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT * 2)
         await program.write(tx, "orders")
         await program.write(tx, "stock", BACK)
         own.process = process
@@ -192,13 +193,16 @@ def test_a_process_that_is_stopped_after_the_decision(bank: Bank, tmp_path: Path
         finally:
             os.kill(process, signal.SIGCONT)
 
-    assert both(bank, tmp_path, body, watch) == [None, None]
+    assert run_with_both_coordinators(bank, tmp_path, body, watch) == [None, None]
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1001, 1001]
     bank.check(moved=-2)
 
 
 def waits_for_standby(bank: Bank) -> bool:
-    """Whether a commit does now. Sessions read the setting at once, and the process that puts it in force does so later."""
+    """Return whether a commit now waits for the standby.
+
+    Sessions see the new setting immediately, but the process that activates it does so later.
+    """
     with bank.pg() as probe:
         process = probe.info.backend_pid
         writing = threading.Thread(target=probe.execute, args=("comment on table accounts is 'a commit'",))
@@ -211,8 +215,8 @@ def waits_for_standby(bank: Bank) -> bool:
     return False
 
 
-def test_a_synchronous_standby_that_is_gone(bank: Bank, tmp_path: Path) -> None:
-    """PostgreSQL commits, and tells nobody until the standby has it."""
+def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_path: Path) -> None:
+    """PostgreSQL commits locally, but does not respond until the standby has the commit."""
 
     def replicate(to: str) -> None:
         bank.pg_run(f"alter system set synchronous_standby_names = '{to}'")
@@ -222,13 +226,13 @@ def test_a_synchronous_standby_that_is_gone(bank: Bank, tmp_path: Path) -> None:
     ready = threading.Barrier(2, lambda: replicate("gone"))
 
     async def body(program: Program) -> Any:
-        tx = program.coordinator.transaction(timeout=SECONDS * 2)
+        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT * 2)
         await program.write(tx, "orders")
-        await asyncio.to_thread(ready.wait, PATIENCE)
+        await asyncio.to_thread(ready.wait, LONG_TIMEOUT)
         return await outcome(tx.commit)
 
     try:
-        found = both(bank, tmp_path, body)
+        found = run_with_both_coordinators(bank, tmp_path, body)
     finally:
         replicate("")
     assert found == [InDoubtError, InDoubtError]
@@ -236,7 +240,7 @@ def test_a_synchronous_standby_that_is_gone(bank: Bank, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("at", ["commit", "rollback", "enlist", "enlist, kept"])
-def test_a_stopped_mariadb(bank: Bank, tmp_path: Path, at: str) -> None:
+def test_stopped_mariadb_server(bank: Bank, tmp_path: Path, at: str) -> None:
     server = bank.mariadb.process
     assert server is not None
     halt = threading.Barrier(2, lambda: stop(server.pid))
@@ -244,22 +248,22 @@ def test_a_stopped_mariadb(bank: Bank, tmp_path: Path, at: str) -> None:
 
     async def body(program: Program) -> Any:
         await program.warm_up("orders" if at == "enlist" else "stock")
-        tx = program.coordinator.transaction(timeout=SECONDS)
+        tx = program.coordinator.transaction(timeout=SHORT_TIMEOUT)
         if not at.startswith("enlist"):
             await program.write(tx, "stock")
-        await asyncio.to_thread(halt.wait, PATIENCE)
+        await asyncio.to_thread(halt.wait, LONG_TIMEOUT)
         try:
             found = await outcome((lambda: tx.enlist("stock")) if at.startswith("enlist") else getattr(tx, at))
             if at.startswith("enlist"):
-                await got(tx.rollback())
+                await maybe_await(tx.rollback())
         finally:
-            await asyncio.to_thread(resume.wait, PATIENCE)
-        # it is used again
+            await asyncio.to_thread(resume.wait, LONG_TIMEOUT)
+        # The participant is usable again.
         await program.warm_up("stock")
         return found
 
     try:
-        found = both(bank, tmp_path, body)
+        found = run_with_both_coordinators(bank, tmp_path, body)
     finally:
         os.kill(server.pid, signal.SIGCONT)
     assert found == [{"commit": InDoubtError, "rollback": None}.get(at, AbortedError)] * 2

@@ -1,6 +1,7 @@
-"""A connection that takes part cannot be committed or rolled back by itself, or one half would be kept and the other rolled back: every driver, every way.
+"""Tests that an enlisted connection cannot commit or roll back directly, with any driver or method.
 
-What gets past the refusal is noticed, and told as what it is."""
+That would break atomicity. A statement that bypasses the guard is detected, and its actual outcome is reported.
+"""
 
 import asyncio
 import contextlib
@@ -14,7 +15,7 @@ import asyncpg
 import psycopg
 import pytest
 from psycopg import sql
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, HeuristicOutcomeError
@@ -24,7 +25,7 @@ from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
-SENTENCE = "was refused: the connection takes part in transaction q"
+REJECTION_MESSAGE = "was refused: the connection takes part in transaction q"
 RAW = [
     "commit",
     "/* now */ ROLLBACK;",
@@ -37,8 +38,8 @@ RAW = [
 ]
 
 
-def psycopgs(connection: Any) -> dict[str, Callable[[], Any]]:
-    """Ways to end the transaction, or to begin another one, by the connection itself."""
+def psycopg_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
+    """Return the ways in which a psycopg connection can end its transaction or begin another."""
     ways: dict[str, Callable[[], Any]] = {text: partial(connection.execute, text) for text in RAW}
     return ways | {
         "commit()": connection.commit,
@@ -48,25 +49,25 @@ def psycopgs(connection: Any) -> dict[str, Callable[[], Any]]:
     }
 
 
-def _leave(connection: Any) -> None:
-    """The end of its block commits it."""
+def _exit_block(connection: Any) -> None:
+    """Use the connection as a context manager, which commits on exit."""
     with connection:
         connection.execute("select 1")
 
 
-def _undone(connection: Any) -> None:
+def _roll_back_savepoint(connection: Any) -> None:
     with connection.transaction():
         connection.execute(PG_OUT)
         raise ValueError("undo this")
 
 
-def mysqls(connection: Any) -> dict[str, Callable[[], Any]]:
+def mysql_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
     return {"commit()": connection.commit, "rollback()": connection.rollback, "begin()": connection.begin}
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "PyMySQL", *(["mysqlclient"] if find_spec("MySQLdb") else [])])
-def test_a_blocking_connection_cannot_end_it(bank: Bank, decisions: Path, driver: str) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_blocking_connection_cannot_end_the_transaction(bank: Bank, decisions: Path, driver: str) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         orders: Any = bank.pg()
         stock: Any = bank.my()
         if driver == "mysqlclient":
@@ -81,21 +82,21 @@ def test_a_blocking_connection_cannot_end_it(bank: Bank, decisions: Path, driver
                 for text in ["commit", "rollback", "begin", "start transaction"]:
                     with pytest.raises(Exception, match="XAER_RMFAIL"):
                         cursor.execute(text)
-            for way in (psycopgs if driver == "psycopg" else mysqls)(given).values():
-                with pytest.raises(UsageError, match=SENTENCE):
+            for way in (psycopg_control_calls if driver == "psycopg" else mysql_control_calls)(given).values():
+                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
                     way()
             if driver == "psycopg":
                 with pytest.raises(psycopg.ProgrammingError):
                     given.autocommit = False
                 with pytest.raises(psycopg.ProgrammingError):
                     given.tpc_begin("mine")
-                with pytest.raises(UsageError, match=SENTENCE):
-                    _leave(given)
+                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
+                    _exit_block(given)
                 with contextlib.suppress(ValueError):
-                    _undone(given)
+                    _roll_back_savepoint(given)
                 with given.transaction():
                     given.execute("rollback to savepoint _pg3_1; select 'commit; '")
-        # it is the caller's again, as it was
+        # The connection is back in its original state.
         given.commit()
         given.rollback()
         assert "commit" not in vars(given)
@@ -107,7 +108,7 @@ def test_a_blocking_connection_cannot_end_it(bank: Bank, decisions: Path, driver
     bank.check(moved=7)
 
 
-async def _asynchronous(bank: Bank, driver: str) -> Any:
+async def _connect_async(bank: Bank, driver: str) -> Any:
     parameters = dict(bank.mariadb.parameters)
     parameters["db"] = parameters.pop("database")
     if driver == "asyncpg":
@@ -118,20 +119,22 @@ async def _asynchronous(bank: Bank, driver: str) -> Any:
         import asyncmy
 
         return await asyncmy.connect(**parameters, autocommit=True)
-    import aiomysql  # type: ignore[import-untyped]  # it has no types
+    import aiomysql  # type: ignore[import-untyped]  # no type stubs
 
     return await aiomysql.connect(**parameters, autocommit=True)
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiomysql", "asyncmy"])
-def test_nor_can_an_asynchronous_one(bank: Bank, decisions: Path, driver: str) -> None:
-    asyncio.run(_nor_can_an_asynchronous_one(bank, decisions, driver))
+def test_async_connection_cannot_end_the_transaction(bank: Bank, decisions: Path, driver: str) -> None:
+    asyncio.run(_check_async_connection(bank, decisions, driver))
 
 
-async def _nor_can_an_asynchronous_one(bank: Bank, decisions: Path, driver: str) -> None:
-    given = await _asynchronous(bank, driver)
+async def _check_async_connection(bank: Bank, decisions: Path, driver: str) -> None:
+    given = await _connect_async(bank, driver)
     is_postgres = driver in ("psycopg", "asyncpg")
-    async with AsyncCoordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    async with AsyncCoordinator(
+        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
         async with coordinator.transaction() as tx:
             orders = await tx.enlist(given if is_postgres else "orders")
             stock = await tx.enlist("stock" if is_postgres else given)
@@ -142,9 +145,9 @@ async def _nor_can_an_asynchronous_one(bank: Bank, decisions: Path, driver: str)
                 ways: dict[str, Any] = {text: partial(given.execute, text) for text in RAW}
                 ways |= {"fetch": lambda: given.fetch("commit"), "prepare": lambda: given.prepare("rollback")}
             else:
-                ways = psycopgs(given) if is_postgres else mysqls(given)
+                ways = psycopg_control_calls(given) if is_postgres else mysql_control_calls(given)
             for way in ways.values():
-                with pytest.raises(UsageError, match=SENTENCE):
+                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
                     await way()
             if is_postgres:
                 with contextlib.suppress(ValueError):
@@ -164,11 +167,11 @@ async def _nor_can_an_asynchronous_one(bank: Bank, decisions: Path, driver: str)
     bank.check(moved=7)
 
 
-# ---- past the refusal
+# ---- Bypassing the guard
 
 
-def behind(connection: Any, *statements: str) -> None:
-    """As what does not go through a cursor does."""
+def execute_unguarded(connection: Any, *statements: str) -> None:
+    """Run the statements through libpq directly, without a cursor."""
     for statement in statements:
         connection.pgconn.exec_(statement.encode())
 
@@ -176,7 +179,7 @@ def behind(connection: Any, *statements: str) -> None:
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.parametrize("then", [(), ("begin",), ("begin", PG_OUT)])
 @pytest.mark.parametrize("way", ["commit", "rollback"])
-def test_what_is_ended_behind_our_back_is_told_as_it_is(
+def test_bypassing_the_guard_reports_the_actual_outcome(
     bank: Bank, decisions: Path, way: str, then: tuple[str, ...], alone: bool
 ) -> None:
     def work(tx: Transaction) -> None:
@@ -185,45 +188,45 @@ def test_what_is_ended_behind_our_back_is_told_as_it_is(
         if not alone:
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute(MY_IN)
-        behind(connection, way, *then)
+        execute_unguarded(connection, way, *then)
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction()
-        with pytest.raises(HeuristicOutcomeError if way == "commit" else AbortedError) as told, tx:
+        with pytest.raises(HeuristicOutcomeError if way == "commit" else AbortedError) as raised, tx:
             work(tx)
-        assert "orders" in str(told.value)
+        assert "orders" in str(raised.value)
         assert tx.state == "aborted"
         if way == "commit":
-            assert isinstance(told.value, HeuristicOutcomeError)
-            assert told.value.others == {"orders": "committed on its own connection"}
+            assert isinstance(raised.value, HeuristicOutcomeError)
+            assert raised.value.others == {"orders": "committed on its own connection"}
             assert coordinator.sweep().unresolved == [(tx.gtid, "orders", "committed on its own connection")]
             bank.pg_run(PG_OUT.replace("-", "+"))
     bank.check(moved=0)
 
 
-def test_a_program_that_fails_after_its_own_commit_hears_of_it(bank: Bank, decisions: Path) -> None:
+def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, decisions: Path) -> None:
     def work(tx: Transaction) -> None:
         connection = tx.enlist("orders")
         connection.execute(PG_OUT)
-        behind(connection, "commit")
+        execute_unguarded(connection, "commit")
         raise ValueError("after it")
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
-        with pytest.raises(HeuristicOutcomeError, match="orders committed") as told, coordinator.transaction() as tx:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with pytest.raises(HeuristicOutcomeError, match="orders committed") as raised, coordinator.transaction() as tx:
             work(tx)
-        assert isinstance(told.value.__context__, ValueError)
+        assert isinstance(raised.value.__context__, ValueError)
     bank.pg_run(PG_OUT.replace("-", "+"))
     bank.check(moved=0)
 
 
-def test_a_connection_that_is_closed_takes_everything_back(bank: Bank, decisions: Path) -> None:
+def test_closing_a_connection_aborts_the_transaction(bank: Bank, decisions: Path) -> None:
     def work(tx: Transaction, closed: str) -> None:
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute(MY_IN)
         tx.enlist(closed).close()
 
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         for name in ("orders", "stock"):
             with pytest.raises(AbortedError, match=name), coordinator.transaction() as tx:
                 work(tx, name)
@@ -249,12 +252,12 @@ def test_a_connection_that_is_closed_takes_everything_back(bank: Bank, decisions
         (" " * 100_000 + "/*" * 1000, ""),
     ],
 )
-def test_statements_that_end_a_transaction_are_known(text: str, found: str) -> None:
+def test_transaction_control_statements_are_detected(text: str, found: str) -> None:
     assert ending(text) == found
 
 
-def test_a_pymysql_connection_is_its_callers_again_after_a_rollback(bank: Bank, decisions: Path) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+def test_pymysql_connection_is_restored_after_rollback(bank: Bank, decisions: Path) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         connection = bank.my()
         with contextlib.suppress(ValueError), coordinator.transaction() as tx:
             tx.enlist(connection)

@@ -1,4 +1,4 @@
-"""`quorate txn` on real databases: transactions whose coordinator was killed, branches that operators ended by hand, branches of strangers."""
+"""Tests of `quorate txn` on real databases, with killed coordinators, manually ended branches and foreign branches."""
 
 import http.client
 import json
@@ -25,11 +25,11 @@ from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 AMOUNT = 7
-"""What tests/faults/chaos/transactions/transfer_worker.py moves."""
+"""The amount that tests/faults/chaos/transactions/transfer_worker.py transfers."""
 
 
-class Desk:
-    """An operator's: a configuration file, and the program."""
+class TxnCli:
+    """Runs `quorate txn` with a configuration file, as an operator would."""
 
     def __init__(
         self, bank: Bank, folder: Path, capture: pytest.CaptureFixture[str], decisions: str = "./decisions"
@@ -81,16 +81,16 @@ class Desk:
         assert err == ""
         return status, json.loads(out)
 
-    def refused(self, action: str, *words: str, status: int = 2) -> str:
-        """The one sentence."""
+    def error_of(self, action: str, *words: str, status: int = 2) -> str:
+        """Run a command that must fail, and return its one-line error message."""
         found, out, err = self.run(action, *words)
         assert (found, out) == (status, ""), err
         assert err.startswith("quorate: ")
         assert err.count("\n") == 1
         return err.removeprefix("quorate: ").rstrip("\n")
 
-    def killed(self, when: str, point: str, account: int = 1, timeout: float = 2.0) -> str:
-        """A transaction whose coordinator was killed there; its name."""
+    def crash_transaction(self, when: str, point: str, account: int = 1, timeout: float = 2.0) -> str:
+        """Run a transaction whose coordinator is killed at the given point, and return its ID."""
         log = str(self.folder / self.decisions) if self.decisions.startswith(".") else self.decisions
         task: dict[str, Any] = {
             "postgres": self.bank.postgres.conninfo, "mariadb": self.bank.mariadb.parameters, "decisions": log,
@@ -107,7 +107,7 @@ class Desk:
             done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120)
             if (done.returncode, done.stdout) != (0, "survived\n"):
                 break
-            # the machine is too busy for that: the transaction was aborted before it came to the point
+            # Under load, the transaction timed out before it reached the point. Retry with a longer timeout.
             assert self._known() == known
             timeout *= 2
             assert timeout < 60, done
@@ -121,22 +121,25 @@ class Desk:
             found.add(data[: int(size)] if isinstance(data, str) else data[: int(size)].decode())
         return found
 
-    def mariadb_has_let_go(self) -> None:
-        """Only then can another session end the branch."""
+    def wait_for_detach(self) -> None:
+        """Wait until MariaDB has detached the branch, because only then can another session end it."""
         until(
-            lambda: self.bank.my_run("select count(*) from information_schema.innodb_trx where trx_mysql_thread_id = 0")[0][0],
-            "the branch is detached", pause=INNODB_SECONDS,
-        )  # fmt: skip
+            lambda: self.bank.my_run(
+                "select count(*) from information_schema.innodb_trx where trx_mysql_thread_id = 0"
+            )[0][0],
+            "the branch is detached",
+            pause=INNODB_SECONDS,
+        )
 
 
 @pytest.fixture
-def desk(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Desk:
-    return Desk(bank, tmp_path, capsys)
+def cli(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> TxnCli:
+    return TxnCli(bank, tmp_path, capsys)
 
 
-def test_an_undecided_transaction_is_listed_shown_and_aborted(desk: Desk) -> None:
-    gtid = desk.killed("before", "log: decide", timeout=600)
-    status, found = desk.json("list")
+def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "log: decide", timeout=600)
+    status, found = cli.json("list")
     (one,) = found["transactions"]
     assert status == 0
     assert (one["gtid"], one["decision"], one["state"]) == (gtid, "undecided", "undecided, in its time")
@@ -145,75 +148,75 @@ def test_an_undecided_transaction_is_listed_shown_and_aborted(desk: Desk) -> Non
     assert 0 <= one["age_seconds"] < 300
     assert one["deadline"] == pytest.approx(one["began"] + 600)
     assert (found["foreign"], found["unreachable"], found["log_error"]) == ([], {}, None)
-    status, out, _ = desk.run("list")
-    heads, row = out.splitlines()
+    status, out, _ = cli.run("list")
+    header, row = out.splitlines()
     assert status == 0
-    assert heads.split()[:3] == ["transaction", "age", "decision"]
+    assert header.split()[:3] == ["transaction", "age", "decision"]
     assert row.split()[0] == gtid
     assert "undecided, in its time" in row
     assert "orders, stock" in row
-    status, shown = desk.json("show", gtid)
+    status, shown = cli.json("show", gtid)
     assert status == 0
     assert [(branch["participant"], branch["outcome"]) for branch in shown["branches"]] == [
         ("orders", "prepared"),
         ("stock", "prepared"),
     ]
-    assert "max_prepared" not in desk.refused("resolve", gtid, "--abort")
-    assert "needs a --reason" in desk.refused("resolve", gtid, "--abort")
-    assert "cannot be committed by hand" in desk.refused("resolve", gtid, "--commit", "--reason", "I know better")
-    status, resolved = desk.json("resolve", gtid, "--abort", "--reason", "its host is gone")
+    assert "max_prepared" not in cli.error_of("resolve", gtid, "--abort")
+    assert "needs a --reason" in cli.error_of("resolve", gtid, "--abort")
+    assert "cannot be committed by hand" in cli.error_of("resolve", gtid, "--commit", "--reason", "I know better")
+    status, resolved = cli.json("resolve", gtid, "--abort", "--reason", "its host is gone")
     assert status == 0
     assert (resolved["decision"], resolved["reason"]) == ("abort", "its host is gone")
     assert resolved["decided_by"].startswith("operator ")
     assert resolved["ended"] == {"orders": "rolled back", "stock": "rolled back"}
-    desk.bank.check(moved=0)
-    assert desk.run("list") == (0, "nothing is unfinished\n", "")
-    status, found = desk.json("list", "--all")
+    cli.bank.check(moved=0)
+    assert cli.run("list") == (0, "nothing is unfinished\n", "")
+    status, found = cli.json("list", "--all")
     assert [(one["gtid"], one["decision"]) for one in found["transactions"]] == [(gtid, "abort")]
-    # again, and against it
-    status, resolved = desk.json("resolve", gtid, "--abort", "--reason", "again")
+    # Repeat the decision, then try to reverse it.
+    status, resolved = cli.json("resolve", gtid, "--abort", "--reason", "again")
     assert (status, resolved["reason"], resolved["waiting"]) == (0, "its host is gone", {})
-    assert "is decided: it was aborted by operator" in desk.refused("resolve", gtid, "--commit", "--reason", "x")
+    assert "is decided: it was aborted by operator" in cli.error_of("resolve", gtid, "--commit", "--reason", "x")
 
 
-def test_a_decided_one_is_carried_out_and_not_otherwise(desk: Desk) -> None:
-    gtid = desk.killed("before", "orders: commit", timeout=600)
-    _, found = desk.json("list")
+def test_resolve_only_applies_the_recorded_decision(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
+    _, found = cli.json("list")
     (one,) = found["transactions"]
     assert (one["decision"], one["state"]) == ("commit", "to be committed")
     assert one["decided_by"].split(":")[0]
-    assert "was committed by" in desk.refused("resolve", gtid, "--abort", "--reason", "no")
-    status, out, _ = desk.run("resolve", gtid, "--commit")
+    assert "was committed by" in cli.error_of("resolve", gtid, "--abort", "--reason", "no")
+    status, out, _ = cli.run("resolve", gtid, "--commit")
     assert status == 0, out
     assert "orders       committed" in out
     assert "stock        committed" in out
-    desk.bank.check(moved=AMOUNT)
-    assert desk.run("list")[1] == "nothing is unfinished\n"
-    status, out, _ = desk.run("show", gtid)
+    cli.bank.check(moved=AMOUNT)
+    assert cli.run("list")[1] == "nothing is unfinished\n"
+    status, out, _ = cli.run("show", gtid)
     assert status == 0
     assert "decision     commit" in out
     assert "followed     everywhere\n" in out
     assert out.count("committed") == 2
 
 
-def test_what_it_locks_and_who_waits(desk: Desk) -> None:
-    gtid = desk.killed("before", "log: decide", account=3, timeout=600)
-    desk.mariadb_has_let_go()
+def test_show_lists_locks_and_waiters(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
+    cli.wait_for_detach()
     waiting = [
-        threading.Thread(target=run, args=(desk.bank,)) for run in (_update_postgres, _update_postgres, _update_mariadb)
+        threading.Thread(target=run, args=(cli.bank,)) for run in (_update_postgres, _update_postgres, _update_mariadb)
     ]
     for thread in waiting:
         thread.start()
     try:
 
         def shown() -> dict[str, Any]:
-            _, found = desk.json("show", gtid)
+            _, found = cli.json("show", gtid)
             return {branch["participant"]: branch["blocking"] for branch in found["branches"]}
 
         def waiters() -> dict[str, int]:
             return {name: len(found["waiters"]) for name, found in shown().items()}
 
-        until(lambda: waiters() == {"orders": 2, "stock": 1}, "all wait", pause=INNODB_SECONDS)
+        until(lambda: waiters() == {"orders": 2, "stock": 1}, "all updates are blocked", pause=INNODB_SECONDS)
         found = shown()
         assert "accounts RowExclusiveLock" in found["orders"]["locks"]
         for waiter in found["orders"]["waiters"]:
@@ -224,15 +227,15 @@ def test_what_it_locks_and_who_waits(desk: Desk) -> None:
         assert waiter["statement"] == "update accounts set balance = balance - 0 where id = 3"
         assert "accounts" in waiter["lock"]
         assert found["stock"]["locks"][0].endswith("tables")
-        _, out, _ = desk.run("show", gtid)
+        _, out, _ = cli.run("show", gtid)
         assert "update accounts set balance = balance + 0 where id = 3" in out
         assert "locks at stock" in out
     finally:
-        status, _, _ = desk.run("resolve", gtid, "--abort", "--reason", "others wait")
+        status, _, _ = cli.run("resolve", gtid, "--abort", "--reason", "others wait")
         for thread in waiting:
             thread.join()
     assert status == 0
-    desk.bank.check(moved=0)
+    cli.bank.check(moved=0)
 
 
 def _update_postgres(bank: Bank) -> None:
@@ -243,38 +246,38 @@ def _update_mariadb(bank: Bank) -> None:
     bank.my_run("update accounts set balance = balance - 0 where id = 3")
 
 
-def test_the_waiters_of_another_are_not_this_ones(desk: Desk) -> None:
-    mine, other = (desk.killed("before", "log: decide", account=account, timeout=600) for account in (3, 4))
-    thread = threading.Thread(target=_update_postgres, args=(desk.bank,))
+def test_show_omits_waiters_of_other_transactions(cli: TxnCli) -> None:
+    mine, other = (cli.crash_transaction("before", "log: decide", account=account, timeout=600) for account in (3, 4))
+    thread = threading.Thread(target=_update_postgres, args=(cli.bank,))
     thread.start()
     try:
 
         def waiters(gtid: str) -> int:
-            _, found = desk.json("show", gtid)
+            _, found = cli.json("show", gtid)
             return sum(len(b["blocking"]["waiters"]) for b in found["branches"] if b["participant"] == "orders")
 
-        until(lambda: waiters(mine) == 1, "it waits")
+        until(lambda: waiters(mine) == 1, "the update is blocked")
         assert waiters(other) == 0
-        # InnoDB does not tell them apart, and that is said
-        _, found = desk.json("show", other)
+        # InnoDB cannot distinguish detached branches, and the output says so.
+        _, found = cli.json("show", other)
         (note,) = (
             b["blocking"]["note"] for b in found["branches"] if b["participant"] == "stock" and not b["connected"]
         )
         assert "does not tell them apart" in note
     finally:
         for gtid in (mine, other):
-            assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
+            assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
         thread.join()
 
 
-def test_sweep_ends_what_can_be_ended(desk: Desk) -> None:
-    committed = desk.killed("before", "orders: commit", account=1, timeout=0.5)
-    undecided = desk.killed("before", "log: decide", account=2, timeout=0.5)
-    young = desk.killed("before", "log: decide", account=3, timeout=600)
+def test_sweep_resolves_decided_and_expired_transactions(cli: TxnCli) -> None:
+    committed = cli.crash_transaction("before", "orders: commit", account=1, timeout=0.5)
+    undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=0.5)
+    young = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
     reports: list[Any] = []
 
     def ended() -> bool:
-        status, report = desk.json("sweep")
+        status, report = cli.json("sweep")
         reports.append(report)
         assert not report["unreachable"]
         assert any(one["gtid"] == young for one in report["in_doubt"])
@@ -284,16 +287,16 @@ def test_sweep_ends_what_can_be_ended(desk: Desk) -> None:
         return status == 0 and found == {"committed": {committed}, "rolled_back": {undecided}}
 
     until(ended, "both are ended")
-    status, out, _ = desk.run("sweep")
+    status, out, _ = cli.run("sweep")
     assert status == 0
     assert out.splitlines()[0].split() == ["what", "transaction", "participant"]
     assert f"{young}  orders" in out
-    assert desk.run("resolve", young, "--abort", "--reason", "test")[0] == 0
-    desk.bank.check(moved=AMOUNT)
-    assert desk.run("list")[1] == "nothing is unfinished\n"
+    assert cli.run("resolve", young, "--abort", "--reason", "test")[0] == 0
+    cli.bank.check(moved=AMOUNT)
+    assert cli.run("list")[1] == "nothing is unfinished\n"
 
 
-def test_what_needs_somebody() -> None:
+def test_reports_that_need_an_operator() -> None:
     gtid = parse("q.s.01kbn5x0000000000000000000.1e8")
     assert gtid is not None
     report = SweepReport()
@@ -314,141 +317,141 @@ def test_what_needs_somebody() -> None:
         assert needs_operator(report, gtid.deadline)
 
 
-def test_an_operator_who_went_his_own_way_is_found_and_acknowledged(desk: Desk) -> None:
-    gtid = desk.killed("before", "orders: commit", account=5, timeout=0.5)
-    desk.bank.pg_run(f"rollback prepared '{gtid}/orders'")
-    assert "prepared" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "mended")
+def test_heuristic_outcome_is_detected_and_acknowledged(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "orders: commit", account=5, timeout=0.5)
+    cli.bank.pg_run(f"rollback prepared '{gtid}/orders'")
+    assert "prepared" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "mended")
 
     def reported() -> Any:
-        _, report = desk.json("sweep")
+        _, report = cli.json("sweep")
         return [one for one in report["heuristic"] if one["gtid"] == gtid]
 
-    until(reported, "it is found")
+    until(reported, "the heuristic outcome is reported")
     assert reported() == [{"gtid": gtid, "participant": "orders", "outcome": "rolled back"}]
-    assert desk.run("sweep")[0] == 1
-    _, found = desk.json("list")
+    assert cli.run("sweep")[0] == 1
+    _, found = cli.json("list")
     (one,) = found["transactions"]
     assert one["state"] == "heuristic: orders rolled back"
     assert one["heuristic"] == {"orders": "rolled back"}
-    status, out, _ = desk.run("show", gtid)
+    status, out, _ = cli.run("show", gtid)
     assert status == 0
     assert "orders rolled back, against the decision" in out
     assert "followed     everywhere else\n" in out
-    status, carried = desk.json("resolve", gtid, "--commit")
+    status, carried = cli.json("resolve", gtid, "--commit")
     assert (status, carried["against"]) == (1, {"orders": "rolled back"})
-    assert "needs a --reason" in desk.refused("resolve", gtid, "--acknowledge")
-    # it stays until somebody has seen to it, however old it gets
-    desk.write(keep=0.0)
-    assert desk.run("sweep")[0] == 1
+    assert "needs a --reason" in cli.error_of("resolve", gtid, "--acknowledge")
+    # The record stays until it is acknowledged, regardless of its age.
+    cli.write(keep=0.0)
+    assert cli.run("sweep")[0] == 1
     assert reported()
-    desk.bank.pg_run(f"update accounts set balance = balance - {AMOUNT} where id = 5")
-    status, out, _ = desk.run("resolve", gtid, "--acknowledge", "--reason", "moved it by hand, ticket 12")
+    cli.bank.pg_run(f"update accounts set balance = balance - {AMOUNT} where id = 5")
+    status, out, _ = cli.run("resolve", gtid, "--acknowledge", "--reason", "moved it by hand, ticket 12")
     assert status == 0
     assert "acknowledged by operator " in out
-    assert desk.run("sweep")[0] == 0
-    assert desk.run("list")[1] == "nothing is unfinished\n"
-    _, found = desk.json("list", "--all")
+    assert cli.run("sweep")[0] == 0
+    assert cli.run("list")[1] == "nothing is unfinished\n"
+    _, found = cli.json("list", "--all")
     (one,) = found["transactions"]
     assert one["state"] == "acknowledged"
     assert one["acknowledged"]["reason"] == "moved it by hand, ticket 12"
     assert one["acknowledged"]["by"].startswith("operator ")
-    assert "was acknowledged by operator" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "twice")
-    _, out, _ = desk.run("show", gtid)
+    assert "was acknowledged by operator" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "twice")
+    _, out, _ = cli.run("show", gtid)
     assert "ticket 12" in out
-    desk.bank.check(moved=AMOUNT)
+    cli.bank.check(moved=AMOUNT)
 
 
-def test_there_is_nothing_to_acknowledge_where_all_followed(desk: Desk) -> None:
-    gtid = desk.killed("before", "orders: commit", timeout=600)
-    assert desk.run("resolve", gtid, "--commit")[0] == 0
-    assert "there is nothing to acknowledge" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "x")
+def test_acknowledge_needs_a_heuristic_outcome(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
+    assert cli.run("resolve", gtid, "--commit")[0] == 0
+    assert "there is nothing to acknowledge" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "x")
 
 
-def test_a_branch_that_cannot_be_asked_for_keeps_the_record_open(desk: Desk) -> None:
-    gtid = desk.killed("before", "orders: commit", account=6, timeout=600)
-    desk.bank.pg_run(f"rollback prepared '{gtid}/orders'")
-    assert desk.run("resolve", gtid, "--commit")[0] == 1
-    desk.write(mariadb_port=1)
-    assert "stock cannot be queried" in desk.refused("resolve", gtid, "--acknowledge", "--reason", "x", status=1)
-    desk.write()
-    assert desk.run("resolve", gtid, "--acknowledge", "--reason", "x")[0] == 0
+def test_acknowledge_needs_all_participants_reachable(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "orders: commit", account=6, timeout=600)
+    cli.bank.pg_run(f"rollback prepared '{gtid}/orders'")
+    assert cli.run("resolve", gtid, "--commit")[0] == 1
+    cli.write(mariadb_port=1)
+    assert "stock cannot be queried" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "x", status=1)
+    cli.write()
+    assert cli.run("resolve", gtid, "--acknowledge", "--reason", "x")[0] == 0
 
 
-def test_strangers_are_told_and_left_alone(desk: Desk) -> None:
-    (desk.folder / "decisions").touch()
-    with psycopg.connect(desk.bank.postgres.conninfo, autocommit=True) as connection:
+def test_foreign_branches_are_reported_and_left_alone(cli: TxnCli) -> None:
+    (cli.folder / "decisions").touch()
+    with psycopg.connect(cli.bank.postgres.conninfo, autocommit=True) as connection:
         connection.execute("begin; update accounts set balance = balance where id = 9; prepare transaction 'theirs'")
     other = "q.elsewhere.01kbn5x0000000000000000000.1e8"
-    with desk.bank.my() as connection2, connection2.cursor() as cursor:
+    with cli.bank.my() as connection2, connection2.cursor() as cursor:
         cursor.execute(f"xa start '{other}','stock',0x51524154")
         cursor.execute("update accounts set balance = balance + 0 where id = 9")
         cursor.execute("insert into accounts values (1000, 0)")
         cursor.execute(f"xa end '{other}','stock',0x51524154")
         cursor.execute(f"xa prepare '{other}','stock',0x51524154")
     try:
-        status, found = desk.json("list")
+        status, found = cli.json("list")
         assert (status, found["transactions"]) == (0, [])
         assert [(one["participant"], one["name"], one["why"]) for one in found["foreign"]] == [
             ("orders", "theirs", "not ours"),
             ("stock", f"{other}/stock", "of the space elsewhere"),
         ]
         assert found["foreign"][0]["owner"] == "postgres"
-        status, out, _ = desk.run("list")
+        status, out, _ = cli.run("list")
         assert out.startswith("nothing is unfinished\n")
         assert "theirs" in out
-        status, report = desk.json("sweep")
+        status, report = cli.json("sweep")
         assert (status, len(report["foreign"])) == (0, 2)
-        assert "foreign branches must be ended by the system that prepared them" in desk.refused(
+        assert "foreign branches must be ended by the system that prepared them" in cli.error_of(
             "resolve", "theirs", "--abort", "--reason", "x"
         )
-        assert "belongs to the space 'elsewhere'" in desk.refused("resolve", other, "--abort", "--reason", "x")
-        assert "belongs to the space 'elsewhere'" in desk.refused("show", other)
-        assert len(desk.bank.prepared()) >= 2
+        assert "belongs to the space 'elsewhere'" in cli.error_of("resolve", other, "--abort", "--reason", "x")
+        assert "belongs to the space 'elsewhere'" in cli.error_of("show", other)
+        assert len(cli.bank.prepared()) >= 2
     finally:
-        desk.bank.pg_run("rollback prepared 'theirs'")
-        desk.mariadb_has_let_go()
-        desk.bank.my_run(f"xa rollback '{other}','stock',0x51524154")
+        cli.bank.pg_run("rollback prepared 'theirs'")
+        cli.wait_for_detach()
+        cli.bank.my_run(f"xa rollback '{other}','stock',0x51524154")
 
 
-def test_one_who_cannot_be_reached_is_told_and_the_rest_is_shown(desk: Desk) -> None:
-    gtid = desk.killed("before", "log: decide", timeout=600)
-    desk.write(mariadb_port=1)
-    status, found = desk.json("list")
+def test_unreachable_participant_is_reported_with_partial_results(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "log: decide", timeout=600)
+    cli.write(mariadb_port=1)
+    status, found = cli.json("list")
     assert status == 1
     assert list(found["unreachable"]) == ["stock"]
     assert [(one["gtid"], one["prepared"]) for one in found["transactions"]] == [(gtid, ["orders"])]
-    status, out, _ = desk.run("list")
+    status, out, _ = cli.run("list")
     assert status == 1
     assert "unreachable  why" in out
-    status, shown = desk.json("show", gtid)
+    status, shown = cli.json("show", gtid)
     assert (status, list(shown["unreachable"])) == (1, ["stock"])
-    assert desk.run("show", gtid)[0] == 1
-    status, resolved = desk.json("resolve", gtid, "--abort", "--reason", "test")
+    assert cli.run("show", gtid)[0] == 1
+    status, resolved = cli.json("resolve", gtid, "--abort", "--reason", "test")
     assert (status, list(resolved["ended"]), list(resolved["waiting"])) == (1, ["orders"], ["stock"])
-    status, report = desk.json("sweep")
+    status, report = cli.json("sweep")
     assert (status, list(report["unreachable"])) == (1, ["stock"])
-    desk.write()
-    status, resolved = desk.json("resolve", gtid, "--abort")
-    # PostgreSQL tells by the transaction's number, which is kept with the decision
+    cli.write()
+    status, resolved = cli.json("resolve", gtid, "--abort")
+    # PostgreSQL reports the outcome by transaction ID, which is stored with the decision.
     assert (status, resolved["ended"]) == (0, {"orders": "rolled back", "stock": "rolled back"})
-    desk.bank.check(moved=0)
+    cli.bank.check(moved=0)
 
 
-def test_what_nobody_knows(desk: Desk) -> None:
-    (desk.folder / "decisions").touch()
+def test_unknown_transaction(cli: TxnCli) -> None:
+    (cli.folder / "decisions").touch()
     gtid = "q.default.01kbn5x0000000000000000000.1e8"
     for words in (["--abort"], ["--commit"], ["--acknowledge"]):
-        assert "unknown transaction" in desk.refused("resolve", gtid, *words, "--reason", "x")
-    assert "unknown transaction" in desk.refused("show", gtid, status=1)
-    assert desk.run("list") == (0, "nothing is unfinished\n", "")
-    assert desk.run("list", "--all") == (0, "no transactions\n", "")
-    assert desk.run("sweep") == (0, "nothing to do\n", "")
+        assert "unknown transaction" in cli.error_of("resolve", gtid, *words, "--reason", "x")
+    assert "unknown transaction" in cli.error_of("show", gtid, status=1)
+    assert cli.run("list") == (0, "nothing is unfinished\n", "")
+    assert cli.run("list", "--all") == (0, "no transactions\n", "")
+    assert cli.run("sweep") == (0, "nothing to do\n", "")
 
 
-def test_a_log_that_is_not_there_is_not_made(desk: Desk) -> None:
+def test_missing_log_is_not_created(cli: TxnCli) -> None:
     for words in (["list"], ["sweep"], ["serve"]):
-        assert "there is no decision log at" in desk.refused(*words)
-    assert not (desk.folder / "decisions").exists()
+        assert "there is no decision log at" in cli.error_of(*words)
+    assert not (cli.folder / "decisions").exists()
 
 
 @pytest.fixture
@@ -459,52 +462,63 @@ def store(tmp_path: Path) -> Iterator[KvCluster]:
         yield cluster
 
 
-def test_decisions_in_the_store(
+def test_decision_log_in_the_store(
     bank: Bank, store: KvCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk = Desk(bank, tmp_path, capsys, decisions=",".join(store.addresses))
-    gtid = desk.killed("before", "orders: commit", timeout=600)
-    undecided = desk.killed("before", "log: decide", account=2, timeout=600)
-    monkeypatch.setenv("QUORATE_TXN", str(desk.file))
-    _, found = desk.json("list")
+    cli = TxnCli(bank, tmp_path, capsys, decisions=",".join(store.addresses))
+    gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
+    undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=600)
+    monkeypatch.setenv("QUORATE_TXN", str(cli.file))
+    _, found = cli.json("list")
     assert [(one["gtid"], one["decision"]) for one in found["transactions"]] == [
         (gtid, "commit"),
         (undecided, "undecided"),
     ]
-    assert desk.json("resolve", undecided, "--abort", "--reason", "test")[1]["ended"] == {
+    assert cli.json("resolve", undecided, "--abort", "--reason", "test")[1]["ended"] == {
         "orders": "rolled back", "stock": "rolled back",
     }  # fmt: skip
-    assert desk.json("resolve", gtid, "--commit")[0] == 0
+    assert cli.json("resolve", gtid, "--commit")[0] == 0
     bank.check(moved=AMOUNT)
     store.close()
-    status, found = desk.json("list")
+    status, found = cli.json("list")
     assert status == 1
     assert found["log_error"]
 
 
-class Served:
-    """`quorate txn serve`, as a user runs it."""
+class ServeProcess:
+    """A `quorate txn serve` process."""
 
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, cli: TxnCli) -> None:
         (self.port,) = free_ports(1)
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "quorate", "txn", "serve", "--config", str(desk.file), "--http", f"127.0.0.1:{self.port}"],
-            stderr=subprocess.PIPE, text=True,
-        )  # fmt: skip
+            [
+                sys.executable,
+                "-m",
+                "quorate",
+                "txn",
+                "serve",
+                "--config",
+                str(cli.file),
+                "--http",
+                f"127.0.0.1:{self.port}",
+            ],
+            stderr=subprocess.PIPE,
+            text=True,
+        )
 
     def get(self, path: str) -> tuple[int, str]:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)
         try:
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
         except OSError:
             return 0, ""
         finally:
             connection.close()
 
     def values(self) -> dict[tuple[str, str], float]:
-        """Of the metrics by participant; by name and participant."""
+        """Return the per-participant metrics, keyed by metric name and participant."""
         return {
             (sample.name.removeprefix("quorate_transactions_"), sample.labels["participant"]): sample.value
             for family in text_string_to_metric_families(self.get("/metrics")[1])
@@ -519,16 +533,16 @@ class Served:
         return err
 
 
-def test_one_who_looks_after_them_where_no_coordinator_runs(desk: Desk) -> None:
-    committed = desk.killed("before", "orders: commit", account=1, timeout=0.5)
-    undecided = desk.killed("before", "log: decide", account=2, timeout=0.5)
-    young = desk.killed("before", "log: decide", account=3, timeout=600)
-    mine = desk.killed("before", "orders: commit", account=4, timeout=0.5)
-    desk.bank.pg_run(f"rollback prepared '{mine}/orders'")
-    desk.write(sweep_every=0.2)
-    served = Served(desk)
+def test_serve_recovers_without_a_coordinator(cli: TxnCli) -> None:
+    committed = cli.crash_transaction("before", "orders: commit", account=1, timeout=0.5)
+    undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=0.5)
+    young = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
+    mine = cli.crash_transaction("before", "orders: commit", account=4, timeout=0.5)
+    cli.bank.pg_run(f"rollback prepared '{mine}/orders'")
+    cli.write(sweep_every=0.2)
+    served = ServeProcess(cli)
     try:
-        until(lambda: served.get("/health")[0] == 200, "it is healthy")
+        until(lambda: served.get("/health")[0] == 200, "the server is healthy")
 
         def settled() -> bool:
             values = served.values()
@@ -549,63 +563,63 @@ def test_one_who_looks_after_them_where_no_coordinator_runs(desk: Desk) -> None:
         health = json.loads(served.get("/health")[1])
         assert (health["healthy"], health["error"], health["in_doubt"], health["unresolved"]) == (True, None, 2, 1)
         assert served.get("/else")[0] == 404
-        assert desk.run("resolve", mine, "--acknowledge", "--reason", "test")[0] == 0
-        assert desk.run("resolve", young, "--abort", "--reason", "test")[0] == 0
+        assert cli.run("resolve", mine, "--acknowledge", "--reason", "test")[0] == 0
+        assert cli.run("resolve", young, "--abort", "--reason", "test")[0] == 0
         until(
             lambda: {v for (name, _), v in served.values().items() if name in ("in_doubt", "unresolved")} == {0},
-            "it sees",
+            "the metrics drop to zero",
         )
     finally:
-        told = served.end()
-    assert f"recovery committed {committed} at " in told
-    assert f"recovery rolled {undecided} back at " in told
-    assert f"{mine} was rolled back at orders, against its decision" in told
-    assert "Traceback" not in told
+        stderr = served.end()
+    assert f"recovery committed {committed} at " in stderr
+    assert f"recovery rolled {undecided} back at " in stderr
+    assert f"{mine} was rolled back at orders, against its decision" in stderr
+    assert "Traceback" not in stderr
 
 
-def test_a_branch_that_the_server_does_not_list_is_counted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    gtid = desk.killed("before", "log: decide", timeout=600)
-    desk.mariadb_has_let_go()
-    with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
+def test_branch_missing_from_xa_recover_counts_as_lost(cli: TxnCli, monkeypatch: pytest.MonkeyPatch) -> None:
+    gtid = cli.crash_transaction("before", "log: decide", timeout=600)
+    cli.wait_for_detach()
+    with Coordinator.from_file(cli.file, sweep_every=None) as coordinator:
         stock = coordinator.engine.participants["stock"]
         assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
-        # what a server says that has lost one: it is too rare to be had on demand
+        # Simulate a server that lost a branch, which is too rare to reproduce on demand.
         monkeypatch.setattr(stock, "recover", lambda: gather([]))
         assert coordinator.executor.run(stock.measure()) == {"lost_branches": 1, "prepared_branches": 0}
-    assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
+    assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
-def test_a_branch_that_was_ended_just_before_is_not_lost(desk: Desk) -> None:
-    """InnoDB tells of it for another 0.1 s, to whoever asks while somebody does."""
-    gtid = desk.killed("before", "log: decide", timeout=600)
-    desk.mariadb_has_let_go()
-    with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
+def test_recently_ended_branch_does_not_count_as_lost(cli: TxnCli) -> None:
+    """InnoDB's cached transaction list shows the branch until the list has not been read for 0.1 s."""
+    gtid = cli.crash_transaction("before", "log: decide", timeout=600)
+    cli.wait_for_detach()
+    with Coordinator.from_file(cli.file, sweep_every=None) as coordinator:
         stock = coordinator.engine.participants["stock"]
         assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
-        looks = "select count(*) from information_schema.innodb_trx where trx_mysql_thread_id = 0"
-        assert desk.bank.my_run(looks) == [(1,)]
-        ((form, size, _, name),) = desk.bank.my_run("xa recover")
+        query = "select count(*) from information_schema.innodb_trx where trx_mysql_thread_id = 0"
+        assert cli.bank.my_run(query) == [(1,)]
+        ((form, size, _, name),) = cli.bank.my_run("xa recover")
         raw = name if isinstance(name, bytes) else str(name).encode()
-        desk.bank.my_run(f"xa rollback X'{raw[:size].hex()}', X'{raw[size:].hex()}', {form}")
+        cli.bank.my_run(f"xa rollback X'{raw[:size].hex()}', X'{raw[size:].hex()}', {form}")
         assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 0}
-    assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
+    assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
-def test_who_may_not_ask_for_locks_is_told_and_sees_the_rest(desk: Desk) -> None:
-    gtid = desk.killed("before", "log: decide", timeout=600)
-    _as_root(desk.bank, "create or replace user plain@'%'", "grant all on test.* to plain@'%'")
-    desk.file.write_text(desk.file.read_text().replace('user = "tester"', 'user = "plain"'))
-    status, shown = desk.json("show", gtid)
+def test_show_without_process_privilege_omits_only_the_locks(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "log: decide", timeout=600)
+    _as_root(cli.bank, "create or replace user plain@'%'", "grant all on test.* to plain@'%'")
+    cli.file.write_text(cli.file.read_text().replace('user = "tester"', 'user = "plain"'))
+    status, shown = cli.json("show", gtid)
     assert status == 0
     (stock,) = (branch for branch in shown["branches"] if branch["participant"] == "stock")
     assert (stock["outcome"], stock["blocking"]) == ("prepared", None)
     assert "PROCESS" in stock["blocking_error"]
-    assert "its locks at stock cannot be queried" in desk.run("show", gtid)[1]
-    with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
+    assert "its locks at stock cannot be queried" in cli.run("show", gtid)[1]
+    with Coordinator.from_file(cli.file, sweep_every=None) as coordinator:
         assert coordinator.executor.run(coordinator.engine.participants["stock"].measure()) == {}
-    desk.write()
-    assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
-    _as_root(desk.bank, "drop user plain@'%'")
+    cli.write()
+    assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
+    _as_root(cli.bank, "drop user plain@'%'")
 
 
 def _as_root(bank: Bank, *statements: str) -> None:
@@ -617,24 +631,25 @@ def _as_root(bank: Bank, *statements: str) -> None:
             cursor.execute(statement)
 
 
-def test_it_says_when_it_cannot_work(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_reports_failed_sweeps(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (port,) = free_ports(1)
-    desk = Desk(bank, tmp_path, capsys, decisions=f"127.0.0.1:{port}")
-    desk.write(sweep_every=0.2)
-    served = Served(desk)
+    cli = TxnCli(bank, tmp_path, capsys, decisions=f"127.0.0.1:{port}")
+    cli.write(sweep_every=0.2)
+    served = ServeProcess(cli)
     try:
         until(
-            lambda: "error" in served.get("/health")[1] and json.loads(served.get("/health")[1])["error"], "it says why"
+            lambda: "error" in served.get("/health")[1] and json.loads(served.get("/health")[1])["error"],
+            "/health reports the error",
         )
         status, text = served.get("/health")
         assert (status, json.loads(text)["healthy"]) == (503, False)
         assert 'quorate_transactions_sweeps_total{result="failed"}' in served.get("/metrics")[1]
         assert "\nquorate_internal_errors_total 0\n" in served.get("/metrics")[1]
     finally:
-        told = served.end()
-    assert "the recovery sweep failed" in told
+        stderr = served.end()
+    assert "the recovery sweep failed" in stderr
 
 
-def test_mistakes_of_serving(desk: Desk) -> None:
-    (desk.folder / "decisions").touch()
-    assert "is not an address" in desk.refused("serve", "--http", "9100")
+def test_serve_rejects_an_invalid_address(cli: TxnCli) -> None:
+    (cli.folder / "decisions").touch()
+    assert "is not an address" in cli.error_of("serve", "--http", "9100")

@@ -1,4 +1,4 @@
-"""Znodes in a transaction: they ride in the decision, in an unmodified ensemble, Apache's and ours."""
+"""Tests of znode writes that commit atomically with the decision, in an unmodified Apache or Quorate ensemble."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
-from tests.support.bank import START, Bank
+from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
 
@@ -33,7 +33,7 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 @pytest.fixture
 def client(ensemble: Ensemble) -> Iterator[KazooClient]:
-    """Somebody who knows nothing of transactions."""
+    """Yield a plain client that does not use transactions."""
     made = KazooClient(ensemble.addresses)
     made.start()
     yield made
@@ -43,7 +43,7 @@ def client(ensemble: Ensemble) -> Iterator[KazooClient]:
 
 @pytest.fixture
 def root(client: KazooClient) -> str:
-    """A znode of the test's own, with one child."""
+    """Return a new znode with one child."""
     path = f"/app-{next(_roots)}"
     client.create(path)
     client.create(path + "/stock", b"10")
@@ -52,19 +52,19 @@ def root(client: KazooClient) -> str:
 
 @pytest.fixture
 def coordinator(ensemble: Ensemble) -> Iterator[Coordinator]:
-    with Coordinator(f"zookeeper://{ensemble.addresses}", sweep_every=None) as made:
+    with Coordinator(f"zookeeper://{ensemble.addresses}", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
 
 
 def aborted(coordinator: Coordinator, work: Callable[[Transaction], object]) -> str:
     tx = coordinator.transaction()
-    with pytest.raises(AbortedError) as told, tx:
+    with pytest.raises(AbortedError) as raised, tx:
         work(tx)
     assert tx.state == "aborted"
-    return str(told.value).partition(": ")[2]
+    return str(raised.value).partition(": ")[2]
 
 
-def test_all_is_done_at_the_commit_in_order(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_writes_are_applied_in_order_at_commit(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     client.create(root + "/old")
     client.create(root + "/old/leaf")
     acl = [make_acl("world", "anyone", read=True)]
@@ -89,7 +89,7 @@ def test_all_is_done_at_the_commit_in_order(client: KazooClient, root: str, coor
     assert sorted(client.get_children(root)) == ["new", "stock"]
 
 
-def test_without_writes_reads_still_have_to_hold(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_read_only_transaction_validates_its_reads(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         tx.znodes.get(root + "/stock")
 
@@ -102,52 +102,116 @@ def test_without_writes_reads_still_have_to_hold(client: KazooClient, root: str,
 
 Interference = tuple[str, Callable[[Any, str], object], Callable[[KazooClient, str], object], str]
 INTERFERENCES: list[Interference] = [
-    ("set", lambda z, root: z.get(root + "/stock"), lambda c, root: c.set(root + "/stock", b"11"), "/stock: it has been changed"),
-    ("deleted", lambda z, root: z.get(root + "/stock"), lambda c, root: c.delete(root + "/stock"), "/stock: it does not exist"),
+    (
+        "set",
+        lambda z, root: z.get(root + "/stock"),
+        lambda c, root: c.set(root + "/stock", b"11"),
+        "/stock: it has been changed",
+    ),
+    (
+        "deleted",
+        lambda z, root: z.get(root + "/stock"),
+        lambda c, root: c.delete(root + "/stock"),
+        "/stock: it does not exist",
+    ),
     ("created", lambda z, root: z.get(root + "/no"), lambda c, root: c.create(root + "/no"), "/no: it exists"),
-    ("created above", lambda z, root: z.get(root + "/no/leaf"), lambda c, root: c.create(root + "/no/leaf", makepath=True), "/no: it exists"),
-    ("gone", lambda z, root: z.exists(root + "/stock"), lambda c, root: c.delete(root + "/stock"), "/stock: it does not exist"),
+    (
+        "created above",
+        lambda z, root: z.get(root + "/no/leaf"),
+        lambda c, root: c.create(root + "/no/leaf", makepath=True),
+        "/no: it exists",
+    ),
+    (
+        "gone",
+        lambda z, root: z.exists(root + "/stock"),
+        lambda c, root: c.delete(root + "/stock"),
+        "/stock: it does not exist",
+    ),
     ("come", lambda z, root: z.exists(root + "/no"), lambda c, root: c.create(root + "/no"), "/no: it exists"),
-    ("come and set by us", lambda z, root: (z.get(root + "/no"), z.create(root + "/no")), lambda c, root: c.create(root + "/no"), "/no: it exists"),
-    ("read twice", lambda z, root: (z.get(root + "/stock"), z.set(root + "/stock", b"1")), lambda c, root: c.set(root + "/stock", b"11"), "/stock: it has been changed"),
-    ("checked", lambda z, root: z.check(root + "/stock", 0), lambda c, root: c.set(root + "/stock", b"11"), "/stock: it has been changed"),
-    ("version of a set", lambda z, root: z.set(root + "/stock", b"1", version=0), lambda c, root: c.set(root + "/stock", b"11"), "/stock: its version is not 0"),
-    ("version of a deletion", lambda z, root: z.delete(root + "/stock", version=0), lambda c, root: c.set(root + "/stock", b"11"), "/stock: its version is not 0"),
-    ("set of what is gone", lambda z, root: z.set(root + "/stock", b"1"), lambda c, root: c.delete(root + "/stock"), "/stock: it does not exist"),
-    ("deletion of a parent", lambda z, root: z.delete(root + "/stock"), lambda c, root: c.create(root + "/stock/leaf"), "/stock: it has children"),
-    ("creation without a parent", lambda z, root: z.create(root + "/stock/leaf"), lambda c, root: c.delete(root + "/stock"), "/stock/leaf: its parent does not exist"),
-]  # fmt: skip
+    (
+        "come and set by us",
+        lambda z, root: (z.get(root + "/no"), z.create(root + "/no")),
+        lambda c, root: c.create(root + "/no"),
+        "/no: it exists",
+    ),
+    (
+        "read twice",
+        lambda z, root: (z.get(root + "/stock"), z.set(root + "/stock", b"1")),
+        lambda c, root: c.set(root + "/stock", b"11"),
+        "/stock: it has been changed",
+    ),
+    (
+        "checked",
+        lambda z, root: z.check(root + "/stock", 0),
+        lambda c, root: c.set(root + "/stock", b"11"),
+        "/stock: it has been changed",
+    ),
+    (
+        "version of a set",
+        lambda z, root: z.set(root + "/stock", b"1", version=0),
+        lambda c, root: c.set(root + "/stock", b"11"),
+        "/stock: its version is not 0",
+    ),
+    (
+        "version of a deletion",
+        lambda z, root: z.delete(root + "/stock", version=0),
+        lambda c, root: c.set(root + "/stock", b"11"),
+        "/stock: its version is not 0",
+    ),
+    (
+        "set of what is gone",
+        lambda z, root: z.set(root + "/stock", b"1"),
+        lambda c, root: c.delete(root + "/stock"),
+        "/stock: it does not exist",
+    ),
+    (
+        "deletion of a parent",
+        lambda z, root: z.delete(root + "/stock"),
+        lambda c, root: c.create(root + "/stock/leaf"),
+        "/stock: it has children",
+    ),
+    (
+        "creation without a parent",
+        lambda z, root: z.create(root + "/stock/leaf"),
+        lambda c, root: c.delete(root + "/stock"),
+        "/stock/leaf: its parent does not exist",
+    ),
+]
 
 
-@pytest.mark.parametrize(("does", "interferes", "told"), [case[1:] for case in INTERFERENCES], ids=[case[0] for case in INTERFERENCES])  # fmt: skip
-def test_what_has_to_hold_does_not(
+@pytest.mark.parametrize(
+    ("operation", "interferes", "message"),
+    [case[1:] for case in INTERFERENCES],
+    ids=[case[0] for case in INTERFERENCES],
+)
+def test_conflicting_change_aborts(
     client: KazooClient,
     root: str,
     coordinator: Coordinator,
-    does: Callable[[Any, str], object],
+    operation: Callable[[Any, str], object],
     interferes: Callable[[KazooClient, str], object],
-    told: str,
+    message: str,
 ) -> None:
-    """It is aborted with a reason, and none of its writes is done."""
+    """The transaction aborts with a reason, and none of its writes is applied."""
 
     def work(tx: Transaction) -> None:
         tx.znodes.create(root + "/before")
-        does(tx.znodes, root)
+        operation(tx.znodes, root)
         tx.znodes.create(root + "/after")
         interferes(client, root)
 
     def undisturbed(tx: Transaction) -> None:
-        does(tx.znodes, root)
+        operation(tx.znodes, root)
         raise KeyError
 
-    # it is not what it does that fails
+    # Without the interference, the operation itself raises no error.
     with pytest.raises(KeyError), coordinator.transaction() as tx:
         undisturbed(tx)
-    assert aborted(coordinator, work) == f"znode {root}{told}"
+    assert aborted(coordinator, work) == f"znode {root}{message}"
     assert not {"before", "after"} & set(client.get_children(root))
 
 
-def test_the_first_of_two_reads_has_to_hold_too(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_first_of_two_reads_is_validated(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     def work(tx: Transaction) -> None:
         assert tx.znodes.get(root + "/stock") == b"10"
         client.set(root + "/stock", b"11")
@@ -158,9 +222,7 @@ def test_the_first_of_two_reads_has_to_hold_too(client: KazooClient, root: str, 
     assert client.get(root + "/stock")[0] == b"11"
 
 
-def test_that_a_znode_exists_holds_whatever_is_written_to_it(
-    client: KazooClient, root: str, coordinator: Coordinator
-) -> None:
+def test_exists_does_not_conflict_with_a_data_change(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         assert tx.znodes.exists(root + "/stock")
         client.set(root + "/stock", b"11")
@@ -168,16 +230,14 @@ def test_that_a_znode_exists_holds_whatever_is_written_to_it(
     assert client.exists(root + "/note")
 
 
-def test_a_read_of_nothing_leaves_nothing(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_reading_a_missing_znode_creates_nothing(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         assert tx.znodes.get(root + "/no/where/at/all") is None
         tx.znodes.set(root + "/stock", b"9")
     assert client.get_children(root) == ["stock"]
 
 
-def test_a_creation_checks_by_itself_that_there_was_nothing(
-    client: KazooClient, root: str, coordinator: Coordinator
-) -> None:
+def test_create_needs_no_separate_absence_check(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     before = client.get(root)[1].cversion
     with coordinator.transaction() as tx:
         assert tx.znodes.get(root + "/no") is None
@@ -185,7 +245,7 @@ def test_a_creation_checks_by_itself_that_there_was_nothing(
     assert client.get(root)[1].cversion == before + 1
 
 
-def test_nothing_is_below_an_ephemeral_znode(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_reading_below_an_ephemeral_znode(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     client.create(root + "/here", ephemeral=True)
     with coordinator.transaction() as tx:
         assert tx.znodes.get(root + "/here/leaf") is None
@@ -193,9 +253,12 @@ def test_nothing_is_below_an_ephemeral_znode(client: KazooClient, root: str, coo
     assert client.get(root + "/stock")[0] == b"9"
 
 
-def test_what_may_not_be_read_is_said(client: KazooClient, root: str, coordinator: Coordinator) -> None:
+def test_acl_denial_is_reported(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     client.set_acls(root + "/stock", [make_digest_acl("app", "secret", all=True)])
-    with pytest.raises(EnsembleError, match=rf"znode {root}/stock: its ACL does not allow that"), coordinator.transaction() as tx:  # fmt: skip
+    with (
+        pytest.raises(EnsembleError, match=rf"znode {root}/stock: its ACL does not allow that"),
+        coordinator.transaction() as tx,
+    ):
         tx.znodes.get(root + "/stock")
     assert aborted(coordinator, lambda tx: tx.znodes.set(root + "/stock", b"1")) == (
         f"znode {root}/stock: its ACL does not allow that"
@@ -203,7 +266,7 @@ def test_what_may_not_be_read_is_said(client: KazooClient, root: str, coordinato
 
 
 @pytest.mark.parametrize("path", ["", "/", "app", "/app/", "//app", "/app/../x", "/a\0b", "/\ud800", b"/app", None])
-def test_no_path(coordinator: Coordinator, path: Any) -> None:
+def test_invalid_path_is_rejected(coordinator: Coordinator, path: Any) -> None:
     tx = coordinator.transaction()
     for use in (
         tx.znodes.get,
@@ -216,12 +279,12 @@ def test_no_path(coordinator: Coordinator, path: Any) -> None:
             use(path)
 
 
-def test_what_cannot_be_asked(root: str, coordinator: Coordinator) -> None:
+def test_invalid_operations_are_rejected(root: str, coordinator: Coordinator) -> None:
     tx = coordinator.transaction()
     with pytest.raises(UsageError, match="a znode's value is bytes, not str"):
-        tx.znodes.set(root + "/stock", "text")  # type: ignore[arg-type]  # that is the point
+        tx.znodes.set(root + "/stock", "text")  # type: ignore[arg-type]  # deliberately wrong
     with pytest.raises(UsageError, match="'1' is not a znode version"):
-        tx.znodes.set(root + "/stock", b"", version="1")  # type: ignore[arg-type]  # that is the point
+        tx.znodes.set(root + "/stock", b"", version="1")  # type: ignore[arg-type]  # deliberately wrong
     tx.znodes.set(root + "/stock", b"1")
     uses: list[Callable[[], object]] = [
         lambda: tx.znodes.set(root + "/stock", b"2", version=0),
@@ -236,91 +299,98 @@ def test_what_cannot_be_asked(root: str, coordinator: Coordinator) -> None:
         tx.znodes.set(root + "/stock", b"1")
 
 
-# ---- which store rides where
+# ---- Availability of tx.kv and tx.znodes
 
 
-def test_keys_do_not_ride_in_an_ensemble(coordinator: Coordinator) -> None:
-    with pytest.raises(UsageError, match=r"there is no tx\.kv, because this coordinator's decision log is in ZooKeeper: use tx\.znodes"):  # fmt: skip
+def test_kv_is_unavailable_with_a_zookeeper_log(coordinator: Coordinator) -> None:
+    with pytest.raises(
+        UsageError, match=r"there is no tx\.kv, because this coordinator's decision log is in ZooKeeper: use tx\.znodes"
+    ):
         coordinator.transaction().kv  # noqa: B018
 
 
-def test_znodes_do_not_ride_elsewhere(tmp_path: Path) -> None:
-    with Coordinator(tmp_path / "decisions", sweep_every=None) as coordinator:
+def test_znodes_are_unavailable_with_other_logs(tmp_path: Path) -> None:
+    with Coordinator(tmp_path / "decisions", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         for attribute in ("kv", "znodes"):
             why = rf"there is no tx\.{attribute}, because this coordinator's decision log is not in a store"
             with pytest.raises(UsageError, match=why):
                 getattr(coordinator.transaction(), attribute)
-    with Coordinator("127.0.0.1:1", sweep_every=None) as coordinator:
+    with Coordinator("127.0.0.1:1", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         assert isinstance(coordinator.engine.log, KvLog)
         with pytest.raises(UsageError, match=r"no tx\.znodes, .* is in the key-value store: use tx\.kv"):
             coordinator.transaction().znodes  # noqa: B018
 
 
-# ---- lost answers
+# ---- Lost responses
 
 
 @pytest.fixture
-def cutter(ensemble: Ensemble) -> Iterator[FlakyProxy]:
+def proxy(ensemble: Ensemble) -> Iterator[FlakyProxy]:
     with FlakyProxy(0.0) as made:
         made.target = ensemble.addresses
         yield made
 
 
-def test_a_lost_answer_is_no_second_try(client: KazooClient, root: str, cutter: FlakyProxy) -> None:
-    """The decision is done and its answer lost, and before it is asked for again somebody changes what it read and wrote: it is committed, once."""
+def test_lost_response_does_not_apply_writes_twice(client: KazooClient, root: str, proxy: FlakyProxy) -> None:
+    """The response to the decision is lost, and another client changes the znode before the retry.
+
+    The transaction commits exactly once.
+    """
 
     def watch(when: str, point: str) -> None:
         if (when, point) == ("before", "log: commit"):
-            if not cutter.cuts:
-                cutter.due = 1
+            if not proxy.cuts:
+                proxy.due = 1
             else:
                 client.set(root + "/stock", b"7")
 
-    with Coordinator(f"zookeeper://{cutter.address}", sweep_every=None, watch=watch) as coordinator:
+    with Coordinator(
+        f"zookeeper://{proxy.address}", sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=watch
+    ) as coordinator:
         with coordinator.transaction() as tx:
             assert tx.znodes.get(root + "/stock") == b"10"
             tx.znodes.set(root + "/stock", b"9", version=0)
             tx.znodes.create(root + "/sold")
         assert tx.state == "committed"
-    assert cutter.cuts == 1
+    assert proxy.cuts == 1
     value, stat = client.get(root + "/stock")
     assert (value, stat.version) == (b"7", 2)
     assert client.exists(root + "/sold")
 
 
-def test_counting_through_a_bad_network(client: KazooClient, root: str, cutter: FlakyProxy) -> None:
-    """What is told committed is counted once, and what is told aborted not at all."""
-    with Coordinator(f"zookeeper://{cutter.address}", sweep_every=None) as coordinator:
-        cutter.chance = 0.04
+def test_counter_is_exact_with_connection_losses(client: KazooClient, root: str, proxy: FlakyProxy) -> None:
+    """A transaction that is reported as committed counts once, and an aborted one does not count."""
+    with Coordinator(f"zookeeper://{proxy.address}", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        proxy.chance = 0.04
         committed = 0
-        while committed < 40 or cutter.cuts < 10:
+        while committed < 40 or proxy.cuts < 10:
             try:
                 with coordinator.transaction(timeout=20.0) as tx:
                     number = int(tx.znodes.get(root + "/stock") or b"")
                     tx.znodes.set(root + "/stock", b"%d" % (number + 1))
                     tx.znodes.create(f"{root}/at-{number}")
             except EnsembleError:
-                # a read failed, so nothing was decided
+                # A read failed, so nothing was decided.
                 continue
             committed += 1
-        cutter.chance = 0.0
+        proxy.chance = 0.0
     value, stat = client.get(root + "/stock")
     assert (int(value), stat.version) == (10 + committed, committed)
     assert len(client.get_children(root)) == committed + 1
 
 
-# ---- with a database
+# ---- With a database
 
 
-def test_a_database_and_znodes_in_one_transaction(
-    bank: Bank, ensemble: Ensemble, client: KazooClient, root: str
-) -> None:
+def test_database_and_znodes_in_one_transaction(bank: Bank, ensemble: Ensemble, client: KazooClient, root: str) -> None:
     out = "update accounts set balance = balance - 7 where id = 1"
 
     def balances() -> tuple[int, int]:
         return bank.balances()[0][0], int(client.get(root + "/stock")[0])
 
-    with Coordinator(f"zookeeper://{ensemble.addresses}", bank.participants(), sweep_every=None) as coordinator:
+    with Coordinator(
+        f"zookeeper://{ensemble.addresses}", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
 
         def move(tx: Transaction, *, meanwhile: Callable[[], object] = lambda: None) -> None:
             tx.enlist("orders").execute(out)
@@ -335,32 +405,32 @@ def test_a_database_and_znodes_in_one_transaction(
         with coordinator.transaction() as tx:
             move(tx)
         assert balances() == (START - 7, 17)
-        # the tree does not agree
-        told = aborted(coordinator, lambda tx: move(tx, meanwhile=lambda: client.set(root + "/stock", b"17")))
-        assert told == f"znode {root}/stock: it has been changed"
+        # The znode check fails.
+        message = aborted(coordinator, lambda tx: move(tx, meanwhile=lambda: client.set(root + "/stock", b"17")))
+        assert message == f"znode {root}/stock: it has been changed"
         assert balances() == (START - 7, 17)
-        # the database does not agree
-        told = aborted(coordinator, doomed)
-        assert "orders: " in told
+        # The database votes no.
+        message = aborted(coordinator, doomed)
+        assert "orders: " in message
         assert balances() == (START - 7, 17)
         with coordinator.transaction(acknowledge="decided") as tx:
             move(tx)
         assert client.get(root + "/stock")[0] == b"24"
     assert bank.balances()[0][0] == START - 14
-    bank.no_locks()
+    bank.assert_no_locks()
 
 
 def fail(tx: Transaction) -> None:
-    """A statement that fails dooms the database's part."""
+    """Run a failing statement, so that the database branch cannot commit."""
     connection = tx.enlist("orders")
     with pytest.raises(Exception, match="duplicate key"):
         connection.execute("insert into accounts values (1, 1)")
 
 
-# ---- on an event loop
+# ---- With asyncio
 
 
-def test_on_an_event_loop(bank: Bank, ensemble: Ensemble, client: KazooClient, root: str) -> None:
+def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: Ensemble, client: KazooClient, root: str) -> None:
     async def disturbed(coordinator: AsyncCoordinator) -> None:
         async with coordinator.transaction() as tx:
             await tx.znodes.get(root + "/stock")
@@ -369,7 +439,9 @@ def test_on_an_event_loop(bank: Bank, ensemble: Ensemble, client: KazooClient, r
 
     async def run() -> None:
         address = f"zookeeper://{ensemble.addresses}"
-        async with AsyncCoordinator(address, bank.participants(), space="async", sweep_every=None) as coordinator:
+        async with AsyncCoordinator(
+            address, bank.participants(), space="async", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as coordinator:
             async with coordinator.transaction() as tx:
                 orders = await tx.enlist("orders")
                 await orders.execute("update accounts set balance = balance - 7 where id = 1")
@@ -391,13 +463,19 @@ def test_on_an_event_loop(bank: Bank, ensemble: Ensemble, client: KazooClient, r
     assert bank.balances()[0][0] == START - 7
 
 
-def test_with_a_client_of_the_users(ensemble: Ensemble, client: KazooClient, root: str) -> None:
+def test_user_supplied_client(ensemble: Ensemble, client: KazooClient, root: str) -> None:
     async def run(log: ZooKeeperLog) -> None:
-        async with AsyncCoordinator(log, sweep_every=0.1) as coordinator, coordinator.transaction() as tx:
+        async with (
+            AsyncCoordinator(log, sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator,
+            coordinator.transaction() as tx,
+        ):
             tx.znodes.set(root + "/stock", b"1")
 
     with closing(ZooKeeperLog(client, "users")) as log:
         asyncio.run(run(log))
-        with Coordinator(log, sweep_every=0.1) as coordinator, coordinator.transaction() as tx:
+        with (
+            Coordinator(log, sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator,
+            coordinator.transaction() as tx,
+        ):
             tx.znodes.set(root + "/stock", b"2")
     assert client.get(root + "/stock")[0] == b"2"

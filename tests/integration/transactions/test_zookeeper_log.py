@@ -1,4 +1,7 @@
-"""Decisions in a ZooKeeper ensemble, Apache's and ours: what is its own besides the contract of decision logs (``test_logs``)."""
+"""Tests specific to the decision log in Apache's or Quorate's ZooKeeper.
+
+``test_decision_logs`` has the common contract.
+"""
 
 import json
 import subprocess
@@ -11,6 +14,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
+from tests.support.bank import TRANSACTION_TIMEOUT
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.processes import in_a_child
@@ -66,7 +70,7 @@ def do(log: Any, method: str, *arguments: Any) -> Any:
     return BlockingExecutor().run(call_method(method, log, method, *arguments))
 
 
-def test_a_record_lies_where_the_formats_say(ensemble: Ensemble, space: str) -> None:
+def test_znode_layout_matches_the_documented_format(ensemble: Ensemble, space: str) -> None:
     gtid = new(space, BEGAN, 5.0, 1)
     with (
         closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log,
@@ -82,7 +86,7 @@ def test_a_record_lies_where_the_formats_say(ensemble: Ensemble, space: str) -> 
         assert client.get(f"{root}/horizon")[0] == b"0.0"
 
 
-def test_records_have_the_clients_acl(ensemble: Ensemble, space: str) -> None:
+def test_records_use_the_acl_of_the_client(ensemble: Ensemble, space: str) -> None:
     acl = [make_digest_acl("app", "secret", all=True)]
     gtid = gtid_of(space)
     root = f"/guarded-{space}"
@@ -93,13 +97,13 @@ def test_records_have_the_clients_acl(ensemble: Ensemble, space: str) -> None:
         assert [record.gtid for record in do(log, "records")] == [gtid]
         paths = [root, f"{root}/{space}", f"{root}/{space}/horizon", f"{root}/{space}/d/00"]
         assert [client.get_acls(path)[0] for path in paths] == [acl] * len(paths)
-    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space, root=root)) as stranger:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space, root=root)) as unauthorized:
         for call in (("decide", commit(gtid)), ("read", gtid), ("records",), ("claim_sweep", "one", BEGAN, 1.0)):
             with pytest.raises(EnsembleError, match="its ACL does not allow that"):
-                do(stranger, *call)
+                do(unauthorized, *call)
 
 
-def test_a_log_is_used_by_a_process_that_is_forked_off(ensemble: Ensemble, space: str) -> None:
+def test_log_works_in_a_forked_process(ensemble: Ensemble, space: str) -> None:
     with (
         closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log,
         connected(ensemble.addresses) as client,
@@ -120,7 +124,7 @@ def test_a_log_is_used_by_a_process_that_is_forked_off(ensemble: Ensemble, space
         assert len(do(given, "records")) == 3
 
 
-def test_a_chroot(ensemble: Ensemble, space: str) -> None:
+def test_chroot(ensemble: Ensemble, space: str) -> None:
     gtid = gtid_of(space)
     address = f"zookeeper://{ensemble.addresses}/apps/{space}"
     with connected(ensemble.addresses) as client:
@@ -133,7 +137,7 @@ def test_a_chroot(ensemble: Ensemble, space: str) -> None:
         assert client.get_children(f"/apps/{space}/quorate/txn") == ["default"]
 
 
-def test_a_log_that_lost_its_horizon_is_not_taken_for_a_new_one(ensemble: Ensemble, space: str) -> None:
+def test_log_with_a_missing_horizon_is_not_treated_as_new(ensemble: Ensemble, space: str) -> None:
     with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
         do(log, "decide", commit(gtid_of(space)))
         with connected(ensemble.addresses) as client:
@@ -149,9 +153,11 @@ def test_a_log_that_lost_its_horizon_is_not_taken_for_a_new_one(ensemble: Ensemb
                 do(log, method, commit(gtid) if method == "decide" else gtid)
 
 
-def test_a_decision_that_is_too_large_is_none(ensemble: Ensemble, space: str) -> None:
-    """An ensemble would hang up on it, time and again."""
-    with BlockingCoordinator(f"zookeeper://{ensemble.addresses}", space=space, sweep_every=None) as coordinator:
+def test_oversized_decision_aborts(ensemble: Ensemble, space: str) -> None:
+    """An ensemble would close the connection on every attempt to send it."""
+    with BlockingCoordinator(
+        f"zookeeper://{ensemble.addresses}", space=space, sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
         large = coordinator.transaction()
         with (
             pytest.raises(AbortedError, match=r"are 1\d{6} bytes, and a request to ZooKeeper has 1000000 at most"),
@@ -162,7 +168,7 @@ def test_a_decision_that_is_too_large_is_none(ensemble: Ensemble, space: str) ->
             tx.znodes.create(f"/large-{space}", b"x" * 999_000)
 
 
-def test_a_client_that_nobody_started(ensemble: Ensemble) -> None:
+def test_unstarted_client_is_reported(ensemble: Ensemble) -> None:
     log = ZooKeeperLog(KazooClient(ensemble.addresses), timeout=0.1)
     with pytest.raises(
         EnsembleError,
@@ -172,7 +178,7 @@ def test_a_client_that_nobody_started(ensemble: Ensemble) -> None:
 
 
 def expire(client: KazooClient, address: str) -> None:
-    """Somebody else takes the session up and ends it."""
+    """Expire the client's session by attaching a second client to it and closing that."""
     before = client.client_id
     other = KazooClient(address, client_id=before)
     other.start()
@@ -185,7 +191,7 @@ def expire(client: KazooClient, address: str) -> None:
     assert client.client_id not in (None, before)
 
 
-def test_a_session_that_ended_is_followed_by_another(ensemble: Ensemble, space: str) -> None:
+def test_expired_session_is_replaced(ensemble: Ensemble, space: str) -> None:
     gtid = gtid_of(space)
     with connected(ensemble.addresses) as client:
         log = ZooKeeperLog(client, space)
@@ -195,22 +201,22 @@ def test_a_session_that_ended_is_followed_by_another(ensemble: Ensemble, space: 
         assert do(log, "decide", commit(gtid_of(space))).decision is Decision.COMMIT
 
 
-def test_what_is_asked_together_is_answered_in_one_session(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new session may go back in history, and the order of two reads would mean nothing."""
+def test_batched_reads_must_share_one_session(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new session may see an older state, which would make the order of two reads meaningless."""
 
-    asked: list[Any] = []
+    requests: list[Any] = []
 
     with connected(ensemble.addresses) as client:
         connection = KazooConnection(client)
         call_method = client.get_async
 
         def get_async(path: str) -> Any:
-            if asked:
-                # what is not answered yet would be lost with the session
-                asked[0].get(timeout=30)
+            if requests:
+                # A pending response would be lost with the session.
+                requests[0].get(timeout=30)
                 expire(client, ensemble.addresses)
-            asked.append(call_method(path))
-            return asked[-1]
+            requests.append(call_method(path))
+            return requests[-1]
 
         with monkeypatch.context() as patch:
             patch.setattr(client, "get_async", get_async)
@@ -219,27 +225,26 @@ def test_what_is_asked_together_is_answered_in_one_session(ensemble: Ensemble, m
         assert len(connection.request([get("/"), get("/")], 5.0)) == 2
 
 
-def test_an_answer_that_is_lost_is_asked_for_again(ensemble: Ensemble, space: str) -> None:
-    """Asked again, the log answers with the decision that was written, not with a second one."""
-    with FlakyProxy(0.0) as cutter:
-        cutter.target = ensemble.addresses
-        with closing(ZooKeeperLog(f"zookeeper://{cutter.address}", space)) as log:
+def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: Ensemble, space: str) -> None:
+    with FlakyProxy(0.0) as proxy:
+        proxy.target = ensemble.addresses
+        with closing(ZooKeeperLog(f"zookeeper://{proxy.address}", space)) as log:
             do(log, "read", gtid_of(space))
             gtid = gtid_of(space)
 
             def cut(when: str, point: str) -> None:
                 if (when, point) == ("before", "log: commit"):
-                    cutter.due = 1
+                    proxy.due = 1
 
             with pytest.raises(EnsembleError, match="connection loss"):
                 BlockingExecutor(cut).run(call_method("decide", log, "decide", commit(gtid)))
-            assert cutter.cuts == 1
+            assert proxy.cuts == 1
             with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as other:
                 assert do(other, "read", gtid).decision is Decision.COMMIT
             assert do(log, "decide", DecisionRecord(gtid, Decision.ABORT, [], BEGAN, "one")).decision is Decision.COMMIT
 
 
-def test_an_ensemble_that_is_not_there() -> None:
+def test_unreachable_ensemble_is_reported() -> None:
     why = r"no connection to ZooKeeper at 127\.0\.0\.1:1 in 0\.2 s$"
     with closing(ZooKeeperLog("zookeeper://127.0.0.1:1", timeout=0.2)) as log, pytest.raises(EnsembleError, match=why):
         do(log, "read", gtid_of("default"))
@@ -256,19 +261,19 @@ def test_an_ensemble_that_is_not_there() -> None:
     ],
 )
 @pytest.mark.parametrize("kind", [Coordinator, BlockingCoordinator])
-def test_no_address(address: str, kind: Any) -> None:
+def test_invalid_address_is_rejected(address: str, kind: Any) -> None:
     with pytest.raises(
         UsageError, match=r"is not a valid address \(.*\), expected zookeeper://host:port,host:port/chroot"
     ):
         kind(address)
 
 
-def test_no_root() -> None:
+def test_invalid_root_is_rejected() -> None:
     with pytest.raises(UsageError, match="'quorate' is not a valid znode path, expected one like /app/leader"):
         ZooKeeperLog("zookeeper://host:2181", root="quorate")
 
 
-def test_an_address_needs_no_kazoo(ensemble: Ensemble, space: str) -> None:
+def test_address_works_without_kazoo(ensemble: Ensemble, space: str) -> None:
     program = (
         "import sys; sys.modules['kazoo'] = None; sys.modules['kazoo.client'] = None\n"
         "from quorate.transactions.sync import Coordinator\n"
