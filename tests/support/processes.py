@@ -68,16 +68,16 @@ def in_a_child(work: Callable[[], None]) -> None:
     assert child.exitcode == 0, "see what the child wrote to standard error"
 
 
-class TimedOut(AssertionError):
+class WaitTimeoutError(AssertionError):
     """A condition did not become true in time."""
 
 
 def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None:
-    """Poll ``condition`` every few milliseconds; raises TimedOut naming ``what``."""
+    """Poll ``condition`` every few milliseconds; raise WaitTimeoutError naming ``what``."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise TimedOut(f"{what}: not within {seconds:g} s")
+            raise WaitTimeoutError(f"{what}: not within {seconds:g} s")
         time.sleep(0.005)
 
 

@@ -17,7 +17,7 @@ from typing import Self
 
 import pytest
 from tests.support import corruption
-from tests.support.processes import ServerProcess, TimedOut, wait_until
+from tests.support.processes import ServerProcess, WaitTimeoutError, wait_until
 
 DAMAGED, LAGGING, ABSENT = REPLICAS = 1, 2, 3
 TIMEOUT = 120.0
@@ -200,7 +200,7 @@ class Service(ABC):
         second, third = (ABSENT, LAGGING) if outcome == Outcome.UNDETECTED else (LAGGING, ABSENT)
         assert self.starts(second), self.process(second).output()
         if outcome == Outcome.ABSTAINS:
-            with contextlib.suppress(TimedOut):
+            with contextlib.suppress(WaitTimeoutError):
                 wait_until(lambda: self.serves(second), _ELECTION_WINDOW, "a quorum")
             assert not self.serves(second), "the damaged replica formed a quorum with the lagging one"
         else:

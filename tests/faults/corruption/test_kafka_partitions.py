@@ -18,7 +18,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Fields, Wire
-from tests.support.processes import TimedOut, free_ports, wait_until
+from tests.support.processes import WaitTimeoutError, free_ports, wait_until
 
 from quorate.kafka import protocol
 from quorate.kafka.log import file_names
@@ -307,7 +307,7 @@ class Matrix:
 
         try:
             consumer.assign([TopicPartition(*key, OFFSET_BEGINNING) for key in values])
-            with contextlib.suppress(TimedOut):
+            with contextlib.suppress(WaitTimeoutError):
                 wait_until(poll, TIMEOUT, "the partitions are read")
         finally:
             consumer.close()
@@ -358,7 +358,7 @@ class Matrix:
             )
             return not problems
 
-        with contextlib.suppress(TimedOut):
+        with contextlib.suppress(WaitTimeoutError):
             wait_until(repaired, TIMEOUT, "all replicas are repaired")
         assert not problems
 

@@ -10,7 +10,7 @@ import pytest
 from quorate.verification.history import NEVER, History
 
 
-class NotLeader(Exception):
+class NotLeaderError(Exception):
     pass
 
 
@@ -52,13 +52,13 @@ class TestCall:
 
     def test_definite_error_is_recorded_as_fail_and_reraised(self) -> None:
         history = ticking()
-        with pytest.raises(NotLeader), history.call("a", "put", "x", 1, refused=(NotLeader,)) as operation:
-            raise NotLeader("ask b")
+        with pytest.raises(NotLeaderError), history.call("a", "put", "x", 1, refused=(NotLeaderError,)) as operation:
+            raise NotLeaderError("ask b")
         assert (operation.outcome, operation.result) == ("fail", "ask b")
 
     def test_any_other_exception_leaves_the_outcome_unknown(self) -> None:
         history = ticking()
-        with pytest.raises(KeyboardInterrupt), history.call("a", "put", refused=(NotLeader,)) as operation:
+        with pytest.raises(KeyboardInterrupt), history.call("a", "put", refused=(NotLeaderError,)) as operation:
             raise KeyboardInterrupt
         assert operation.outcome == "unknown"
         assert operation.finished == 1

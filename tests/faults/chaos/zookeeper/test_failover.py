@@ -16,7 +16,7 @@ import pytest
 from tests.faults.chaos.zookeeper.kinds import KIND, KINDS
 from tests.support.ensembles import Ensemble, Member
 from tests.support.namespaces import network_or_skip
-from tests.support.processes import TimedOut, wait_until
+from tests.support.processes import WaitTimeoutError, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import NO_PASSWORD, RawClient, ServerClosedError, create_body
 
@@ -78,14 +78,14 @@ class Probe:
                 return
             except ServerClosedError as error:
                 if time.monotonic() > deadline:
-                    raise TimedOut(f"no write for {TIMEOUT:g} s: {error}") from None
+                    raise WaitTimeoutError(f"no write for {TIMEOUT:g} s: {error}") from None
             while True:
                 try:
                     self.move(next(others))
                     break
                 except (ServerClosedError, OSError) as error:
                     if time.monotonic() > deadline:
-                        raise TimedOut(f"no member takes the session for {TIMEOUT:g} s: {error}") from None
+                        raise WaitTimeoutError(f"no member takes the session for {TIMEOUT:g} s: {error}") from None
 
     def close(self) -> None:
         assert self._client.call(Op.CLOSE_SESSION)[-1].err == 0
