@@ -71,7 +71,7 @@ class Metrics:
         yield _family("events", "Events published", "counter", events)
         yield internal_errors.metric()
         stats = self._server.stats
-        yield _one("server", "Clients connected", "gauge", len(self._server.connected))
+        yield _one("clients", "Clients connected", "gauge", len(self._server.connected))
         yield _one("connections", "Connections accepted", "counter", stats.connections)
         yield _one("commands", "Commands processed", "counter", stats.commands)
         yield _one("state_writes", "Writes of the configuration file", "counter", self._writes.writes)
