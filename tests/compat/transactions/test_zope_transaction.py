@@ -4,7 +4,7 @@ The upstream tests run from the installed package. Their sample data managers ar
 values in real PostgreSQL and MariaDB participants.
 """
 
-# ruff: noqa: F811  # fixtures are imported
+# fixtures are imported
 
 import contextlib
 import importlib
@@ -24,7 +24,6 @@ import sqlalchemy
 import transaction
 from sqlalchemy.orm import Session
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
-from tests.support.bank_fixtures import bank, decisions, servers  # noqa: F401  # fixtures
 from tests.support.kv_cluster import KvCluster
 from transaction.interfaces import IRetryDataManager, ISavepointDataManager, TransactionFailedError
 from transaction.tests import savepointsample, test__manager, test_savepoint

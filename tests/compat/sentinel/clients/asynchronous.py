@@ -1,6 +1,6 @@
 """Writes new keys through redis-py's asyncio client, and logs the number and time of each acknowledged write.
 
-python -m tests.integration.sentinel.clients.asynchronous OUT PREFIX HOST:PORT,HOST:PORT
+python -m tests.compat.sentinel.clients.asynchronous OUT PREFIX HOST:PORT,HOST:PORT
 """
 
 import asyncio

@@ -55,7 +55,7 @@ def jedis() -> list[str]:
 
 
 def python(module: str) -> Callable[[], list[str]]:
-    return lambda: [sys.executable, "-m", f"tests.integration.sentinel.clients.{module}"]
+    return lambda: [sys.executable, "-m", f"tests.compat.sentinel.clients.{module}"]
 
 
 CLIENTS: dict[str, Callable[[], list[str]]] = {

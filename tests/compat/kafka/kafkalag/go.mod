@@ -1,4 +1,4 @@
-module quorate/tests/integration/kafka/kafkalag
+module quorate/tests/compat/kafka/kafkalag
 
 go 1.26.7
 

@@ -1,6 +1,6 @@
 """Writes new keys through redis-py's blocking client, and logs the number and time of each acknowledged write.
 
-python -m tests.integration.sentinel.clients.blocking OUT PREFIX HOST:PORT,HOST:PORT
+python -m tests.compat.sentinel.clients.blocking OUT PREFIX HOST:PORT,HOST:PORT
 """
 
 import os

@@ -17,7 +17,7 @@ import kafka
 import pytest
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from tests.integration.kafka.group_members import (
+from tests.compat.kafka.group_members import (
     MEMBERS,
     Aiokafka,
     Confluent,
