@@ -20,7 +20,7 @@ LOCK_WAIT_TIMEOUT = 1205
 By default only the statement is rolled back, so it is safe to retry only if the function always rolls back on errors.
 """
 _CODED_MODULES = ("pymysql", "MySQLdb", "mariadb", "mysql", "aiomysql", "asyncmy")
-_NAMED = frozenset((("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError")))
+_CONFLICT_CLASS_NAMES = frozenset((("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError")))
 _PARTICIPANT = ("quorate.transactions.errors", "ParticipantError")
 """The error of a transaction's participant. Its ``code`` is the database's error code, for any database."""
 _DEPTH = 8
@@ -36,14 +36,14 @@ def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> boo
         lock_wait_timeout: If true, MariaDB's error 1205 also counts as a conflict.
     """
     codes = MYSQL_CODES | {LOCK_WAIT_TIMEOUT} if lock_wait_timeout else MYSQL_CODES
-    return any(_is_one(found, codes) for found in _related(error, _DEPTH))
+    return any(_is_direct_conflict(found, codes) for found in _related(error, _DEPTH))
 
 
-def _is_one(error: BaseException, codes: frozenset[int]) -> bool:
+def _is_direct_conflict(error: BaseException, codes: frozenset[int]) -> bool:
     if getattr(type(error), "__optimistic_conflict__", False):
         return True
     kind = type(error)
-    if any((base.__module__.partition(".")[0], base.__name__) in _NAMED for base in kind.__mro__):
+    if any((base.__module__.partition(".")[0], base.__name__) in _CONFLICT_CLASS_NAMES for base in kind.__mro__):
         return True
     if any((base.__module__, base.__name__) == _PARTICIPANT for base in kind.__mro__):
         # A database's error that made a distributed transaction abort.

@@ -39,7 +39,9 @@ class RetriesExhaustedError(QuorateError):
     def __init__(self, what: str, attempts: int, elapsed: float) -> None:
         self.attempts = attempts
         self.elapsed = elapsed
-        super().__init__(f"{what}: gave up after {attempts} attempts in {elapsed:.3g} s, each of which met a conflict")
+        super().__init__(
+            f"{what}: gave up after {attempts} attempts in {elapsed:.3g} s, each of which failed with a conflict"
+        )
 
 
 class Metrics:

@@ -90,10 +90,10 @@ class Config:
 
     def participants(self) -> list[Any]:
         """Create new participants for one coordinator. Raises ConfigError."""
-        made = []
+        created = []
         for name, make in self.specifications.items():
             try:
-                made.append(make())
+                created.append(make())
             except ModuleNotFoundError as error:
                 raise ConfigError(
                     f"the participant {name!r} needs {error.name}, which is not installed", self.file
@@ -102,7 +102,7 @@ class Config:
                 raise
             except UsageError as error:
                 raise ConfigError(str(error), self.file) from None
-        return made
+        return created
 
     def options(self, changed: Mapping[str, Any]) -> dict[str, Any]:
         """Return the coordinator's arguments, with those in ``changed`` overriding the file. Raises ConfigError."""
@@ -156,12 +156,12 @@ def _checked(table: Table, key: str, check: Callable[[str], str]) -> str:
         raise ConfigError(f"{table.key(key)}: {error}", table.file) from None
 
 
-def _near(table: Table, path: str) -> Path:
+def _resolve_path(table: Table, path: str) -> Path:
     return Path(os.path.abspath(table.file)).parent / path
 
 
 def _key(table: Table) -> str | Path:
-    return _near(table, table.text("key")) if table.has("key") else ""
+    return _resolve_path(table, table.text("key")) if table.has("key") else ""
 
 
 def _decisions(table: Table) -> str | Path:
@@ -170,10 +170,10 @@ def _decisions(table: Table) -> str | Path:
         return text
     # A path needs an explicit prefix, so that an address without a port does not create a file.
     if text.startswith(("/", "./", "../")):
-        return _near(table, text)
+        return _resolve_path(table, text)
     text = _LOGIN.sub(r"\1***@", text)
     raise ConfigError(
-        f'{table.key("decisions")}: expected "host:port" or several of them with commas between, '
+        f'{table.key("decisions")}: expected "host:port" or a comma-separated list of them, '
         '"zookeeper://host:port", '
         f'or the path of a file, which begins with / or ./, found {text!r}',
         table.file,
@@ -218,11 +218,13 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
             options[key] = table.text(key)
     for key in ("unix_socket", "read_default_file"):
         if table.has(key):
-            options[key] = str(_near(table, os.path.expanduser(table.text(key))))
+            options[key] = str(_resolve_path(table, os.path.expanduser(table.text(key))))
     if table.has("port"):
         options["port"] = table.number("port", 1, 65535)
     if table.has("password") and table.has("password_file"):
-        raise ConfigError(f"{table.key('password')}: a password_file is given too, expected one of them", table.file)
+        raise ConfigError(
+            f"{table.key('password')}: password_file is also set, expected only one of the two", table.file
+        )
     if table.has("password"):
         options["password"] = table.text("password")
     if table.has("password_file"):
@@ -238,7 +240,7 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
 
 def _password(table: Table) -> str:
     """Return the first line of the password file."""
-    path = _near(table, table.text("password_file"))
+    path = _resolve_path(table, table.text("password_file"))
     try:
         with open(path, encoding="utf-8") as file:
             return file.readline(_PASSWORD_MAX).rstrip("\r\n")
@@ -251,8 +253,7 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
     addresses = table.text("addresses")
     if not all(is_host_port(part) for part in addresses.split(",")):
         raise ConfigError(
-            f'{table.key("addresses")}: expected "host:port" or several of them with commas between, found '
-            f"{addresses!r}",
+            f'{table.key("addresses")}: expected "host:port" or a comma-separated list of them, found {addresses!r}',
             table.file,
         )
     key = _key(table)

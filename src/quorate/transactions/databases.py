@@ -24,7 +24,7 @@ MAX_OPEN = 16
 
 def _at_least_one(name: str, max_open: int) -> int:
     if type(max_open) is not int or max_open < 1:
-        raise UsageError(f"{name}: max_open is {max_open!r}, expected a number from 1 on")
+        raise UsageError(f"{name}: max_open is {max_open!r}, expected at least 1")
     return max_open
 
 
@@ -56,7 +56,7 @@ class Postgres(PostgresParticipant):
         except psycopg.Error as error:
             raise UsageError(f"{name}: {' '.join(str(error).split())}") from error
         if "autocommit" in options:
-            raise UsageError(f"{name}: autocommit is the coordinator's to choose")
+            raise UsageError(f"{name}: autocommit cannot be set, because the coordinator controls it")
         self.max_open = _at_least_one(name, max_open)
         self._options = options
         # Only libpq knows the contents of a service file.

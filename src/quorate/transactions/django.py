@@ -135,7 +135,7 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
         )
     if not wrapper.get_autocommit():
         raise UsageError(
-            f"the database {wrapper.alias!r} is not in autocommit mode, so that it may be in a transaction already"
+            f"the database {wrapper.alias!r} is not in autocommit mode, so it may already be in a transaction"
         )
     blocks.append(AtomicBlock(tx, wrapper, resource))
     return what

@@ -367,7 +367,7 @@ class TransactionState:
                 "there; begin another one"
             )
         if self.state not in states:
-            raise UsageError(f"transaction {self.gtid.text} is {self.state}: nothing can be done in it any more")
+            raise UsageError(f"transaction {self.gtid.text} is {self.state}: it accepts no further operations")
 
     def find(self, what: Any, resource: Any) -> tuple[Any, Session | None, EnlistedBranch | None]:
         """Return the participant, the session, and the branch if it is already enlisted. See ``Engine.find``."""
@@ -393,7 +393,7 @@ class TransactionState:
                 known = participant.session_of(part.branch) if isinstance(participant, DatabaseParticipant) else None
                 if session is None or (known is not None and known.connection is session.connection):
                     return participant, known, part
-                raise UsageError(f"{participant.name} takes part already, with another connection")
+                raise UsageError(f"{participant.name} is already enlisted with another connection")
         return participant, session, None
 
     def begin(

@@ -16,7 +16,7 @@ LOG = "log"
 
 
 @lru_cache
-def _seen(point: str) -> tuple[str, str] | None:
+def _phase_of(point: str) -> tuple[str, str] | None:
     """Return the phase and the participant that a step's name refers to, or None if it is not a phase."""
     owner, _, what = point.rpartition(": ")
     if what not in PHASES:
@@ -32,7 +32,7 @@ def observed(flow: Flow[Value], metrics: Metrics, trace: Trace | None) -> Flow[V
             phase = None
             if type(step) is All:
                 step.flows = [observed(one, metrics, trace) for one in step.flows]
-            elif type(step) is Call and (phase := _seen(step.point)) is not None:
+            elif type(step) is Call and (phase := _phase_of(step.point)) is not None:
                 span = None if trace is None else trace.phase(*phase)
                 started = time.perf_counter()
             try:

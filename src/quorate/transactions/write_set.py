@@ -176,9 +176,7 @@ class ZnodeWriteSet:
         if version is not None and not (type(version) is int and version >= -1):
             raise UsageError(f"{version!r} is not a znode version, expected a number")
         if version is not None and any(write.path == path for write in self._writes):
-            raise UsageError(
-                f"znode {path} is written by this transaction before, so that it has no version to be checked"
-            )
+            raise UsageError(f"znode {path} was already written by this transaction, so it has no version to check")
         return check_path(path)
 
     def attached_writes(self) -> Any:

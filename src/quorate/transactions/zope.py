@@ -73,7 +73,7 @@ def join(
     if not isinstance(coordinator, Coordinator):
         raise UsageError(
             f"{type(coordinator).__name__} is not a Coordinator of quorate.transactions.sync, and Zope's transaction "
-            "knows no event loop"
+            "does not support asyncio"
         )
     manager = package.manager if transaction is None else transaction
     if callable(getattr(manager, "get", None)):
@@ -92,11 +92,11 @@ def join(
                 "give all participants to one coordinator"
             )
         return found
-    made = DataManager(coordinator, manager, timeout, acknowledge)
-    current.join(made)
-    current.set_data(_OURS, made)
+    created = DataManager(coordinator, manager, timeout, acknowledge)
+    current.join(created)
+    current.set_data(_OURS, created)
     coordinator.engine.metrics.begun()
-    return made
+    return created
 
 
 @implementer(ISavepointDataManager, IRetryDataManager)
@@ -175,11 +175,11 @@ class DataManager:
         return self._savepoint
 
     def _savepoint(self) -> "_Savepoint":
-        made = _Savepoint([self._mark(part) for part in self._tx._txn.parts])
+        created = _Savepoint([self._mark(part) for part in self._tx._txn.parts])
         if self._tx._kv is not None:
-            made.undo.append(self._tx._kv.write_set.mark())
-        self._savepoints.append(made)
-        return made
+            created.undo.append(self._tx._kv.write_set.mark())
+        self._savepoints.append(created)
+        return created
 
     def _mark(self, part: EnlistedBranch) -> Callable[[], None]:
         """Set a savepoint in a branch, and return the function that rolls back to it."""

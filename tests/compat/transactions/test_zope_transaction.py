@@ -762,7 +762,7 @@ def test_async_coordinator_is_rejected(tmp_path: Path) -> None:
 def test_enlist_after_completion_is_rejected(coordinator: blocking.Coordinator) -> None:
     dm = join(coordinator)
     transaction.commit()
-    with pytest.raises(UsageError, match="nothing can be done in it any more"):
+    with pytest.raises(UsageError, match="it accepts no further operations"):
         dm.enlist("orders")
 
 

@@ -40,4 +40,4 @@ def test_wrong_service_on_port_is_reported() -> None:
         message = error_message(f"127.0.0.1:{listener.getsockname()[1]}")
         listener.shutdown(socket.SHUT_RDWR)
         thread.join()
-    assert "closed the connection without a greeting, expected the port for the store's clients" in message
+    assert "closed the connection without a greeting; check that this is the store's client port" in message

@@ -327,9 +327,9 @@ def test_pool_timeout_reports_max_open(bank: Bank, decisions: Path) -> None:
 
 @pytest.mark.parametrize("wrong", [0, -1, "8", True])
 def test_max_open_must_be_a_positive_integer(wrong: Any) -> None:
-    with pytest.raises(UsageError, match=r"max_open is .*, expected a number from 1 on"):
+    with pytest.raises(UsageError, match=r"max_open is .*, expected at least 1"):
         Postgres("orders", "host=127.0.0.1", max_open=wrong)
-    with pytest.raises(UsageError, match=r"max_open is .*, expected a number from 1 on"):
+    with pytest.raises(UsageError, match=r"max_open is .*, expected at least 1"):
         MariaDB("stock", database="shop", max_open=wrong)
 
 

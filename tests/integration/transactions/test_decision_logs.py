@@ -274,8 +274,8 @@ def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
     assert packed(do(log, "records")) == packed([commit(good)])
     (message,) = log.unreadable
     assert bad.text in message
-    assert "no decision record" in message
-    with pytest.raises(RemoteProtocolError, match="no decision record"):
+    assert "invalid decision record" in message
+    with pytest.raises(RemoteProtocolError, match="invalid decision record"):
         do(log, "read", bad)
 
 

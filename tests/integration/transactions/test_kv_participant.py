@@ -531,7 +531,7 @@ def test_usage_errors(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
         UsageError, match="inventory: its client and the coordinator must both be asyncio or both be blocking"
     ):
         AsyncCoordinator(tmp_path / "log", [Kv("inventory", kv)])
-    with pytest.raises(UsageError, match="was not given to a coordinator yet"):
+    with pytest.raises(UsageError, match="is not registered with a coordinator"):
         assert Kv("inventory", "127.0.0.1:1").client
     with (
         coordinator(cluster) as co,

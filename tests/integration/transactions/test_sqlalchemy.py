@@ -343,9 +343,9 @@ def test_two_connections_of_one_participant_are_rejected(shop: Shop) -> None:
     shop.coordinator.bind(second, "orders")
     with Session(twophase=True, binds={Out: shop.orders, In: second}) as session:
         session.get(Out, 1)
-        with pytest.raises(UsageError, match="takes part already, with another connection"):
+        with pytest.raises(UsageError, match="is already enlisted with another connection"):
             session.get(In, 1)
-        with pytest.raises(AbortedError, match="takes part already, with another connection"):
+        with pytest.raises(AbortedError, match="is already enlisted with another connection"):
             session.commit()
     second.dispose()
     shop.assert_clean()

@@ -292,10 +292,10 @@ def test_invalid_operations_are_rejected(root: str, coordinator: Coordinator) ->
         lambda: tx.znodes.check(root + "/stock", 0),
     ]
     for use in uses:
-        with pytest.raises(UsageError, match=f"znode {root}/stock is written by this transaction before"):
+        with pytest.raises(UsageError, match=f"znode {root}/stock was already written by this transaction"):
             use()
     tx.rollback()
-    with pytest.raises(UsageError, match="is aborted: nothing can be done in it any more"):
+    with pytest.raises(UsageError, match="is aborted: it accepts no further operations"):
         tx.znodes.set(root + "/stock", b"1")
 
 

@@ -115,7 +115,7 @@ def test_log_works_in_a_forked_process(ensemble: Ensemble, space: str) -> None:
             do(log, "decide", commit(gtid_of(space)))
             assert len(do(log, "records")) == 2
             log.close()
-            with pytest.raises(UsageError, match="was made before this process was forked off"):
+            with pytest.raises(UsageError, match="was created before this process was forked"):
                 do(given, "records")
 
         in_a_child(child)

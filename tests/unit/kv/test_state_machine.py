@@ -225,9 +225,9 @@ def test_command_limits_are_enforced() -> None:
         (commit([], [Write(PUT, b"k" * 4097, b"")]), "a key of 4097 bytes"),
         (commit([], [Write(PUT, b"k", b"v" * ((1 << 20) + 1))]), "a value of 1048577 bytes, expected at most 1048576"),
         (commit([], [Write(PUT, b"k"), Write(DELETE, b"k")]), "writes b'k' twice"),
-        (commit([], [Write(DELETE_RANGE, b"a", b"z"), Write(PUT, b"k")]), "a range that it is in"),
+        (commit([], [Write(DELETE_RANGE, b"a", b"z"), Write(PUT, b"k")]), "a range that contains it"),
         (commit([], [Write(DELETE_RANGE, b"a", b"m"), Write(DELETE_RANGE, b"l", b"")]), "which overlap"),
-        (commit([], [])[:-1], "that says it has"),
+        (commit([], [])[:-1], "declares a length of"),
         (pack_command(99, b""), "unknown kind 99"),
         (
             pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)),
@@ -297,11 +297,11 @@ def test_returned_revision_is_never_reused() -> None:
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b"", "ends too early, after 0 bytes"),
-        (b"\0\1", "ends too early, after 2 bytes"),
-        (b"\0\1\0\0\0\7", "lacks 7 bytes"),
-        (b"\0\1\0\0\0\7\0\0\0\0\0\0\0", "1 bytes too many"),
-        (b"\0\0\0", "1 bytes too many"),
+        (b"", "is truncated after 0 bytes"),
+        (b"\0\1", "is truncated after 2 bytes"),
+        (b"\0\1\0\0\0\7", "truncated by 7 bytes"),
+        (b"\0\1\0\0\0\7\0\0\0\0\0\0\0", "1 trailing bytes"),
+        (b"\0\0\0", "1 trailing bytes"),
         (b"\x10\1" + (b"\0\0\0\6" + bytes(6)) * 4097, "4097 commits in a sequence, expected 0 to 4096"),
     ],
 )
@@ -358,5 +358,5 @@ def test_snapshot_with_overflowing_counter_is_rejected(number: int) -> None:
     """A faulty member could send such a snapshot, and the next write would overflow the counter."""
     numbers = [5, 0, 1, 0]
     numbers[number] = (1 << 64) - 1
-    with pytest.raises(CorruptionError, match="which no store can reach"):
+    with pytest.raises(CorruptionError, match="which is out of range"):
         Restorer().feed(struct.pack(">BQQQQ", 1, *numbers))

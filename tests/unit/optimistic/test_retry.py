@@ -85,7 +85,7 @@ def test_deadline_raises_with_last_conflict_as_cause() -> None:
     retry_ = retrying(time, deadline=1.0, first_pause=0.3, longest_pause=0.3)
     with pytest.raises(
         RetriesExhaustedError,
-        match=r"^Conflicting: gave up|gave up after 5 attempts in 1 s, each of which met a conflict$",
+        match=r"^Conflicting: gave up|gave up after 5 attempts in 1 s, each of which failed with a conflict$",
     ) as caught:
         retry_.call(Conflicting(100))
     assert isinstance(caught.value.__cause__, ConflictError)

@@ -136,12 +136,12 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
         (
             'user = "app"\npassword',
             'user = "app"\npassword = "x"\npassword',
-            "participants[1].password: a password_file is given too",
+            "participants[1].password: password_file is also set",
         ),
         (
             '"10.0.1.1:7002,10.0.1.2:7002"',
             '"10.0.1.1"',
-            'participants[2].addresses: expected "host:port" or several of them',
+            'participants[2].addresses: expected "host:port" or a comma-separated list of them',
         ),
     ],
 )
@@ -162,7 +162,7 @@ def test_invalid_conninfo_names_the_participant(tmp_path: Path) -> None:
 
 
 def test_autocommit_option_is_rejected() -> None:
-    with pytest.raises(UsageError, match="orders: autocommit is the coordinator's"):
+    with pytest.raises(UsageError, match="orders: autocommit cannot be set"):
         transactions.Postgres("orders", "host=db1", autocommit=False)
 
 

@@ -119,7 +119,7 @@ def test_hooks_run_in_order_after_commit(pair: Pair, caplog: pytest.LogCaptureFi
     assert "is committed, but its on_commit hook" in logged.message
     assert logged.exc_info is not None
     assert logged.exc_info[0] is ZeroDivisionError
-    with pytest.raises(UsageError, match="is committed: nothing can be done in it any more"):
+    with pytest.raises(UsageError, match="is committed: it accepts no further operations"):
         pair.tx.on_commit(committed(3))
 
 

@@ -112,7 +112,7 @@ def test_file_ending_at_entry_boundary_is_valid(path: Path, tmp_path: Path) -> N
 def test_read_ending_in_zero_bytes_of_entry_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries from other writers are read in pieces, and none is mistaken for a torn write."""
     for size in range(1, 40):
-        monkeypatch.setattr(local, "_READ", size)
+        monkeypatch.setattr(local, "_READ_BYTES", size)
         path = tmp_path / f"{size}"
         reader, writer = LocalLog(path), LocalLog(path)
         late = record(1)
@@ -183,7 +183,7 @@ def test_corrupt_flushed_entry_raises_and_leaves_file_unchanged(path: Path) -> N
     damaged = bytearray(path.read_bytes())
     damaged[(start + second) // 2] ^= 1
     path.write_bytes(damaged)
-    with pytest.raises(CorruptionError, match=f"offset {start}: an entry that is not what was written"):
+    with pytest.raises(CorruptionError, match=f"offset {start}: an entry is corrupt"):
         LocalLog(path)
     assert path.read_bytes() == damaged
 
@@ -278,7 +278,7 @@ def test_replaced_log_raises(path: Path, tmp_path: Path) -> None:
     log.decide(record(1))
     path.unlink()
     LocalLog(path).decide(record(2))
-    with pytest.raises(StorageError, match="another decision log has taken the place"):
+    with pytest.raises(StorageError, match="the file was replaced by another decision log"):
         log.decide(record(3))
 
 
@@ -299,7 +299,7 @@ def test_file_with_mostly_forgotten_records_is_compacted(
 ) -> None:
     """This holds for any record size."""
     monkeypatch.setattr(local, "_REWRITE_BYTES", 100_000)
-    monkeypatch.setattr(local, "_AHEAD", 10_000)
+    monkeypatch.setattr(local, "_PREALLOCATE_BYTES", 10_000)
     log = LocalLog(path)
     log.decide(record(10_000))
     log.forget([], 123.0)

@@ -153,5 +153,5 @@ def test_hole_in_flushed_data_raises(tmp_path: Path, hole: int) -> None:
     data = bytearray((tmp_path / "log").read_bytes())
     data[5000 : 5000 + hole] = bytes(hole)
     (tmp_path / "log").write_bytes(data)
-    with pytest.raises(CorruptionError, match="though it was on disk"):
+    with pytest.raises(CorruptionError, match="although it was synced to disk"):
         LocalLog(tmp_path / "log")

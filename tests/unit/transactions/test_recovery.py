@@ -342,7 +342,7 @@ def test_tidy_failure_is_reported(scene: Scene) -> None:
 
 def test_unreadable_record_prevents_tidy(scene: Scene) -> None:
     """The unreadable record could be an unfinished commit."""
-    scene.log.unreadable = ["one: no decision record"]
+    scene.log.unreadable = ["one: invalid decision record"]
     report = scene.sweep()
     assert report.unreadable == scene.log.unreadable
     assert scene.stores["a"].tidied == []
@@ -459,11 +459,11 @@ def test_unreadable_record_does_not_block_other_transactions(scene: Scene) -> No
 
     def read(gtid: Gtid) -> DecisionRecord | None:
         if gtid == bad:
-            raise RemoteProtocolError("no decision record: b'hello'")
+            raise RemoteProtocolError("invalid decision record: b'hello'")
         return original(gtid)
 
     scene.log.read = read  # type: ignore[method-assign]  # patches this instance
     report = scene.sweep()
     assert scene.state(good) == "rolled back rolled back"
     assert scene.state(bad) == "prepared prepared"
-    assert "no decision record" in report.unreachable["a"]
+    assert "invalid decision record" in report.unreachable["a"]

@@ -23,7 +23,7 @@ LOST = -1
 RESPONSE_MAX = 64 << 20
 AS_COORDINATOR = ContextVar("quorate-kv-decides", default=False)
 """True while the current task acts as a coordinator, which may access transaction decisions."""
-_DECIDING = frozenset((wire.WRITE, wire.GET, wire.LIST))
+_DECISION_OPS = frozenset((wire.WRITE, wire.GET, wire.LIST))
 GREETING = wire.MAGIC + bytes((wire.VERSION,))
 SILENT_SECONDS = 0.5
 """The time without data from a member that owes a response, after which it is pinged."""
@@ -123,7 +123,7 @@ class Channel(asyncio.Protocol):
         """
         if not self.open:
             raise ConnectionLostError
-        if op in _DECIDING and AS_COORDINATOR.get():
+        if op in _DECISION_OPS and AS_COORDINATOR.get():
             self._prove(deadline)
             op, body = wire.DECISION, bytes((op,)) + body
         id_ = id_ or self.new_id()

@@ -27,7 +27,7 @@ from quorate.runtime.process import fork
 CONNECT_SECONDS = 2.0
 CONNECT_AGAIN_SECONDS = 0.25
 """The connect timeout for an address that has failed recently."""
-_JUST_NOW_SECONDS = 10.0
+_RECENT_FAILURE_SECONDS = 10.0
 _PAUSE = 0.005
 _PAUSE_MAX = 0.2
 
@@ -57,7 +57,7 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 
 def _reason(error: Exception) -> str:
     if isinstance(error, ConnectionLostError):
-        return "it closed the connection without a greeting, expected the port for the store's clients"
+        return "the server closed the connection without a greeting; check that this is the store's client port"
     # asyncio replaces the operating system's message with its own.
     number = getattr(error, "errno", None) or 0
     return os.strerror(number).lower() if number > 1 else str(error) or "no response"
@@ -119,7 +119,7 @@ class Router:
             raise RequestRejectedError("this client is closed")
         loop = asyncio.get_running_loop()
         failed = self._failed.get(address)
-        again = failed is not None and loop.time() - failed < _JUST_NOW_SECONDS
+        again = failed is not None and loop.time() - failed < _RECENT_FAILURE_SECONDS
         seconds = CONNECT_AGAIN_SECONDS if again else CONNECT_SECONDS
         host, port = address
 

@@ -213,7 +213,7 @@ def batch_of(payload: bytes) -> list[Command]:
         found.append((kind, session, seq, acked, payload[at : at + length]))
         at += length
     if at != end:
-        raise _not_whole(payload, at)
+        raise _length_error(payload, at)
     return found
 
 
@@ -316,7 +316,7 @@ def commit_of(body: bytes) -> Parts:
     if read_count:
         reads, at = _reads_of(body, at, read_count)
     if at != len(body):
-        raise _not_whole(body, at)
+        raise _length_error(body, at)
     return conditions, writes, reads
 
 
@@ -327,11 +327,11 @@ def _sized(length: Struct, body: bytes, at: int) -> tuple[bytes, int]:
     return body[start : start + size], start + size
 
 
-def _not_whole(body: bytes, at: int) -> RemoteProtocolError:
+def _length_error(body: bytes, at: int) -> RemoteProtocolError:
     """Return the error for a body that does not end at the expected offset ``at``."""
     left = len(body) - at
     return RemoteProtocolError(
-        f"a command with {left} bytes too many" if left > 0 else f"a command that lacks {-left} bytes"
+        f"a command has {left} trailing bytes" if left > 0 else f"a command is truncated by {-left} bytes"
     )
 
 
@@ -423,7 +423,7 @@ def sequence_of(body: bytes) -> list[bytes]:
         commit, at = _sized(U32, body, at)
         found.append(commit)
     if at != len(body):
-        raise _not_whole(body, at)
+        raise _length_error(body, at)
     return found
 
 
@@ -467,7 +467,7 @@ def keys_of(body: bytes) -> list[bytes]:
         key, at = _sized(U16, body, at)
         found.append(key)
     if at != len(body):
-        raise _not_whole(body, at)
+        raise _length_error(body, at)
     return found
 
 
@@ -500,7 +500,7 @@ def finish_body(id_: bytes, commit: bool, until_ms: int) -> bytes:
 def finish_of(body: bytes) -> tuple[bytes, bool, int]:
     size, commit, until_ms = FINISH_HEAD.unpack_from(body)
     if FINISH_HEAD.size + size != len(body):
-        raise _not_whole(body, FINISH_HEAD.size + size)
+        raise _length_error(body, FINISH_HEAD.size + size)
     return body[FINISH_HEAD.size :], _flag(commit), until_ms
 
 

@@ -28,5 +28,5 @@ def proof(key: bytes, challenge: bytes) -> bytes:
 
 def is_proof(found: bytes, keys: Sequence[bytes], challenge: bytes) -> bool:
     """Return True if any of the keys made this proof. All keys are compared, to avoid a timing side channel."""
-    fits = [hmac.compare_digest(found, proof(key, challenge)) for key in keys]
-    return any(fits)
+    matches = [hmac.compare_digest(found, proof(key, challenge)) for key in keys]
+    return any(matches)

@@ -97,11 +97,13 @@ def pieces_of(item: StoredItem) -> tuple[bytes, bytes, bytes]:
 def unpack_item(data: bytes, at: int) -> tuple[StoredItem, int]:
     """Return the item at ``at`` and its end offset. Raises RemoteProtocolError."""
     if len(data) - at < _ITEM.size:
-        raise RemoteProtocolError("an item that ends early")
+        raise RemoteProtocolError("an item is truncated")
     key_size, size, *numbers = _ITEM.unpack_from(data, at)
     at += _ITEM.size
     middle = at + key_size
     end = middle + size
     if end > len(data):
-        raise RemoteProtocolError(f"an item of {key_size} and {size} bytes where {len(data) - at} are left")
+        raise RemoteProtocolError(
+            f"an item is truncated: key of {key_size} and value of {size} bytes, but {len(data) - at} remain"
+        )
     return StoredItem(data[at:middle], data[middle:end], *numbers), end

@@ -38,13 +38,13 @@ def check(data: bytes) -> tuple[int, list[bytes], list[Range]]:
         raise RemoteProtocolError(f"a command of {len(data)} bytes, expected {HEAD.size} to {commands.COMMAND_MAX}")
     length, kind, _, _, _ = HEAD.unpack_from(data)
     if length != len(data) - HEAD.size:
-        raise RemoteProtocolError(f"a command of {len(data) - HEAD.size} bytes that says it has {length}")
+        raise RemoteProtocolError(f"a command of {len(data) - HEAD.size} bytes declares a length of {length}")
     keys: list[bytes] = []
     ranges: list[Range] = []
     try:
         _check_body(kind, data[HEAD.size :], keys, ranges)
     except struct.error as error:
-        raise RemoteProtocolError(f"a command of kind {kind} ends too early, after {length} bytes") from error
+        raise RemoteProtocolError(f"a command of kind {kind} is truncated after {length} bytes") from error
     return kind, keys, ranges
 
 
@@ -80,7 +80,7 @@ def check_batch(payload: bytes) -> list[Command]:
                     )
                 _check_body(kind, body, [], [])
     except struct.error as error:
-        raise RemoteProtocolError(f"a batch of commands, of which one ends too early: {error}") from error
+        raise RemoteProtocolError(f"a command in the batch is truncated: {error}") from error
     return batch
 
 
@@ -201,7 +201,7 @@ def _check_deleted(deleted: list[Range], written: set[bytes]) -> None:
     for start, end in deleted:
         for key in written:
             if start <= key and (not end or key < end):
-                raise RemoteProtocolError(f"a commit that writes {key!r} and deletes a range that it is in")
+                raise RemoteProtocolError(f"a commit that writes {key!r} and deletes a range that contains it")
 
 
 def _check_prepare(body: bytes, keys: list[bytes], ranges: list[Range]) -> None:
@@ -210,7 +210,7 @@ def _check_prepare(body: bytes, keys: list[bytes], ranges: list[Range]) -> None:
     _size("a decision's key", decision, commands.DECISION_KEY_MAX)
     _, writes, reads = _check_commit(commit, keys, ranges)
     if reads or not (keys or ranges):
-        raise RemoteProtocolError("a prepare that reads, or that does nothing")
+        raise RemoteProtocolError("a prepare must have a condition or a write, and no reads")
     if any(write.kind not in (PUT, DELETE) or write.lease or write.options & commands.KEEP_LEASE for write in writes):
         raise RemoteProtocolError("a prepare with a write that is neither a put without a lease nor a deletion")
     if any(key.startswith(RESERVED) for key in keys) or any(overlaps_decisions(*found) for found in ranges):

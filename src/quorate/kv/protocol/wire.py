@@ -145,14 +145,14 @@ def unpack_range(body: bytes, at: int) -> tuple[bytes, bytes]:
     start, at = unpack_key(body, at)
     end, at = unpack_key(body, at)
     if at != len(body):
-        raise RemoteProtocolError(f"a request with {len(body) - at} bytes too many")
+        raise RemoteProtocolError(f"a request has {len(body) - at} trailing bytes")
     return start, end
 
 
 def unpack_key(body: bytes, at: int) -> tuple[bytes, int]:
     """Return the key at ``at`` and its end offset. Raises RemoteProtocolError."""
     if len(body) - at < U16.size:
-        raise RemoteProtocolError("a request that ends before a key")
+        raise RemoteProtocolError("a request is truncated before a key")
     (size,) = U16.unpack_from(body, at)
     at += U16.size
     if size > KEY_MAX or size > len(body) - at:

@@ -142,10 +142,10 @@ class AdminApi:
             return method_not_allowed("DELETE, PUT")
         try:
             addresses = json_body.loads(request.body)
-            fits = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESS_NAMES)
+            valid = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESS_NAMES)
         except (ValueError, RecursionError):
-            fits = False
-        if not fits or not all(is_host_port(value) for value in addresses.values()):
+            valid = False
+        if not valid or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')
         return self._change(group, lambda ended: host.add_member(group, PaxosMember(sid, addresses), timeout, ended))
 

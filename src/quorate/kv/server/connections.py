@@ -76,12 +76,12 @@ class Connections:
         for connection, before in list(self._stalled.items()):
             waiting = connection.queued()
             if waiting == before:
-                connection.drop(f"it has read nothing for {STALLED_SECONDS} s")
+                connection.drop(f"the client has read nothing for {STALLED_SECONDS} s")
             elif connection in self._stalled:
                 self._stalled[connection] = waiting
         for connection in list(self._connections):
             if connection.is_late():
-                connection.drop(f"it has sent no complete request for {STALLED_SECONDS} s")
+                connection.drop(f"the client has sent no complete request for {STALLED_SECONDS} s")
         if self._connections:
             self._schedule_sweep()
 
@@ -284,7 +284,7 @@ class ClientConnection:
             if self._paused:
                 queued = connection.queued()
                 if queued > UNREAD_MAX:
-                    self.drop("it does not read its responses")
+                    self.drop("the client does not read its responses")
                     return
                 self._connections.backlog.unread(self, queued)
         self._update_flow_control()

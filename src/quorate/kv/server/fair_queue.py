@@ -20,7 +20,7 @@ WAITING_MAX = 10_000
 class Turn:
     """One client's turn on a set of keys. ``begin`` is called when it is granted."""
 
-    __slots__ = ("begin", "deadline", "held", "keys", "over", "owner")
+    __slots__ = ("begin", "deadline", "finished", "held", "keys", "owner")
 
     def __init__(self, owner: object, keys: Sequence[bytes], begin: Callable[[], None]) -> None:
         self.owner = owner
@@ -28,7 +28,7 @@ class Turn:
         self.begin = begin
         self.deadline = 0
         """The end of the turn, or 0 while it is queued."""
-        self.over = False
+        self.finished = False
         self.held: list[Callable[[], None]] = []
         """Other clients' commits, which are submitted when the turn ends."""
 
@@ -78,9 +78,9 @@ class FairQueue:
 
     def end(self, now: int, turn: Turn) -> None:
         """End a turn: submit the commits that it held back, and then grant the next turns."""
-        if turn.over:
+        if turn.finished:
             return
-        turn.over = True
+        turn.finished = True
         self._waiting -= 1
         next_turns: list[Turn] = []
         for key in turn.keys:
@@ -102,8 +102,10 @@ class FairQueue:
             self.end(now, turn)
 
     def expire(self, now: int) -> None:
-        over = [waiting[0] for waiting in self._of_key.values() if waiting[0].deadline and waiting[0].deadline <= now]
-        for turn in dict.fromkeys(over):
+        finished = [
+            waiting[0] for waiting in self._of_key.values() if waiting[0].deadline and waiting[0].deadline <= now
+        ]
+        for turn in dict.fromkeys(finished):
             self.end(now, turn)
 
     def deadline(self) -> int:
@@ -116,5 +118,5 @@ class FairQueue:
         self._of_key.clear()
         self._waiting = 0
         for turn in turns:
-            turn.over = True
+            turn.finished = True
         return [commit for turn in turns for commit in turn.held]

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from quorate.kv.protocol.items import StoredItem
 
-_FEW = 64
+_INSERT_KEYS_MAX = 64
 """Up to this many new keys are inserted one by one. More are appended and sorted."""
 
 
@@ -40,7 +40,7 @@ class KeyIndex:
     def ordered(self) -> list[bytes]:
         """Return all keys in order. Callers must not change the list, and must copy it to keep it."""
         if self._new:
-            if len(self._new) <= _FEW:
+            if len(self._new) <= _INSERT_KEYS_MAX:
                 for key in self._new:
                     insort(self._keys, key)
             else:

@@ -91,27 +91,27 @@ class Restorer:
         try:
             while at < len(piece):
                 if self._ended:
-                    raise self._bad(at, "data after the end record")
+                    raise self._corruption_error(at, "data after the end record")
                 at = self._record(piece, at)
         except (malformed, RemoteProtocolError, IndexError) as error:
-            raise self._bad(at, str(error)) from None
+            raise self._corruption_error(at, str(error)) from None
         self._fed += len(piece)
 
     def finish(self) -> None:
         if not self._ended:
-            raise self._bad(0, "it ends early")
+            raise self._corruption_error(0, "it ends early")
         machine = self.machine
         machine.store.restored()
         for item in machine.store.current.values():
             for id_ in (item.lease, item.holder):
                 if id_ and id_ not in machine.leases:
-                    raise self._bad(0, f"the key {item.key!r} belongs to lease {id_}, which is missing")
+                    raise self._corruption_error(0, f"the key {item.key!r} belongs to lease {id_}, which is missing")
             if item.lease:
                 machine.leases[item.lease].keys[item.key] = None
             if item.holder:
                 machine.leases[item.holder].locks[item.key] = None
 
-    def _bad(self, at: int, what: str) -> CorruptionError:
+    def _corruption_error(self, at: int, what: str) -> CorruptionError:
         return CorruptionError("a snapshot of the key-value store", self._fed + at, what)
 
     def _record(self, piece: bytes, at: int) -> int:
@@ -121,18 +121,20 @@ class Restorer:
         if kind == ITEM:
             item, at = unpack_item(piece, at + 1)
             if max(item.version, item.modified) >= _NUMBERS_END:
-                raise self._bad(at, f"the key {item.key!r} is at version {item.version}, which no key can reach")
+                raise self._corruption_error(
+                    at, f"the key {item.key!r} is at version {item.version}, which is out of range"
+                )
             machine.store.restore(item)
         elif kind == END:
             _, count = _END.unpack_from(piece, at)
             if count != self._count:
-                raise self._bad(at, f"{self._count} records, expected {count}")
+                raise self._corruption_error(at, f"{self._count} records, expected {count}")
             self._ended = True
             return at + _END.size
         elif kind == NUMBERS:
             _, revision, compacted, machine.next_id, machine.lease_revision = _NUMBERS.unpack_from(piece, at)
             if max(revision, compacted, machine.next_id, machine.lease_revision) >= _NUMBERS_END:
-                raise self._bad(at, f"a store at revision {revision}, which no store can reach")
+                raise self._corruption_error(at, f"a store at revision {revision}, which is out of range")
             machine.store.revision, machine.store.compacted = revision, compacted
             at += _NUMBERS.size
         elif kind == LEASE:
@@ -168,7 +170,7 @@ class Restorer:
             _, size, outcome, revision, until_ms = _OUTCOME.unpack_from(piece, at)
             at += _OUTCOME.size
             if outcome not in (COMMITTED, ABORTED):
-                raise self._bad(at, f"an outcome of kind {outcome}")
+                raise self._corruption_error(at, f"an outcome of kind {outcome}")
             machine.outcomes.add(self._take(piece, at, size), outcome, revision, until_ms)
             at += size
         elif kind == TIDIED:
@@ -177,11 +179,11 @@ class Restorer:
             machine.outcomes.tidied[self._take(piece, at, size)] = before
             at += size
         else:
-            raise self._bad(at, f"an unexpected record of kind {kind}")
+            raise self._corruption_error(at, f"an unexpected record of kind {kind}")
         self._count += 1
         return at
 
     def _take(self, piece: bytes, at: int, size: int) -> bytes:
         if size > len(piece) - at:
-            raise self._bad(at, f"{size} bytes where {len(piece) - at} are left")
+            raise self._corruption_error(at, f"{size} bytes where {len(piece) - at} are left")
         return piece[at : at + size]

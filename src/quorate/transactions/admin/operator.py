@@ -285,7 +285,7 @@ class Operator:
         record = status.record
         if record is None or status.forgotten:
             self._check_known(status)
-            raise UsageError(f"transaction {gtid} has no decision on record, so nothing was ended against it")
+            raise UsageError(f"transaction {gtid} has no decision on record, so it has no heuristic outcome")
         if record.resolved is not None:
             raise UsageError(
                 f"transaction {gtid} was acknowledged by {record.resolved.by} already: {record.resolved.reason}"

@@ -185,7 +185,7 @@ def work_that_is_not_prepared_does_not_survive_a_restart(check: Check) -> None:
     check.restart()
     other = check.participant()
     check.expect_seen("unprepared", 0, "not prepared, and restarted")
-    check.expect(other.listed(branch) is None, "it is listed as prepared, and never was")
+    check.expect(other.listed(branch) is None, "it is listed as prepared, but was never prepared")
     found = other.outcome(branch)
     check.expect(
         found not in (Outcome.COMMITTED, Outcome.PREPARED), f"its outcome is {found}, and it was never prepared"
@@ -347,9 +347,7 @@ def a_prepared_branch_ends_only_by_commit_or_rollback(check: Check) -> None:
     other.call("fence", branch)
     if other.has("tidy"):
         other.call("tidy", time.time() + TIMEOUT, SPACE)
-    check.expect(
-        other.listed(branch) is not None, "it was let go, fenced and tidied, and is not listed as prepared any more"
-    )
+    check.expect(other.listed(branch) is not None, "it is no longer listed as prepared after let_go, fence and tidy")
     found = other.outcome(branch)
     check.expect(found is Outcome.PREPARED, f"its outcome is {found}, expected {Outcome.PREPARED}")
     check.expect_seen("patient", 0, "prepared")
@@ -405,7 +403,7 @@ def work_of_a_process_that_died_goes_away(check: Check) -> None:
     other = check.participant()
     other.call("fence", branch)
     check.expect_seen("dead", 0, "its process died before it was prepared")
-    check.expect(other.listed(branch) is None, "it is listed as prepared, and never was")
+    check.expect(other.listed(branch) is None, "it is listed as prepared, but was never prepared")
     check.eventually(
         lambda: other.outcome(branch) in (Outcome.ABORTED, Outcome.UNKNOWN), "it has an outcome, and was never prepared"
     )
@@ -445,7 +443,7 @@ def a_fenced_branch_cannot_commit_in_one_phase(check: Check) -> None:
     probe.work(branch, "fenced-too")
     check.participant().call("fence", branch)
     error = probe.error_of("commit_one_phase", branch)
-    check.expect(error is not None, "commit_one_phase was done after another process fenced the branch")
+    check.expect(error is not None, "commit_one_phase succeeded after another process fenced the branch")
     probe.let_go(branch)
     check.expect_seen("fenced-too", 0, "fenced")
 
@@ -585,7 +583,7 @@ def the_outcome_is_not_known_while_it_is_at_work(check: Check) -> None:
     branch = check.branch()
     probe.work(branch, "underway")
     found = check.participant().outcome(kept(branch))
-    check.expect(found is Outcome.UNKNOWN, f"the outcome of a branch at work is {found}, expected {Outcome.UNKNOWN}")
+    check.expect(found is Outcome.UNKNOWN, f"the outcome of an active branch is {found}, expected {Outcome.UNKNOWN}")
     probe.error_of("rollback", branch)
 
 
@@ -621,7 +619,7 @@ def tidy_keeps_outcomes_that_are_still_needed(check: Check) -> None:
     probe.commit(others)
     probe.call("tidy", time.time(), SPACE)
     found = probe.outcome(committed)
-    check.expect(found is Outcome.COMMITTED, f"after tidy its outcome is {found}, and its time is not up yet")
+    check.expect(found is Outcome.COMMITTED, f"after tidy its outcome is {found}, although it has not expired")
     found = probe.outcome(others)
     check.expect(found is Outcome.COMMITTED, f"after tidy the outcome of another space's branch is {found}")
     probe.call("tidy", time.time() + 2 * TIMEOUT, SPACE)
@@ -675,7 +673,7 @@ def one_phase_of_a_branch_that_cannot_commit_is_refused(check: Check) -> None:
     probe.work(branch, "spoilt-alone")
     check.do("spoil", probe.it, branch)
     error = probe.error_of("commit_one_phase", branch)
-    check.expect(error is not None, "commit_one_phase was done, and it cannot be committed")
+    check.expect(error is not None, "commit_one_phase succeeded for a branch that cannot be committed")
     probe.error_of("rollback", branch)
     probe.let_go(branch)
     check.expect_seen("spoilt-alone", 0, "it was refused")
@@ -704,7 +702,7 @@ def prepare_with_a_lost_response_can_be_rolled_back(check: Check) -> None:
         other.rollback(branch)
         return False
 
-    check.eventually(ended, "it is listed as prepared, whatever is done about it")
+    check.eventually(ended, "it is still listed as prepared after the rollback")
     check.expect_seen("lost-prepare", 0, "rolled back")
 
 
@@ -744,6 +742,6 @@ def one_phase_with_a_lost_response_is_not_reported_as_rolled_back(check: Check) 
     probe.let_go(branch)
     other = check.participant()
     check.eventually(
-        lambda: other.outcome(kept(branch)) is Outcome.COMMITTED, "it was committed, and its outcome does not say so"
+        lambda: other.outcome(kept(branch)) is Outcome.COMMITTED, "it was committed, but its outcome is not COMMITTED"
     )
     check.expect_seen("lost-alone", 1, "committed")

@@ -26,12 +26,12 @@ _CONNECTIONS = {
     "asyncmy": ("Connection",),
 }
 """The names of the drivers' connection classes, by module."""
-_LEADS_TO_IT = ("driver_connection", "raw_connection", "_con", "__wrapped__")
+_UNWRAP_ATTRIBUTES = ("driver_connection", "raw_connection", "_con", "__wrapped__")
 """The attributes in which wrappers keep the driver's connection.
 
 In order: SQLAlchemy's pool; the package ``databases``; asyncpg's pool and DBUtils; tracers based on wrapt.
 """
-_WRAPPINGS_MAX = 8
+_UNWRAP_DEPTH_MAX = 8
 
 
 def session_for(given: Any) -> Session:
@@ -40,12 +40,12 @@ def session_for(given: Any) -> Session:
     Raises UsageError if no connection of a known driver is found.
     """
     connection = given
-    for _ in range(_WRAPPINGS_MAX):
+    for _ in range(_UNWRAP_DEPTH_MAX):
         for kind in type(connection).__mro__:
             module = kind.__module__.partition(".")[0]
             if kind.__name__ in _CONNECTIONS.get(module, ()):
                 return _session_of(module, connection)
-        name = next((name for name in _LEADS_TO_IT if hasattr(connection, name)), None)
+        name = next((name for name in _UNWRAP_ATTRIBUTES if hasattr(connection, name)), None)
         if name is None:
             break
         connection = getattr(connection, name)

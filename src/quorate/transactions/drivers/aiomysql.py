@@ -60,7 +60,7 @@ class AiomysqlSession:
                     break
                 await self.connection.next_result()
         except Exception as error:
-            if isinstance(error, (OSError, RuntimeError)) or _is_drivers(error):
+            if isinstance(error, (OSError, RuntimeError)) or _is_driver_error(error):
                 found = translated(error)
                 self._in_flight = isinstance(found, ConnectionBrokenError)
                 raise found from error
@@ -108,5 +108,5 @@ class AiomysqlSession:
         self.connection.close()
 
 
-def _is_drivers(error: Exception) -> bool:
+def _is_driver_error(error: Exception) -> bool:
     return any(kind.__module__.partition(".")[0] in ("pymysql", "aiomysql", "asyncmy") for kind in type(error).__mro__)

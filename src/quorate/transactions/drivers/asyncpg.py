@@ -14,7 +14,7 @@ from quorate.transactions.drivers.guard import ending, guard_error
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
-_SENDING = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
+_QUERY_METHODS = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
 """The methods that take a statement."""
 _reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
 """The guard's message for each enlisted connection."""
@@ -37,7 +37,7 @@ def _guarded_method(name: str) -> Any:
 @lru_cache
 def _guarded_class(kind: Any) -> type[Any]:
     """Return a subclass with guarded methods. asyncpg's connections have slots, so attributes cannot be added."""
-    body = {name: _guarded_method(name) for name in _SENDING}
+    body = {name: _guarded_method(name) for name in _QUERY_METHODS}
     body |= {"__slots__": (), "__module__": kind.__module__, "quorate_unguarded_class": kind}
     return new_class(kind.__name__, (kind,), exec_body=lambda namespace: namespace.update(body))
 

@@ -48,7 +48,7 @@ class KazooConnection:
     def request(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         if self._inherited:
             raise UsageError(
-                f"the KazooClient of {self.name} was made before this process was forked off, and its connection is "
+                f"the KazooClient of {self.name} was created before this process was forked, and its connection is "
                 "the other process's; "
                 "make one in each process, or give the ensemble's address"
             )

@@ -23,10 +23,10 @@ from quorate.transactions.errors import ConnectionBrokenError
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 
-_BEGINS = ("autocommit", "isolation_level", "read_only", "deferrable")
-_MAKES = ("row_factory", "cursor_factory", "server_cursor_factory", "prepare_threshold")
+_TRANSACTION_SETTINGS = ("autocommit", "isolation_level", "read_only", "deferrable")
+_CURSOR_SETTINGS = ("row_factory", "cursor_factory", "server_cursor_factory", "prepare_threshold")
 """The attributes of a connection that determine how transactions begin, and how cursors are created."""
-_begins_of, _makes_of = attrgetter(*_BEGINS), attrgetter(*_MAKES)
+_transaction_settings_of, _cursor_settings_of = attrgetter(*_TRANSACTION_SETTINGS), attrgetter(*_CURSOR_SETTINGS)
 _OK, _ACTIVE = int(pq.ConnStatus.OK), int(pq.TransactionStatus.ACTIVE)
 _COMMAND_OK, _FATAL_ERROR = int(pq.ExecStatus.COMMAND_OK), int(pq.ExecStatus.FATAL_ERROR)
 _STATES: dict[int, str] = {
@@ -36,7 +36,7 @@ _STATES: dict[int, str] = {
 }
 _ENDINGS = ("commit", "rollback")
 """The methods that end a transaction. psycopg itself rejects other ways, such as setting ``autocommit``."""
-_CUT_OFF = ("57P01", "57P02", "57P03", "57P05")
+_DISCONNECT_SQLSTATES = ("57P01", "57P02", "57P03", "57P05")
 """The errors after which the server closes the connection."""
 
 
@@ -76,7 +76,10 @@ class PsycopgSession:
         """True if no statement can have left session state that affects others."""
         self.remembers: bool | None = None
         """True if the participant has prepared its queries on this connection, or None if it has not tried yet."""
-        self._begins, self._makes = _begins_of(connection), _makes_of(connection)
+        self._transaction_settings, self._cursor_settings = (
+            _transaction_settings_of(connection),
+            _cursor_settings_of(connection),
+        )
 
     @property
     def begin_options(self) -> str:
@@ -130,10 +133,10 @@ class PsycopgSession:
 
     def reset(self) -> None:
         connection = self.connection
-        if _begins_of(connection) != self._begins:
+        if _transaction_settings_of(connection) != self._transaction_settings:
             raise ConnectionBrokenError("the application changed the connection's transaction settings")
-        if _makes_of(connection) != self._makes:
-            for name, value in zip(_MAKES, self._makes, strict=True):
+        if _cursor_settings_of(connection) != self._cursor_settings:
+            for name, value in zip(_CURSOR_SETTINGS, self._cursor_settings, strict=True):
                 setattr(connection, name, value)
         for handlers in (connection._notice_handlers, connection._notify_handlers):
             handlers.clear()
@@ -238,7 +241,7 @@ class PsycopgRequest:
                 message = (result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or result.error_message).decode(
                     "utf-8", "replace"
                 )
-                if code in _CUT_OFF or not code or self._pgconn.status != _OK or number < self._first:
+                if code in _DISCONNECT_SQLSTATES or not code or self._pgconn.status != _OK or number < self._first:
                     raise ConnectionBrokenError(message.strip(), code)
                 raise SqlError(f"{message.strip()} ({code})", code)
             for row in range(result.ntuples):

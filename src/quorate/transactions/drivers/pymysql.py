@@ -13,7 +13,7 @@ from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
-CUT_OFF = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
+DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 """The errors that end the connection: client errors, a server shutdown, or a KILL."""
 
 
@@ -236,7 +236,7 @@ def _encoded(text: Any) -> bytes:
 def translated(error: Exception) -> SqlError | ConnectionBrokenError:
     code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
     message = str(error.args[1]) if len(error.args) > 1 else str(error)
-    if code in CUT_OFF or isinstance(error, OSError):
+    if code in DISCONNECT_CODES or isinstance(error, OSError):
         return ConnectionBrokenError(f"{message} ({code})" if code else message, str(code))
     return SqlError(f"{message} ({code})", str(code))
 

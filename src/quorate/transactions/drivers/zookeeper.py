@@ -78,7 +78,7 @@ class OwnConnection:
         self._ended = threading.Event()
         self._loop = asyncio.new_event_loop()
         self._environment = AsyncioEnvironment(self._loop)
-        self._client = Client(self._environment, self._servers, self._hears, credentials=self._credentials)
+        self._client = Client(self._environment, self._servers, self._on_state_change, credentials=self._credentials)
         self._thread = threading.Thread(target=self._loop.run_forever, name="quorate-zookeeper-client", daemon=True)
         self._thread.start()
         self._loop.call_soon_threadsafe(self._client.start)
@@ -89,7 +89,7 @@ class OwnConnection:
         self._guard = threading.Lock()
         self._inherited = True
 
-    def _hears(self, event: WatchedEvent) -> None:
+    def _on_state_change(self, event: WatchedEvent) -> None:
         """Track the connection state. It is called on the client's thread."""
         if event.state == KeeperState.SYNC_CONNECTED:
             self._connected.set()

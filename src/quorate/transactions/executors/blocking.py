@@ -80,7 +80,7 @@ class _Wakeup:
 
     def __init__(self) -> None:
         self.descriptor = os.eventfd(0)
-        self.over: SimpleQueue[tuple[_Task, Future[Any]]] = SimpleQueue()
+        self.completed: SimpleQueue[tuple[_Task, Future[Any]]] = SimpleQueue()
         self._guard = threading.Lock()
         self._closed = False
 
@@ -172,7 +172,7 @@ class _Run:
             self._watch("before", step.point)
         task.point = step.point
         if step.blocks and (self._live > 1 or task.until != _FOREVER) and self._threads is not None:
-            self._in_a_thread(task, step, self._threads)
+            self._run_in_thread(task, step, self._threads)
             return _PENDING
         return self._result(task, step.function())
 
@@ -233,18 +233,18 @@ class _Run:
 
     # ---- Waiting
 
-    def _in_a_thread(self, task: _Task, step: Call, threads: ThreadPoolExecutor) -> None:
+    def _run_in_thread(self, task: _Task, step: Call, threads: ThreadPoolExecutor) -> None:
         if self._wakeup is None:
             self._wakeup = _Wakeup()
             self._poll.register(self._wakeup.descriptor, select.POLLIN)
         wakeup = self._wakeup
 
-        def over(future: "Future[Any]") -> None:
-            wakeup.over.put((task, future))
+        def completed(future: "Future[Any]") -> None:
+            wakeup.completed.put((task, future))
             wakeup.wake()
 
         task.awaited = threads.submit(step.function)
-        task.awaited.add_done_callback(over)
+        task.awaited.add_done_callback(completed)
         self._due[task] = task.until
 
     def _poll_once(self) -> None:
@@ -255,8 +255,8 @@ class _Run:
                 self._readable(descriptor)
             elif self._wakeup is not None and descriptor == self._wakeup.descriptor:
                 os.eventfd_read(descriptor)
-                while not self._wakeup.over.empty():
-                    self._thread_over(*self._wakeup.over.get())
+                while not self._wakeup.completed.empty():
+                    self._on_thread_done(*self._wakeup.completed.get())
         if left <= 0:
             for task in [task for task, due in self._due.items() if due <= first]:
                 self._time_out(task)
@@ -283,7 +283,7 @@ class _Run:
             self._poll.unregister(awaited.fileno())
         self._resume(task, None, None if awaited is None else StepTimeoutError("no response in time"))
 
-    def _thread_over(self, task: _Task, future: "Future[Any]") -> None:
+    def _on_thread_done(self, task: _Task, future: "Future[Any]") -> None:
         if task.awaited is not future:
             # The call has already timed out.
             return

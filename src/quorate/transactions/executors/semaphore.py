@@ -35,7 +35,7 @@ class Semaphore:
     def acquire_at_once(self, count: int = 1) -> bool:
         """Acquire ``count`` permits if that needs no wait. Return True on success."""
         with self._guard:
-            free = not self._waiting and self._has(count)
+            free = not self._waiting and self._is_available(count)
             if free:
                 self._held += count
             return free
@@ -71,14 +71,14 @@ class Semaphore:
                 return
         self._next()
 
-    def _has(self, count: int) -> bool:
+    def _is_available(self, count: int) -> bool:
         """Return True if the permits are available. A request for more than exist is granted when none is held."""
         return self._held + count <= self.most or not self._held
 
     def _next(self) -> None:
         granted: list[_Waiter] = []
         with self._guard:
-            while self._waiting and self._has(self._waiting[0].count):
+            while self._waiting and self._is_available(self._waiting[0].count):
                 waiter = self._waiting.popleft()
                 self._held += waiter.count
                 waiter.granted = True

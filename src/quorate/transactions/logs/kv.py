@@ -24,7 +24,7 @@ from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 
 _CHUNK = 500
-_LEAST_SECONDS = 0.05
+_TIMEOUT_SECONDS_MIN = 0.05
 
 
 class KvWrites:
@@ -83,7 +83,7 @@ class KvLog:
                 conditions += attached_writes.conditions
                 writes += attached_writes.writes
                 left = record.gtid.deadline - (yield from now())
-                named = {"timeout": max(left, _LEAST_SECONDS), "transaction": record.gtid.text}
+                named = {"timeout": max(left, _TIMEOUT_SECONDS_MIN), "transaction": record.gtid.text}
             try:
                 yield from self._call("commit", "commit", conditions, writes, **named)
                 return record

@@ -36,10 +36,10 @@ _KIND = struct.Struct(">BQ")
 _RECORD, _REMOVE, _HORIZON, _SWEEP, _IDENTITY = range(1, 6)
 ENTRY_MAX = 1 << 20
 _REWRITE_BYTES = 4 << 20
-_AHEAD = 1 << 20
-_READ = 1 << 12
+_PREALLOCATE_BYTES = 1 << 20
+_READ_BYTES = 1 << 12
 _MAGIC = b"quorate transactions 1\n"
-_NAMED = f'{{"v":{VERSION},"gtid":"'.encode()
+_RECORD_PREFIX = f'{{"v":{VERSION},"gtid":"'.encode()
 """The prefix of an encoded record."""
 
 
@@ -69,7 +69,7 @@ class LocalLog:
         self._in_flush = False
         self._failed: OSError | None = None
         self._at = 0
-        self._ahead = 0
+        self._preallocated = 0
         self._durable = 0
         """The offset up to which the file is flushed, according to its entries."""
         self._own_flush = (0, 0)
@@ -106,7 +106,7 @@ class LocalLog:
         self._in_flush = False
         if self._descriptor >= 0:
             os.close(self._descriptor)
-            self._forget_all()
+            self._reset_state()
             try:
                 self._descriptor = self._open()
             except OSError:
@@ -123,7 +123,7 @@ class LocalLog:
 
     def decide(self, record: DecisionRecord, attached_writes: object = None) -> DecisionRecord:
         if attached_writes is not None:
-            raise StorageError("a local log has no store that could be written to with a decision")
+            raise StorageError("a local decision log does not support writes attached to a decision")
         pending = _PendingDecision(record)
         self._pending.append(pending)
         with self._lock:
@@ -253,7 +253,7 @@ class LocalLog:
                 new = self._open()
                 os.close(self._descriptor)
                 self._descriptor = new
-                self._forget_all()
+                self._reset_state()
         except BaseException:
             with suppress(OSError):
                 self._unlock_file()
@@ -263,11 +263,11 @@ class LocalLog:
         if self._descriptor >= 0:
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
-    def _forget_all(self) -> None:
+    def _reset_state(self) -> None:
         self._records.clear()
         self._sizes.clear()
         self._horizon, self._swept = 0.0, (0.0, "")
-        self._at = self._ahead = self._durable = self._live_bytes = 0
+        self._at = self._preallocated = self._durable = self._live_bytes = 0
 
     def _catch_up(self) -> None:
         """Read the entries that other processes have appended."""
@@ -276,12 +276,12 @@ class LocalLog:
             if data and not data.startswith(_MAGIC) and not _MAGIC.startswith(data.rstrip(b"\0")):
                 raise CorruptionError(str(self.path), 0, "this is not a decision log")
             if not data.startswith(_MAGIC):
-                self._begin_file()
+                self._initialize_file()
                 return
             self._at = len(_MAGIC)
         elif not any(os.pread(self._descriptor, _HEAD.size, self._at)):
             return
-        data = self._written_since()
+        data = self._read_appended()
         at = 0
         while True:
             entry = _entry(data, at)
@@ -291,27 +291,27 @@ class LocalLog:
             self._durable = max(self._durable, durable)
             self._apply(kind, body)
         if at < len(data):
-            self._torn(data, at)
+            self._erase_torn_write(data, at)
         self._at += at
         self._written += 1
         if not self._identity:
             raise CorruptionError(str(self.path), len(_MAGIC), "the decision log does not begin with its identity")
 
-    def _begin_file(self) -> None:
+    def _initialize_file(self) -> None:
         if self._identity:
-            raise StorageError(f"{self.path}: an empty file has taken the place of the decision log")
+            raise StorageError(f"{self.path}: the decision log was replaced by an empty file")
         os.pwrite(self._descriptor, _MAGIC, 0)
         self._at = len(_MAGIC)
         self._append([(_IDENTITY, os.urandom(8).hex().encode(), None)])
 
-    def _written_since(self) -> bytes:
+    def _read_appended(self) -> bytes:
         """Return the bytes from the current offset up to the preallocated zeros.
 
         After a crash, there may be a gap of zeros with more data after it, so the first read goes to the end of the
         file. Later appends have no gaps.
         """
         size = os.fstat(self._descriptor).st_size
-        read = size if self._at == len(_MAGIC) else _READ
+        read = size if self._at == len(_MAGIC) else _READ_BYTES
         while True:
             data = os.pread(self._descriptor, read, self._at)
             found = data.rstrip(b"\0")
@@ -320,17 +320,19 @@ class LocalLog:
                 return found
             read *= 4
 
-    def _torn(self, data: bytes, at: int) -> None:
+    def _erase_torn_write(self, data: bytes, at: int) -> None:
         """Overwrite a torn write with zeros. Raises CorruptionError if a crash cannot explain the damage."""
         end = len(data.rstrip(b"\0"))
         for later in range(at, end):
             entry = _entry(data, later)
             if entry is not None and entry[1] > self._at + at:
                 raise CorruptionError(
-                    str(self.path), self._at + at, "an entry that is not what was written, though it was on disk"
+                    str(self.path), self._at + at, "an entry is corrupt although it was synced to disk"
                 )
         if self._durable > self._at + at:
-            raise CorruptionError(str(self.path), self._at + at, "there is less than what was on disk")
+            raise CorruptionError(
+                str(self.path), self._at + at, "the log is truncated: entries synced to disk are missing"
+            )
         _write(self._descriptor, bytes(end - at), self._at + at)
 
     def _record(self, name: str) -> DecisionRecord | None:
@@ -352,7 +354,7 @@ class LocalLog:
             self._live_bytes -= self._sizes.pop(name, 0)
         elif kind == _IDENTITY:
             if self._identity not in ("", body.decode()):
-                raise StorageError(f"{self.path}: another decision log has taken the place of this one")
+                raise StorageError(f"{self.path}: the file was replaced by another decision log")
             self._identity = body.decode()
         elif kind == _HORIZON:
             self._horizon = max(self._horizon, float(body))
@@ -372,11 +374,11 @@ class LocalLog:
         written = b"".join([_packed(kind, self._durable, body) for kind, body, _ in entries])
         try:
             end = self._at + len(written)
-            if end > self._ahead:
-                self._ahead = max(os.fstat(self._descriptor).st_size, self._at)
-                while end > self._ahead:
-                    _write(self._descriptor, bytes(_AHEAD), self._ahead)
-                    self._ahead += _AHEAD
+            if end > self._preallocated:
+                self._preallocated = max(os.fstat(self._descriptor).st_size, self._at)
+                while end > self._preallocated:
+                    _write(self._descriptor, bytes(_PREALLOCATE_BYTES), self._preallocated)
+                    self._preallocated += _PREALLOCATE_BYTES
             _write(self._descriptor, written, self._at)
         except OSError as error:
             with suppress(OSError):
@@ -519,9 +521,9 @@ def _entry(data: bytes, at: int) -> tuple[int, int, bytes, int] | None:
 
 def _name_of(body: bytes) -> str:
     """Return the transaction id of an encoded record."""
-    if not body.startswith(_NAMED):
+    if not body.startswith(_RECORD_PREFIX):
         return unpack(body).gtid.text
-    return body[len(_NAMED) : body.index(b'"', len(_NAMED))].decode()
+    return body[len(_RECORD_PREFIX) : body.index(b'"', len(_RECORD_PREFIX))].decode()
 
 
 def _inode(path: Path) -> int:

@@ -142,7 +142,7 @@ class ZooKeeperLog:
         size = sum(operation.size() for operation in operations)
         if size > self.request_max:
             raise VotedNoError(
-                f"the decision and what is written with it are {size} bytes, and a request to ZooKeeper has "
+                f"the decision and its attached writes are {size} bytes, and a request to ZooKeeper has "
                 f"{self.request_max} at most"
             )
 

@@ -32,7 +32,7 @@ from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 STORE = "quorate-kv"
 """The participant name of the store that holds the decision log."""
 REQUEST_SECONDS = 5.0
-_LEAST_SECONDS = 0.05
+_TIMEOUT_SECONDS_MIN = 0.05
 _TIDY_SECONDS = 60.0
 """The store deletes outcomes in steps of one minute."""
 _OUTCOMES = {
@@ -117,7 +117,7 @@ class Kv(Participant):
             UsageError: The participant was given addresses, and no open coordinator uses it.
         """
         if self._opened is None:
-            raise UsageError(f"{self.name} was not given to a coordinator yet, or that is closed")
+            raise UsageError(f"{self.name} is not registered with a coordinator, or its coordinator is closed")
         return self._opened
 
     def _call(
@@ -238,7 +238,7 @@ class Kv(Participant):
     ) -> Flow[None]:
         gtid = branch.gtid
         decision = "" if self._decisions is None else self._decisions.key(gtid)
-        left = max(gtid.deadline - (yield from now()), _LEAST_SECONDS)
+        left = max(gtid.deadline - (yield from now()), _TIMEOUT_SECONDS_MIN)
         arguments = (group, self._id(branch), decision, gtid.deadline, conditions, writes)
         try:
             yield from self._call("prepare", "prepare", *arguments, at_once=at_once, seconds=left)

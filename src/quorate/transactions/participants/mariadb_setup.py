@@ -121,7 +121,7 @@ class MariaDBSetup:
     def _check_version(self, version: str) -> None:
         if "MariaDB" not in version:
             raise ConfigurationError(
-                f"{self._name}: the server is MySQL {version}, whose XA was not tried; MariaDB 10.5 or newer can "
+                f"{self._name}: the server is MySQL {version}, whose XA support is untested; MariaDB 10.5 or newer can "
                 "take part"
             )
         numbers = tuple(int(digits) for digits in version.partition("-")[0].split(".")[:3])

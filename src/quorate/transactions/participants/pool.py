@@ -90,20 +90,20 @@ class Pool:
         given_up = False
 
         def connect() -> Any:
-            made = self._connect()
+            created = self._connect()
             if given_up:
                 # The flow has already timed out.
-                made.close()
-            return made
+                created.close()
+            return created
 
         try:
-            made: Session = yield from call(f"{self.name}: connect", connect, blocks=self._blocks)
+            created: Session = yield from call(f"{self.name}: connect", connect, blocks=self._blocks)
         except BaseException:
             given_up = True
             raise
         if self._resets:
-            cast(OwnSession, made).is_own = True
-        return made
+            cast(OwnSession, created).is_own = True
+        return created
 
     def give_back(self, session: Session) -> None:
         if session.state() != sessions.IDLE:

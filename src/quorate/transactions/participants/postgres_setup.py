@@ -47,8 +47,8 @@ _slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary(
 
 
 def _slots_of(server: str, most: int) -> Slots:
-    made = Slots(server, most)
-    return _slots.setdefault(server, made)
+    created = Slots(server, most)
+    return _slots.setdefault(server, created)
 
 
 class ServerInfo:

@@ -174,7 +174,7 @@ def unpack(data: bytes) -> DecisionRecord:
             _resolution(found.get("resolved")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
-        raise RemoteProtocolError(f"no decision record: {error!r} in {data[:200]!r}") from None
+        raise RemoteProtocolError(f"invalid decision record: {error!r} in {data[:200]!r}") from None
 
 
 def _resolution(found: Any) -> Resolution | None:

@@ -46,9 +46,9 @@ class EnlistedResources:
         """Enlist an object and return it, or the Session or Connection that a factory or an engine has created."""
         self._scope.transaction._txn.check_active()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
-            made = what()
-            self._session(getattr(made, "sync_session", made), resource, not hasattr(what, "registry"))
-            return made
+            created = what()
+            self._session(getattr(created, "sync_session", created), resource, not hasattr(what, "registry"))
+            return created
         if isinstance(what, Session):
             self._session(what, resource, False)
         elif _is(what, "AsyncSession"):

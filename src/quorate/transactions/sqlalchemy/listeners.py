@@ -87,7 +87,7 @@ def join(scope: TransactionScope, connection: Connection, enlistment: Enlistment
     binding = dialect.quorate
     if binding is not None and binding.coordinator is not scope.coordinator:
         scope.doom("a connection could not take part: its engine is bound to another coordinator")
-        raise UsageError("the engine is bound to another coordinator than that of the transaction")
+        raise UsageError("the engine is bound to another coordinator, not to the transaction's")
     if binding is not None and resource is None:
         resource = binding.participant
     if enlistment is None:

@@ -242,7 +242,7 @@ class ConnectionScope(TransactionScope):
         gtid = self.transaction.gtid
         if self.state == ABORTED:
             raise AbortedError(gtid, self.doomed or "it was rolled back")
-        raise InDoubtError(gtid, "its end is not known here")
+        raise InDoubtError(gtid, "its outcome is unknown in this process")
 
 
 class SessionScope(ConnectionScope):
@@ -317,5 +317,5 @@ def check_kind(coordinator: CoordinatorApi, dialect: sqlalchemy.Dialect) -> None
         raise UsageError(
             "an asynchronous engine needs quorate.transactions.Coordinator, and this one is quorate.transactions.sync's"
             if dialect.is_async
-            else "an engine that blocks needs quorate.transactions.sync.Coordinator, and this one is for event loops"
+            else "a blocking engine needs quorate.transactions.sync.Coordinator, but this one is for asyncio"
         )
