@@ -273,7 +273,7 @@ class Applications:
             if not names:
                 self._names.pop(app, None)
         instance = after or before
-        assert instance is not None, "a change has a record before it or after it"
+        assert instance is not None, "a change must have an old or a new record"
         # An instance that was registered through Eureka stores its own action type.
         own = SOURCE in instance.extra
         action = DELETED if after is None else "" if own else ADDED if before is None else MODIFIED

@@ -98,7 +98,7 @@ def parse(text: bytes) -> dict[str, Any]:
 
     def refuse(*_: object) -> None:
         # Entities could expand a small document into a huge one.
-        raise ValueError("a document type is not allowed")
+        raise ValueError("a document type declaration (DOCTYPE) is not allowed")
 
     parser.StartElementHandler = start
     parser.EndElementHandler = end

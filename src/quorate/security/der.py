@@ -31,7 +31,7 @@ def elements(data: bytes) -> list[Element]:
             begin += digits
         end = begin + size
         if end > len(data):
-            raise ValueError(f"element at byte {start} needs {end - start} bytes, there are {len(data) - start}")
+            raise ValueError(f"element at byte {start} needs {end - start} bytes, but only {len(data) - start} remain")
         found.append(Element(tag, data[begin:end], data[start:end]))
         start = end
     return found

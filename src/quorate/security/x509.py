@@ -42,7 +42,7 @@ def subject(certificate: bytes) -> str:
     fields = elements(elements(elements(certificate)[0].content)[0].content)
     position = 5 if fields[0].tag == _VERSION else 4
     if len(fields) <= position:
-        raise ValueError("the certificate names no subject")
+        raise ValueError("the certificate has no subject")
     relative = [
         "+".join([_pair(pair) for pair in elements(part.content)]) for part in elements(fields[position].content)
     ]

@@ -33,8 +33,8 @@ _REPLICATION: Final = {
     "LastError": ZERO_TIME,
 }
 _READ_ONLY: Final = (
-    "tokens and their rules are in the table [acl] of the nodes' files;"
-    " others can be made where registry.credentials is set"
+    "tokens and their rules are defined in the [acl] table of the nodes' configuration files;"
+    " managing them through the API requires registry.credentials"
 )
 
 

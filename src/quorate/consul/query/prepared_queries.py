@@ -132,7 +132,7 @@ class QueryEndpoints:
             )
             if size > _UNNAMED_MAX:
                 raise EditRejectedError(
-                    f"the queries without a Name would take {size} bytes, expected at most {_UNNAMED_MAX}"
+                    f"the queries without a Name would total {size} bytes, expected at most {_UNNAMED_MAX}"
                 )
             return place._replace(extra={"queries": queries})
 

@@ -141,7 +141,7 @@ class HttpConnection:
             # Imported on first use, because h11 takes a tenth of a server's start-up time.
             from quorate.net.http.parser import RequestParser
 
-            assert self._connection is not None, "data comes only while connected"
+            assert self._connection is not None, "received data without a connection"
             self._parser = RequestParser(self._connection.peer, self._server.max_body, self._server.on_oversize)
         self._parser.feed(data)
         if self._pending is not None or self._turn:
@@ -215,7 +215,7 @@ class HttpConnection:
         self._forget_input()
         if self._finished:
             return
-        why = f"too many unfinished requests at this server, expected at most {budget} bytes in all"
+        why = f"too many unfinished requests at this server, expected at most {budget} bytes in total"
         if self._pending is not None or self._running:
             # The client would mistake an error for the response to its earlier request, which may still succeed.
             self.drop(why)
@@ -262,7 +262,7 @@ class HttpConnection:
                 if head is None or head.body > server.max_body:
                     return data
                 connection = self._connection
-                assert connection is not None, "data comes only while connected"
+                assert connection is not None, "received data without a connection"
                 end = head.end + head.body
                 self._without_body = head.method == "HEAD"
                 method = "GET" if self._without_body else head.method

@@ -86,7 +86,7 @@ class OriginCheck:
         )
         if self._warnings < _WARNINGS_MAX:
             self._warnings += 1
-            log.warning("a request is refused: %s", why)
+            log.warning("request rejected: %s", why)
         return error_response(403, why)
 
     def _is_ours(self, host: str) -> bool:

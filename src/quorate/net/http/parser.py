@@ -89,7 +89,7 @@ class RequestParser:
                 if not self._chunks % _CHUNKS:
                     return Pause.CHUNKS
             elif isinstance(event, h11.EndOfMessage):
-                assert self._request is not None, "a body ends only after its request began"
+                assert self._request is not None, "end of a body without a request"
                 body, self._body = bytes(self._body), bytearray()
                 return _decode(self._request, body, self._peer)
             else:
@@ -114,7 +114,7 @@ class RequestParser:
         """Reject a body of ``size`` bytes if the server does not accept it."""
         if size <= self._max_body:
             return
-        assert self._request is not None, "a body belongs to a request"
+        assert self._request is not None, "body data without a request"
         rejection: Response | None = error_response(
             413, f"request body too large: expected at most {self._max_body} bytes"
         )

@@ -64,12 +64,12 @@ class Members:
             return
         if address is None:
             del self.alive[name]
-            log.info("member %s is gone", name)
+            log.info("member %s left the registry", name)
             if name == self.name:
                 self.announce()
         else:
             self.alive[name] = address
-            log.info("member %s is at %s", name, address)
+            log.info("member %s has the address %s", name, address)
         self._changed()
 
     # ---- this member's znode

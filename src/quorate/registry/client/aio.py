@@ -236,7 +236,7 @@ def definition_of(
 ) -> dict[str, Any]:
     """Return the body for ``/v1/agent/service/register``. Raises UsageError if ``service`` is empty."""
     if not service:
-        raise UsageError("a service needs a name")
+        raise UsageError("the service name must not be empty")
     return {
         "Name": service,
         "ID": id_ or (f"{service}-{port}" if port else service),

@@ -93,7 +93,7 @@ def require_registry(response: Response) -> Response:
     """Return the response of a registry endpoint. Raises RequestRejectedError for 404, which means no registry."""
     if response.missing:
         raise RequestRejectedError(
-            response.status, "the members have no service registry: their files lack a table [registry]"
+            response.status, "the members have no service registry: their configuration lacks a table [registry]"
         )
     return response
 
@@ -178,7 +178,7 @@ class Transport:
             if failed % len(self._addresses) == 0:
                 await asyncio.sleep(min(_PAUSE_SECONDS, max(deadline - loop.time(), 0)))
             if deadline - loop.time() < _PAUSE_SECONDS:
-                raise UnreachableError(f"no member responded within {seconds:g} s; the last one: {shown}")
+                raise UnreachableError(f"no member responded within {seconds:g} s; last error: {shown}")
 
     async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Response:
         name = address[0] if self._tls else None

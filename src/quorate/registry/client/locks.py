@@ -119,11 +119,11 @@ class Lock:
         except RequestRejectedError as error:
             if "TTL" not in str(error):
                 raise
-            raise RequestRejectedError(error.status, f"the members refuse a ttl of {self._ttl:g} s: {error}") from None
+            raise RequestRejectedError(error.status, f"the server rejected a ttl of {self._ttl:g} s: {error}") from None
         if response.missing:
             raise RequestRejectedError(
                 response.status,
-                "the members have no key-value store, which locks need: their files lack a table [kv]",
+                "the members have no key-value store, which locks require: their configuration lacks a table [kv]",
             )
         self._session = response.json()["ID"]
         self._tasks = [asyncio.create_task(self._renew(sent + _SAFE_FRACTION * self._ttl))]

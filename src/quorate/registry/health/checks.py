@@ -158,7 +158,9 @@ class _Probe:
     def _script(self) -> None:
         """Start a script check. Raises ValueError."""
         if self._probes.script is None:
-            raise ValueError("the member that owns this check runs no programs, expected enable_script_checks")
+            raise ValueError(
+                "script checks are disabled on the member that owns this check, expected enable_script_checks"
+            )
         definition = self.check.definition
         limit = int(definition.get("output_max") or OUTPUT_MAX)
 

@@ -110,8 +110,8 @@ class PeerLink:
         if broken:
             if status == MISDIRECTED != self._status:
                 log.warning(
-                    "the address %s of member %s leads to another member, so dead instances may stay:"
-                    " set `http` in that node's file to an address at which the other nodes reach it",
+                    "the address %s of member %s leads to another member, so dead instances may not expire:"
+                    " set `http` in that node's configuration to an address that the other nodes can reach",
                     self.address,
                     self._name,
                 )
