@@ -3,7 +3,7 @@
 from bisect import bisect_left
 from typing import Final
 
-_NONE_YET: Final = 1 << 63
+_NO_MINIMUM: Final = 1 << 63
 _RECENT_MAX: Final = 256
 
 
@@ -20,7 +20,7 @@ class Histogram:
 
     def reset(self) -> None:
         self._total = 0
-        self._least = _NONE_YET
+        self._least = _NO_MINIMUM
         self._maximum = 0
         self._buckets = [0] * 256
         self._recent: list[int] = []
@@ -81,7 +81,7 @@ class Histogram:
     def minimum(self) -> int:
         """The smallest value, or 0 if the histogram is empty."""
         self._settle()
-        return 0 if self._least == _NONE_YET else self._least
+        return 0 if self._least == _NO_MINIMUM else self._least
 
     @property
     def maximum(self) -> int:

@@ -34,8 +34,8 @@ XML: Final = "application/xml"
 _ENCODE_BATCH_SIZE: Final = 20
 _GZIP_CHUNK_SIZE: Final = 64 << 10
 """The number of bytes that are compressed in one time slice."""
-_WHOLE: Final = 1
-_PART: Final = -1
+_FULL_VERSION: Final = 1
+_PARTIAL_VERSION: Final = -1
 
 
 BodyCallback = Callable[[bytes], None]
@@ -182,7 +182,7 @@ class Applications:
 
         def write() -> Encoding:
             apps = [(app, [self._entry(instance) for instance in self._instances(app)]) for app in sorted(self._names)]
-            return _applications(apps, _WHOLE, self.hash_code(), format)
+            return _applications(apps, _FULL_VERSION, self.hash_code(), format)
 
         self._cached("whole", format, write, callback)
 
@@ -211,7 +211,7 @@ class Applications:
                 if entries:
                     apps.append((app, entries))
             statuses = [entry.status for _, entries in apps for entry in entries]
-            return _applications(apps, _PART, _hash_code(Counter(statuses)), format)
+            return _applications(apps, _PARTIAL_VERSION, _hash_code(Counter(statuses)), format)
 
         self._cached((field, address), format._replace(gzip=False), write, callback)
 

@@ -94,7 +94,7 @@ class EurekaEndpoints:
         self._leases = Leases(env, registry, self._applications)
         self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
-            ("apps",): {"GET": self._whole},
+            ("apps",): {"GET": self._all_applications},
             ("apps", "delta"): {"GET": self._changes},
             ("apps", "*"): {"GET": self._application, "POST": self._register},
             ("apps", "*", "*"): {"GET": self._instance, "PUT": self._renew, "DELETE": self._cancel},
@@ -161,7 +161,7 @@ class EurekaEndpoints:
 
     # ---- reads
 
-    def _whole(self, call: _Call) -> Result:
+    def _all_applications(self, call: _Call) -> Result:
         return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))
 
     def _changes(self, call: _Call) -> Result:

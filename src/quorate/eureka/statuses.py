@@ -13,7 +13,7 @@ DOWN: Final = "DOWN"
 STARTING: Final = "STARTING"
 UNKNOWN: Final = "UNKNOWN"
 STATUSES: Final = (UP, DOWN, STARTING, OUT_OF_SERVICE, UNKNOWN)
-_OPEN: Final = (UP, OUT_OF_SERVICE)
+_OVERRIDABLE: Final = (UP, OUT_OF_SERVICE)
 
 SOURCE: Final = "eureka"
 """The source of Eureka's instances, and the key of Eureka's data in ``Instance.extra``."""
@@ -46,7 +46,7 @@ def status(instance: Instance) -> str:
 
 def effective_status(reported_status: str, override: str) -> str:
     """Combine a reported status with an override, which may be empty."""
-    return override if override and reported_status in _OPEN else reported_status
+    return override if override and reported_status in _OVERRIDABLE else reported_status
 
 
 def status_on_registration(reported_status: str, override: str, before: str) -> str:
@@ -54,7 +54,7 @@ def status_on_registration(reported_status: str, override: str, before: str) -> 
 
     While it has a lease, an instance cannot switch itself between UP and OUT_OF_SERVICE. Only an override can.
     """
-    return before if reported_status in _OPEN and not override and before in _OPEN else reported_status
+    return before if reported_status in _OVERRIDABLE and not override and before in _OVERRIDABLE else reported_status
 
 
 def report_check_status(reported_status: str, override: str) -> str:

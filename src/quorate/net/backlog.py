@@ -17,8 +17,8 @@ from quorate.common.environment import MILLISECOND, Environment
 UNREAD_MAX = 128 << 20
 """No large response is built while this many bytes are buffered for all clients together."""
 _SLICE = 5 * MILLISECOND
-_LONG = 4 * _SLICE
-_REST = _SLICE
+_LONG_SLICE = 4 * _SLICE
+_PAUSE = _SLICE
 """The pause after a long slice. A write needs several event loop iterations, and gets them meanwhile."""
 
 
@@ -97,13 +97,13 @@ class Backlog:
 
     def _run_slice(self) -> None:
         self._scheduled = False
-        began = now = self._env.now()
+        started_at = now = self._env.now()
         work = self._work
-        while work and self._total < UNREAD_MAX and now - began < _SLICE:
+        while work and self._total < UNREAD_MAX and now - started_at < _SLICE:
             work.popleft()()
             now = self._env.now()
-        if now - began >= _LONG:
+        if now - started_at >= _LONG_SLICE:
             self._scheduled = True
-            self._env.call_at(now + _REST, self._run_slice)
+            self._env.call_at(now + _PAUSE, self._run_slice)
         else:
             self._schedule()

@@ -15,19 +15,19 @@ from typing import Final
 from quorate.common.environment import MILLISECOND, Environment
 
 _SLICE: Final = 10 * MILLISECOND
-_FREE: Final = MILLISECOND
+_SLICE_INTERVAL: Final = MILLISECOND
 """The minimum interval between the starts of two slices. Most loop iterations are shorter and need no slice."""
 
 
 class TimeSlicer:
     """The current time slice and the deferred work of one server."""
 
-    __slots__ = ("_env", "_free_until", "_until", "_waiting")
+    __slots__ = ("_env", "_next_slice_at", "_until", "_waiting")
 
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._waiting: deque[Callable[[], None]] = deque()
-        self._free_until = 0
+        self._next_slice_at = 0
         self._until = 0
         """The end of the current slice in nanoseconds, or 0 if there is none."""
 
@@ -38,7 +38,7 @@ class TimeSlicer:
         now = self._env.now()
         if self._until:
             return now >= self._until
-        if now >= self._free_until:
+        if now >= self._next_slice_at:
             self._begin(now)
         return False
 
@@ -49,7 +49,7 @@ class TimeSlicer:
             self._begin(self._env.now())
 
     def _begin(self, now: int) -> None:
-        self._free_until = now + _FREE
+        self._next_slice_at = now + _SLICE_INTERVAL
         self._until = now + _SLICE
         self._env.call_soon(self._turn)
 

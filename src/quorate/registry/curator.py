@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 CURATOR: Final = "curator"
 """The node and the source of instances that Curator clients registered."""
-_MARK: Final = ("registry", "quorate")
+_MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
@@ -139,7 +139,7 @@ class CuratorBridge:
         self._published.pop(path, None)
         if node.stat is not None:
             fields = _fields(node.data)
-            if fields is not None and fields.get(_MARK[0]) == _MARK[1]:
+            if fields is not None and fields.get(_MARKER[0]) == _MARKER[1]:
                 self._published[path] = _Published(node.data, node.stat.version)
             elif fields is not None:
                 instance = _instance(path.partition("/")[0], fields, node.stat)
@@ -211,8 +211,8 @@ class CuratorBridge:
         data = self._data(instance)
         if published is None:
             # A published znode never has version 0, which is that of a replacement by a Curator client.
-            made = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
-            self._send(requests.multi(made), path)
+            operations = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
+            self._send(requests.multi(operations), path)
         elif published.data != data:
             self._send(requests.set_data(whole, data, published.version), path)
 
@@ -232,7 +232,7 @@ class CuratorBridge:
             "registrationTimeUTC": instance.created_ms,
             "serviceType": "DYNAMIC",
             "uriSpec": _URI,
-            _MARK[0]: _MARK[1],
+            _MARKER[0]: _MARKER[1],
         }
         return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -251,14 +251,14 @@ class CuratorBridge:
     def _create_parents(self, parent: str, path: str) -> None:
         """Create the parents as container znodes, as Curator does."""
 
-        def made(reply: Reply) -> None:
+        def on_created(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
                 self._reconcile(path)
             elif reply.code == Code.NO_NODE:
                 self._create_parents(parent.rpartition("/")[0], path)
 
         try:
-            self._ensemble.submit(self._ensemble.create(parent, container=True), made)
+            self._ensemble.submit(self._ensemble.create(parent, container=True), on_created)
         except UnsentError:
             return
 

@@ -20,7 +20,7 @@ from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.catalog_updater import CatalogUpdater
-from quorate.registry.catalog.ensemble import TRUST, Ensemble
+from quorate.registry.catalog.ensemble import SYNC_AGE_MAX, Ensemble
 from quorate.registry.catalog.guards import Guards
 from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
@@ -284,7 +284,7 @@ class Registry:
             self._heartbeat(heartbeat, done, output)
             return
         if found is not None and status == found.status:
-            self._spread(heartbeat)
+            self._broadcast(heartbeat)
         # Another member may have written the same values already, so the write alone does not renew the TTL.
         self._report(
             key,
@@ -374,7 +374,7 @@ class Registry:
 
     def _heartbeat(self, heartbeat: CheckMessage, done: Done, output: str) -> None:
         """Acknowledge a heartbeat once it would outlive this member: another vouches for it, or it is written."""
-        came = self.env.now()
+        received_at = self.env.now()
 
         def seen(fresh: bool) -> None:
             if fresh and self._ensemble.trusted():
@@ -386,7 +386,7 @@ class Registry:
             found = before.check(heartbeat.check) if before is not None else None
             if before is None or found is None:
                 raise EditRejectedError(UNKNOWN)
-            if self.env.now() - came > TRUST:
+            if self.env.now() - received_at > SYNC_AGE_MAX:
                 # The write could revive a dead instance, or undo what the client has since reported to another member.
                 raise EditRejectedError(UNAVAILABLE)
             return before.with_check(found._replace(status=heartbeat.state, output=output, stamp=found.stamp + 1))
@@ -398,13 +398,13 @@ class Registry:
                 self._change_record(heartbeat.key, renew, done)
 
         if self._ensemble.trusted():
-            self._spread(heartbeat, witnessed)
+            self._broadcast(heartbeat, witnessed)
         else:
             # The others may consider this member dead. Even a rejected heartbeat shows that the instance is alive.
-            self._spread(heartbeat)
+            self._broadcast(heartbeat)
             self._ensemble.sync_read(seen)
 
-    def _spread(self, heartbeat: CheckMessage, witnessed: Callable[[bool], None] = lambda _: None) -> None:
+    def _broadcast(self, heartbeat: CheckMessage, witnessed: Callable[[bool], None] = lambda _: None) -> None:
         check = self._check(heartbeat)
         if check is not None and expires(check):
             self.health.hear(heartbeat)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 MAX_TOKEN: Final = 4096
 """The maximum size of a challenge or response in bytes (RFC 2831, 2.1.1 and 2.1.2: below 2048 and 4096)."""
-_FIRST: Final = "00000001"
+_FIRST_NONCE_COUNT: Final = "00000001"
 """The nonce count. Each nonce is used only once."""
 _DIRECTIVE = re.compile(r'[\s,]*+([a-zA-Z-]++)\s*+=\s*+(?:"((?:[^"\\]|\\.)*+)"|([^\s",]*+))\s*+(?=,|\Z)', re.DOTALL)
 """One directive. The pattern does not backtrack, so matching takes linear time."""
@@ -67,7 +67,7 @@ class DigestServer:
         directives = _directives(token)
         user = directives.get("username", "")
         _expect(directives, "nonce", self._nonce)
-        _expect(directives, "nc", _FIRST)
+        _expect(directives, "nc", _FIRST_NONCE_COUNT)
         _expect(directives, "realm", self._service.name)
         _expect(directives, "qop", "auth", "auth")
         uri = directives.get("digest-uri", "")
@@ -122,7 +122,7 @@ class DigestClient:
             "username": self._user,
             "realm": challenge.get("realm", self._service.name),
             "nonce": challenge["nonce"],
-            "nc": _FIRST,
+            "nc": _FIRST_NONCE_COUNT,
             "cnonce": self._cnonce,
             "digest-uri": self._service.uri,
             "qop": "auth",

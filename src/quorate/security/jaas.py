@@ -26,7 +26,7 @@ _TOKEN = re.compile(
 )
 _PROPERTY = re.compile(r"\$\{.*\}")
 _ESCAPE = re.compile(r"\\([0-7]{1,3}|.)")
-_NAMED: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "v": "\v"}
+_ESCAPE_CHARACTERS: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "v": "\v"}
 _USER: Final = "user_"
 
 
@@ -131,4 +131,4 @@ class _Parser:
 
 def _unescaped(match: re.Match[str]) -> str:
     text = match[1]
-    return chr(int(text, 8) & 0xFF) if text[0] in "01234567" else _NAMED.get(text, text)
+    return chr(int(text, 8) & 0xFF) if text[0] in "01234567" else _ESCAPE_CHARACTERS.get(text, text)

@@ -24,13 +24,13 @@ _TEXTS = (0x0C, 0x13, 0x14, 0x16, 0x1B, 0x1C, 0x1E)
 _ESCAPED = re.compile(r'[,=+<>#;"\\]')
 _VERSION = 0xA0
 
-_KNOWN = (
+_KNOWN_KEYWORDS = (
     "CN|C|L|S|ST|O|OU|T|IP|STREET|DC|DNQUALIFIER|DNQ|SURNAME|GIVENNAME|INITIALS|GENERATION|"
     "EMAIL|EMAILADDRESS|UID|SERIALNUMBER"
 )
 _ESCAPE = r'\\(?:[0-9a-f]{2}|[,=+<>#;"\\ \n])'
 _PAIR = (
-    rf"\s*+(?:{_KNOWN}|(?:OID\.)?[0-2](?:\.\d++)++)\s*+="
+    rf"\s*+(?:{_KNOWN_KEYWORDS}|(?:OID\.)?[0-2](?:\.\d++)++)\s*+="
     rf'\s*+(?:"(?:[^"\\]|{_ESCAPE})*+"\s*+|#(?:[0-9a-f]{{2}})++\s*+|(?!#)(?:[^,;+"\\<>]|{_ESCAPE})*+)'
 )
 _NAME = re.compile(rf"(?:{_PAIR}(?:[,;+]{_PAIR})*+)?", re.IGNORECASE | re.DOTALL)

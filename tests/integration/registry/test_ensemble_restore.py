@@ -21,7 +21,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 def test_member_rejoins_a_wiped_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.registry.catalog.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
 
     async def main(ensemble: Ensemble) -> None:
         server = ensemble.members[0]
@@ -54,7 +54,7 @@ def register_as_curator(ensemble: Ensemble, port: int) -> None:
 
 
 def test_members_and_watchers_follow_a_restored_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.registry.catalog.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
     paths = ("health/service/web", "health/service/db", "event/list", "query")
 
     async def main(ensemble: Ensemble) -> None:

@@ -172,7 +172,7 @@ def test_in_flight_expiry_does_not_affect_a_recreated_record(ensemble: Ensemble,
         new = web(two)
         assert new.version == old.version
         release()
-        while one.health._ending:
+        while one.health._pending_decisions:
             await fresh(one)
         assert one.catalog.instances("web") == (new,)
 

@@ -93,7 +93,7 @@ def _no_other_vote(witnesses: Witnesses, expiry: CheckMessage, ttl: int, decided
 
 
 def _every_vote(witnesses: Witnesses, expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
-    witnesses._alone = dict.fromkeys(witnesses._links, witnesses._env.now())
+    witnesses._unwitnessed_until = dict.fromkeys(witnesses._links, witnesses._env.now())
     _poll(witnesses, expiry, ttl, decided)
 
 

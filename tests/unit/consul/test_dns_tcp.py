@@ -4,7 +4,7 @@ from tests.support.clock import Clock
 from tests.support.line import Line
 
 from quorate.common.environment import MILLISECOND
-from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE, TURN, DnsTcpServer
+from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 LONG = 60_000
@@ -28,7 +28,7 @@ def test_responses_are_generated_only_as_fast_as_the_client_reads() -> None:
     assert line.is_reading()
     handler.received(QUESTION[3:])
     assert len(line.take()) == LONG + 2
-    clock.go(2 * IDLE // MILLISECOND)
+    clock.go(2 * IDLE_TIMEOUT // MILLISECOND)
     assert not line.is_open()
     assert server.count == 0
 
@@ -44,7 +44,7 @@ def test_pipelined_queries_yield_to_other_work() -> None:
     handler = DnsTcpServer(clock, respond).accept()
     Line(clock, handler)
     handler.received(QUESTION * 1000)
-    assert len(queries) == TURN
+    assert len(queries) == QUERIES_PER_TURN
     clock.go()
     assert len(queries) == 1000
 
@@ -71,6 +71,6 @@ def test_connection_limit_of_one_address_leaves_room_for_others() -> None:
     lines = [Line(clock, server.accept()) for _ in range(CONNECTIONS_MAX)]
     assert not lines[-1].is_open()
     assert Other(clock, server.accept()).is_open()
-    clock.go(2 * IDLE // MILLISECOND)
+    clock.go(2 * IDLE_TIMEOUT // MILLISECOND)
     assert server.count == 0
     assert Line(clock, server.accept()).is_open()

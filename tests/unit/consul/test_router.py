@@ -8,7 +8,7 @@ from tests.support.virtual_consul import Exchange, VirtualConsul
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
-from quorate.consul.http.blocking_query import HOLD, BlockingQuery, QueryResult
+from quorate.consul.http.blocking_query import HOLD_TIMEOUT, BlockingQuery, QueryResult
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
@@ -79,7 +79,7 @@ class LateRead(CatalogRead):
             callback(True)
         else:
             self._tried = True
-            self._env.call_at(self._env.now() + 2 * HOLD, lambda: callback(False))
+            self._env.call_at(self._env.now() + 2 * HOLD_TIMEOUT, lambda: callback(False))
 
 
 @pytest.fixture(scope="module")

@@ -30,7 +30,7 @@ _ALL_RULES: Final = "\n".join(
         *[f'{kind}_prefix "" {{ policy = "write" }}' for kind in NAMED_RESOURCES],
     ]
 )
-_IN_FILES: Final = "In the nodes' files"
+_STATIC_DESCRIPTION: Final = "In the nodes' files"
 ObjectsById = dict[str, JsonObject]
 """Tokens or policies, by ID."""
 Edit = Callable[[ObjectsById, ObjectsById, int], None]
@@ -54,7 +54,7 @@ class TokenStore:
         for found in access.tokens:
             policy = GLOBAL_MANAGEMENT_ID if found.name == MANAGEMENT else found.id
             if policy == found.id:
-                self.static_policies[policy] = _policy(policy, found.name, _IN_FILES, found.text)
+                self.static_policies[policy] = _policy(policy, found.name, _STATIC_DESCRIPTION, found.text)
             self.static_tokens[found.id] = _token(found.id, found.name, policy)
         self.policies: ObjectsById = {}
         self.tokens: ObjectsById = {}

@@ -48,7 +48,7 @@ _OLD_DEFINITION = {
 """The old form of a check definition, which ``/v1/agent/health`` returns. It is always empty."""
 
 
-_TAKEN = "another host has a service with that ID"
+_ID_CONFLICT = "another host has a service with that ID"
 
 
 def _with_catalog_id(new: Instance, id_: str) -> Instance:
@@ -93,7 +93,7 @@ class ServiceEndpoints:
         def start(done: Done) -> None:
             @recursive
             def registered(resume: Done, error: str) -> None:
-                if error == _TAKEN:
+                if error == _ID_CONFLICT:
                     other = _with_catalog_id(new, id_on_host(id_, host))
                     backend.registry.register(other, resume, keep_checks=not replace)
                     return
@@ -111,7 +111,7 @@ class ServiceEndpoints:
                     backend.registry.deregister(old[0], lambda failure: resume("" if failure == UNKNOWN else failure))
 
             def refuse(before: Instance) -> str:
-                return "" if _is_registered_from(before, host) or before.source != SOURCE else _TAKEN
+                return "" if _is_registered_from(before, host) or before.source != SOURCE else _ID_CONFLICT
 
             backend.registry.register(new, registered, keep_checks=not replace, refuse=refuse)
 

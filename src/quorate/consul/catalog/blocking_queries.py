@@ -120,7 +120,7 @@ class SharedQuery:
         for start in range(0, len(reads), _BATCH_SIZE):
             while (parts := self.parts()) is not None:
                 yield from parts
-            self._respond([read for read in reads[start : start + _BATCH_SIZE] if not read.over])
+            self._respond([read for read in reads[start : start + _BATCH_SIZE] if not read.finished])
             yield
 
     def _respond(self, reads: Sequence["_ListQuery"]) -> None:
@@ -137,7 +137,7 @@ class SharedQuery:
         except Exception:
             log.exception("requests failed")
             for read in reads:
-                if not read.over:
+                if not read.finished:
                     read.respond(error_response(500))
 
 

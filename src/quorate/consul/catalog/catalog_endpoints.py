@@ -90,8 +90,8 @@ class CatalogEndpoints:
             return index, lambda: encode_json(entries())
 
         def parts() -> Iterator[None] | None:
-            made = not plain or backend.is_cached(key, backend.catalog.index_of(service))
-            return None if made else self._entries.parts(backend.catalog.instances(service))
+            ready = not plain or backend.is_cached(key, backend.catalog.index_of(service))
+            return None if ready else self._entries.parts(backend.catalog.instances(service))
 
         return SharedQuery(backend, service, reader, parts).read(request, acl_filter.catalog_services)
 
@@ -161,7 +161,7 @@ class CatalogEndpoints:
         if instance is not None:
             authorizer.require("service", instance.service, write=True)
         for id_ in (*given.service_checks, *([] if instance is None else [instance.id])):
-            known = self._on(name, id_)
+            known = self._instance_on_node(name, id_)
             if known is not None:
                 authorizer.require("service", known.service, write=True)
             holder = instance if instance is not None and instance.id == id_ else known
@@ -171,19 +171,21 @@ class CatalogEndpoints:
     def _check_services(self, given: RegisterRequest) -> None:
         """Verify that each service check belongs to the service in this request or to an existing one."""
         for id_ in given.service_checks:
-            if (given.instance is None or given.instance.id != id_) and self._on(given.node.name, id_) is None:
+            if (given.instance is None or given.instance.id != id_) and self._instance_on_node(
+                given.node.name, id_
+            ) is None:
                 raise NotFoundError(
                     500, f'failed inserting check: Missing service registration on node "{given.node.name}"'
                 )
 
-    def _on(self, node: str, id_: str) -> Instance | None:
+    def _instance_on_node(self, node: str, id_: str) -> Instance | None:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
     def _write_instances(self, given: RegisterRequest, done: Done) -> None:
         """Write the service, and then the checks of other services, one after another."""
         keys: list[Key] = [] if given.instance is None else [given.instance.key]
         for id_ in given.service_checks:
-            found = self._on(given.node.name, id_)
+            found = self._instance_on_node(given.node.name, id_)
             if found is not None and all(key.id != id_ for key in keys):
                 keys.append(found.key)
 
@@ -203,7 +205,7 @@ class CatalogEndpoints:
         _check_name(node)
         registry = self._backend.registry
         if not request.authorizer.allows("node", node, write=True):
-            holder = self._on(node, service) if service else self._holder(node, check) if check else None
+            holder = self._instance_on_node(node, service) if service else self._holder(node, check) if check else None
             if service and holder is None:
                 raise HttpError(500, f"Unknown service '{service}'")
             if holder is None:
@@ -215,7 +217,7 @@ class CatalogEndpoints:
                 done("" if error == UNKNOWN else error)
 
             if service:
-                found = self._on(node, service)
+                found = self._instance_on_node(node, service)
                 if found is None:
                     gone("")
                 else:

@@ -111,19 +111,19 @@ class _Parser:
         if depth > DEPTH_MAX:
             raise _filter_error(f"the expression is nested too deeply, expected at most {DEPTH_MAX} levels")
         choices = [self._all(depth)]
-        while self._joint("or"):
+        while self._accept_connective("or"):
             choices.append(self._all(depth))
         return choices[0] if len(choices) == 1 else lambda entry: any(predicate(entry) for predicate in choices)
 
     def _all(self, depth: int) -> Predicate:
         predicates = [self._not(depth)]
-        while self._joint("and"):
+        while self._accept_connective("and"):
             predicates.append(self._not(depth))
         return (
             predicates[0] if len(predicates) == 1 else lambda entry: all(predicate(entry) for predicate in predicates)
         )
 
-    def _joint(self, word: str) -> bool:
+    def _accept_connective(self, word: str) -> bool:
         found = _CONNECTIVE.match(self._text, self._at)
         if found is None or found[1] != word:
             return False
@@ -134,10 +134,10 @@ class _Parser:
         negative = False
         while self._take(_NOT):
             negative = not negative
-        predicate = self._one(depth)
+        predicate = self._primary(depth)
         return (lambda entry: not predicate(entry)) if negative else predicate
 
-    def _one(self, depth: int) -> Predicate:
+    def _primary(self, depth: int) -> Predicate:
         if self._text.startswith("(", self._at):
             self._at += 1
             self._skip()
@@ -211,14 +211,14 @@ class _Parser:
             else:
                 shown = ".".join(selector[: len(steps) + 1])
                 raise _filter_error(f'Selector "{shown}" is not valid')
-        return _along(
+        return _path_predicate(
             steps,
             _comparison(kind, name, operator, value, self._compile_regex),
             operator in ("!=", "not in", "matches", "not matches"),
         )
 
 
-def _along(steps: list[tuple[str, Kind]], predicate: Predicate, missing: bool) -> Predicate:
+def _path_predicate(steps: list[tuple[str, Kind]], predicate: Predicate, missing: bool) -> Predicate:
     """Return a predicate that applies ``predicate`` to the field that ``steps`` select.
 
     ``missing`` is the result for a missing map key.

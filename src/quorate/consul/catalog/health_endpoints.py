@@ -55,8 +55,8 @@ class HealthEndpoints:
             return index, lambda: self._backend.cached(key, index, lambda: self._entries.body(instances, passing))
 
         def parts() -> Iterator[None] | None:
-            made = self._backend.is_cached(key, catalog.index_of(service))
-            return None if made else self._entries.parts(catalog.instances(service))
+            cached = self._backend.is_cached(key, catalog.index_of(service))
+            return None if cached else self._entries.parts(catalog.instances(service))
 
         return SharedQuery(self._backend, service, reader, parts)
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.blocking_query import HOLD, PAUSE
+from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
@@ -61,11 +61,11 @@ class _ReadBarrier:
 
     def _on_sync(self, fresh: bool) -> None:
         env = self._backend.env
-        self._until = self._until or env.now() + HOLD
+        self._until = self._until or env.now() + HOLD_TIMEOUT
         if fresh or self._backend.registry.loaded:
             self._respond()
         elif env.now() < self._until:
-            env.call_at(env.now() + PAUSE, self._sync)
+            env.call_at(env.now() + RETRY_DELAY, self._sync)
         else:
             self.pending.respond(HttpError(500, NO_LEADER).response())
 

@@ -41,11 +41,11 @@ from quorate.consul.http.responses import DATACENTER
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 
-SHORT: Final = 512
+UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""
-SHORT_COUNT: Final = 3
+UDP_RECORDS_MAX: Final = 3
 """The maximum number of instances in a response of that size."""
-LONG: Final = 65_535
+MESSAGE_SIZE_MAX: Final = 65_535
 _SOA: Final = "ns.{0}. hostmaster.{0}. {1} 3600 600 86400 0"
 _TTL: Final = 0
 
@@ -65,7 +65,7 @@ class DnsServer:
         """Return the response to a UDP packet, or None if it is not a query."""
         return self.handle(query, client, 0)
 
-    def handle(self, query: bytes, client: str, size: int = LONG) -> bytes | None:
+    def handle(self, query: bytes, client: str, size: int = MESSAGE_SIZE_MAX) -> bytes | None:
         """Return the response, or None if ``query`` is not a DNS query.
 
         ``size`` limits the response, in bytes. With 0, the limit is the one that the query announces.
@@ -77,7 +77,7 @@ class DnsServer:
         if message.flags & dns.flags.QR:
             return None
         response = dns.message.make_response(message)
-        limit = size or max(SHORT, message.payload if message.edns >= 0 else SHORT)
+        limit = size or max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else UDP_SIZE_MAX)
         if message.opcode() != dns.opcode.QUERY:
             response.set_rcode(dns.rcode.NOTIMP)
         elif len(message.question) != 1:
@@ -120,7 +120,7 @@ class DnsServer:
                 instances, ttl = self._queries.find(message.name, self._authorizer)
             except HttpError:
                 return None
-            return self._of(instances, name, kind, client, ttl)
+            return self._instance_records(instances, name, kind, client, ttl)
         if message.kind == NODE:
             node = self._backend.node(message.name)
             return (
@@ -143,9 +143,9 @@ class DnsServer:
             and (not message.tag or message.tag in (tag.lower() for tag in instance.tags))
             and self._status(instance)
         ]
-        return self._of(instances, name, kind, client)
+        return self._instance_records(instances, name, kind, client)
 
-    def _of(
+    def _instance_records(
         self,
         instances: list[Instance],
         name: dns.name.Name,
@@ -159,7 +159,11 @@ class DnsServer:
         instances.sort(key=partial(_rank, client))
         found: dict[tuple[Record, ...], _Entry] = {}
         for instance in instances:
-            entries = self._server(instance, name) if kind == dns.rdatatype.SRV else self._place(instance, name, kind)
+            entries = (
+                self._srv_entries(instance, name)
+                if kind == dns.rdatatype.SRV
+                else self._address_entries(instance, name, kind)
+            )
             for entry in entries:
                 entry.ttl = ttl
                 found[entry.records] = entry
@@ -178,10 +182,12 @@ class DnsServer:
             host_of(instance) if instance.node == OWN_NODE else self._backend.node_of(instance).address
         )
 
-    def _place(self, instance: Instance, name: dns.name.Name, kind: dns.rdatatype.RdataType) -> "list[_Entry]":
+    def _address_entries(
+        self, instance: Instance, name: dns.name.Name, kind: dns.rdatatype.RdataType
+    ) -> "list[_Entry]":
         return _addresses(name, kind, self._address(instance))
 
-    def _server(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
+    def _srv_entries(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
         """Return the SRV record of an instance.
 
         The target is the node's name, unless the instance has its own address or is on ``OWN_NODE``, which stands for
@@ -296,7 +302,7 @@ def _add(section: list[dns.rrset.RRset], records: Iterable[Record], ttl: int = _
 
 def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
     """Encode the response with as many leading entries as fit, so that a client's subset is stable."""
-    count = min(len(found), SHORT_COUNT) if limit <= SHORT else len(found)
+    count = min(len(found), UDP_RECORDS_MAX) if limit <= UDP_SIZE_MAX else len(found)
     while True:
         response.answer.clear()
         response.additional.clear()
@@ -307,7 +313,7 @@ def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], lim
         ttl = shown[0].ttl
         _add(response.answer, (record for entry in shown for record in entry.records), ttl)
         _add(response.additional, (record for entry in shown for record in entry.glue), ttl)
-        wire = response.to_wire(max_size=LONG) if count <= 1 else _wire(response)
+        wire = response.to_wire(max_size=MESSAGE_SIZE_MAX) if count <= 1 else _wire(response)
         if len(wire) <= limit or count <= 1:
             return wire
         count = max(min(count - 1, count * limit // len(wire)), 1)
@@ -315,6 +321,6 @@ def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], lim
 
 def _wire(response: dns.message.Message) -> bytes:
     try:
-        return response.to_wire(max_size=LONG)
+        return response.to_wire(max_size=MESSAGE_SIZE_MAX)
     except dns.exception.TooBig:
-        return bytes(2 * LONG)
+        return bytes(2 * MESSAGE_SIZE_MAX)

@@ -9,10 +9,10 @@ from quorate.net.limits import AddressLimiter
 
 log = logging.getLogger(__name__)
 
-IDLE: Final = 30_000 * MILLISECOND
+IDLE_TIMEOUT: Final = 30_000 * MILLISECOND
 """A connection is closed after this time without a complete query."""
 CONNECTIONS_MAX: Final = 1_000
-TURN: Final = 100
+QUERIES_PER_TURN: Final = 100
 """The number of one client's queries that are served before other work runs."""
 
 
@@ -62,10 +62,10 @@ class _DnsConnection:
         now = self._server.env.now()
         if self._connection is None:
             return
-        if now - self._last_query >= IDLE:
+        if now - self._last_query >= IDLE_TIMEOUT:
             self._connection.abort()
         else:
-            self._timer = self._server.env.call_at(self._last_query + IDLE, self._check_idle)
+            self._timer = self._server.env.call_at(self._last_query + IDLE_TIMEOUT, self._check_idle)
 
     def received(self, data: bytes) -> None:
         self._data += data
@@ -76,7 +76,7 @@ class _DnsConnection:
         """Serve the buffered queries, as long as the client reads the responses."""
         self._scheduled = False
         connection, data, at = self._connection, self._data, 0
-        for _ in range(TURN):
+        for _ in range(QUERIES_PER_TURN):
             end = at + 2 + int.from_bytes(data[at : at + 2], "big")
             if connection is None or self._paused or len(data) < max(end, at + 2):
                 break

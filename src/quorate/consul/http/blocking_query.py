@@ -11,9 +11,9 @@ from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 
-HOLD = 7_000 * MILLISECOND
+HOLD_TIMEOUT = 7_000 * MILLISECOND
 """The time that a request waits for a leader (Consul's ``rpc_hold_timeout``), so that an election is only a delay."""
-PAUSE = 50 * MILLISECOND
+RETRY_DELAY = 50 * MILLISECOND
 """The delay between two attempts while there is no leader."""
 QueryResult = tuple[int, Callable[[], Response]]
 """The index, and a function that builds the response. A blocking query often needs only the index."""
@@ -34,7 +34,7 @@ class BlockingQuery:
         "_staleness",
         "_timer",
         "_watching",
-        "over",
+        "finished",
         "reader",
     )
 
@@ -46,7 +46,7 @@ class BlockingQuery:
         """The index that the result must exceed; 0 once any result will do."""
         self._staleness = staleness(request)
         self.reader = reader
-        self.over = False
+        self.finished = False
         self._env = env
         self._backlog = backlog
         self._held_until = 0
@@ -82,7 +82,7 @@ class BlockingQuery:
 
     def hold(self, until: int) -> None:
         """Wait for a leader: call ``refresh`` when there may be one, or at the time ``until``."""
-        self._env.call_at(self._env.now() + PAUSE, self.refresh)
+        self._env.call_at(self._env.now() + RETRY_DELAY, self.refresh)
 
     # ---- the query loop
 
@@ -119,7 +119,7 @@ class BlockingQuery:
 
     def refresh(self) -> None:
         """Sync with the leader, then read again."""
-        if not self.over:
+        if not self.finished:
             self.sync_read(self._ready)
 
     def _ready(self, fresh: bool) -> None:
@@ -130,10 +130,10 @@ class BlockingQuery:
             self._soon(self.read)
             return
         now = self._env.now()
-        self._held_until = self._held_until or now + HOLD
+        self._held_until = self._held_until or now + HOLD_TIMEOUT
         if now < self._held_until:
             self.hold(self._held_until)
-        elif not self.over:
+        elif not self.finished:
             self.respond(HttpError(500, NO_LEADER).response())
 
     def _soon(self, work: Callable[[], None]) -> None:
@@ -144,7 +144,7 @@ class BlockingQuery:
     def _guarded(self, work: Callable[[], None]) -> None:
         """Run ``work`` unless the request has finished. A bug fails only this request."""
         try:
-            if not self.over:
+            if not self.finished:
                 work()
         except Exception:
             log.exception("a request failed")
@@ -161,7 +161,7 @@ class BlockingQuery:
         self._pending.respond(response)
 
     def _end(self) -> None:
-        self.over = True
+        self.finished = True
         if self._timer is not None:
             self._timer.cancel()
         self.unwatch()

@@ -13,7 +13,7 @@ from quorate.consul.http.responses import JSON
 from quorate.net.http.message import Pending, Request, Response
 
 _BODY_MAX = 512 << 10
-_FOUND_MAX = 4096
+_ROUTE_CACHE_MAX = 4096
 
 
 class Endpoint(NamedTuple):
@@ -40,7 +40,7 @@ def _cleaned(path: str) -> str:
     return "/" + "/".join(parts) + ("/" if path.endswith("/") and parts else "")
 
 
-def _moved(request: Request, path: str) -> Response:
+def _redirect(request: Request, path: str) -> Response:
     query = urlencode(request.query)
     target = quote(path) + (f"?{query}" if query else "")
     body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
@@ -61,7 +61,7 @@ class Router:
     def __init__(self, endpoints: Mapping[str, Endpoint], access: AclResolver = ACLS_DISABLED) -> None:
         self._access = access
         self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
-        self._found: dict[str, tuple[Endpoint, str]] = {}
+        self._route_cache: dict[str, tuple[Endpoint, str]] = {}
         """A cache of matches by request path, because clients repeat their requests."""
         self.max_body = min(endpoint.body_max for endpoint in endpoints.values())
         """The body size that every endpoint accepts. ``larger`` decides about longer bodies."""
@@ -96,27 +96,27 @@ class Router:
 
     def _route(self, request: Request) -> Response | Pending:
         path = request.path
-        known = self._found.get(path)
+        known = self._route_cache.get(path)
         if known is not None and request.method == known[0].methods:
             return self._respond(request, *known)
         if not path.isprintable():
             return Response(400)
         cleaned = _cleaned(path)
         if cleaned != path:
-            return _moved(request, cleaned)
+            return _redirect(request, cleaned)
         name = self._find(path)
         if not name:
-            return _moved(request, f"{path}/") if f"{path}/" in self._endpoints else Response(404)
+            return _redirect(request, f"{path}/") if f"{path}/" in self._endpoints else Response(404)
         endpoint = self._endpoints[name]
         allowed = (("Allow", f"OPTIONS,{endpoint.methods}"),)
         if request.method == "OPTIONS":
             return Response(200, headers=allowed)
         if request.method not in endpoint.methods.split(","):
             return Response(405, f"method {request.method} not allowed".encode(), headers=allowed)
-        if len(self._found) >= _FOUND_MAX:
-            self._found.clear()
+        if len(self._route_cache) >= _ROUTE_CACHE_MAX:
+            self._route_cache.clear()
         rest = path[len(name) :]
-        self._found[path] = endpoint, rest
+        self._route_cache[path] = endpoint, rest
         return self._respond(request, endpoint, rest)
 
     def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:

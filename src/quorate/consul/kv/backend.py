@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.blocking_query import HOLD, PAUSE, BlockingQuery, QueryResult
+from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY, BlockingQuery, QueryResult
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Callback, IntentResolver, locked, result_of
 from quorate.errors import RemoteProtocolError
@@ -86,11 +86,11 @@ class KvBackend:
 
         def ready(fresh: bool) -> None:
             now = self.env.now()
-            until = held_until or now + HOLD
+            until = held_until or now + HOLD_TIMEOUT
             if fresh:
                 self.front.backlog.run(reader)
             elif now < until:
-                self.env.call_at(now + PAUSE, lambda: self._read(service, body, callback, until))
+                self.env.call_at(now + RETRY_DELAY, lambda: self._read(service, body, callback, until))
             else:
                 callback(HttpError(500, NO_LEADER))
 
@@ -111,7 +111,7 @@ class KvBackend:
 
         def on_result(result: Result | HttpError) -> None:
             if isinstance(result, Result) and result.status == LOCKED:
-                self.resolver.carry_out(service, kind, body, result, attempt, callback)
+                self.resolver.retry_blocked(service, kind, body, result, attempt, callback)
             else:
                 callback(result)
 
@@ -216,7 +216,7 @@ class KeyQuery(BlockingQuery):
             return
 
         def settled(finished: bool | HttpError) -> None:
-            if self.over:
+            if self.finished:
                 return
             if isinstance(finished, HttpError):
                 self.respond(finished.response())

@@ -14,7 +14,7 @@ from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
-from quorate.consul.http.blocking_query import HOLD, PAUSE
+from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.kv.protocol import coordinator_auth, wire
 from quorate.kv.server.service import KvService
 
@@ -84,13 +84,13 @@ class Forwarder:
     def _hold(
         self, attempt: Callable[[ResponseCallback], None], callback: ResponseCallback, retry_on: tuple[int, ...]
     ) -> None:
-        """Repeat ``attempt`` while its status is in ``retry_on``, for at most ``HOLD``."""
-        end = self._env.now() + HOLD
+        """Repeat ``attempt`` while its status is in ``retry_on``, for at most ``HOLD_TIMEOUT``."""
+        end = self._env.now() + HOLD_TIMEOUT
 
         @recursive
         def on_response(resume: ResponseCallback, status: int, body: bytes) -> None:
             if status in retry_on and self._env.now() < end:
-                self._env.call_at(self._env.now() + PAUSE, lambda: attempt(resume))
+                self._env.call_at(self._env.now() + RETRY_DELAY, lambda: attempt(resume))
             else:
                 callback(status, body)
 

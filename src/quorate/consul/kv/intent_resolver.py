@@ -34,7 +34,7 @@ class IntentResolver:
         self._forwarder = forwarder
         self.by = by
 
-    def carry_out(
+    def retry_blocked(
         self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, callback: Callback[Result]
     ) -> None:
         """Retry a command that transactions blocked. ``first`` is its first result, which names them."""
@@ -50,13 +50,13 @@ class IntentResolver:
     def settle(self, found: Sequence[tuple[KvService, Intent]], callback: Callback[bool]) -> None:
         """Finish the transactions that are decided. ``callback`` receives whether there was one."""
 
-        def all_of_them() -> Work[bool]:
+        def resolve_all() -> Work[bool]:
             finished = False
             for service, intent in found:
                 finished = (yield from intent_resolver.settle(intent, service.replica.group, self.by)) or finished
             return finished
 
-        self.run(all_of_them(), callback)
+        self.run(resolve_all(), callback)
 
     def run(
         self, work: Work[Value], callback: Callback[Value], response: object = None, again: Attempt | None = None

@@ -26,7 +26,7 @@ from quorate.registry.registry import Done, EditRejectedError
 QUERIES: Final = f"{INTERNAL_PREFIX}queries"
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
-_GONE: Final = "Cannot modify non-existent prepared query: '{}'"
+_CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
 _NO_SESSIONS: Final = "this node has no store for sessions, expected a query with a Name and without a Session"
 _ID_SIZE: Final = 36
@@ -74,7 +74,7 @@ class QueryEndpoints:
             raise HttpError(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
         found = self._known().get(rest)
         if found is None and changes:
-            raise HttpError(500, _GONE.format(rest))
+            raise HttpError(500, _CANNOT_MODIFY.format(rest))
         if found is None:
             raise HttpError(*_NOT_FOUND)
         _require(request.authorizer, found, write=changes)
@@ -112,7 +112,7 @@ class QueryEndpoints:
             """Apply the change. ``session_error`` is the result of the session lookup."""
             place = before or Node(QUERIES)
             if changed and id_ not in _queries_in(place):
-                raise EditRejectedError(_GONE.format(id_))
+                raise EditRejectedError(_CANNOT_MODIFY.format(id_))
             others = {known: found for known, found in _queries_in(place).items() if known != id_}
             if query is None:
                 return place._replace(extra={"queries": others})
@@ -175,10 +175,10 @@ class QueryEndpoints:
             (one for one in known.values() if one["Name"] == name and not _is_template(one)), None
         )
         if found is None:
-            fitting = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
-            if not fitting:
+            matching = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
+            if not matching:
                 raise HttpError(*_NOT_FOUND)
-            found = max(fitting, key=lambda one: len(one["Name"]))
+            found = max(matching, key=lambda one: len(one["Name"]))
         if not _is_template(found):
             return found, found
         try:

@@ -23,7 +23,7 @@ _UNCOUNTED_BYTES = 4 << 10
 """The input that a connection may buffer outside the server's budget, so that large requests never block a
 heartbeat.
 """
-LARGE = 32 << 10
+ZERO_COPY_MIN_BYTES = 32 << 10
 """A response body of at least this size is written without being copied."""
 
 
@@ -31,7 +31,6 @@ class HttpConnection:
     """The ``common.environment.Handler`` of one HTTP connection."""
 
     __slots__ = (
-        "_ahead",
         "_connection",
         "_counted",
         "_deadline",
@@ -40,6 +39,7 @@ class HttpConnection:
         "_host",
         "_parser",
         "_pending",
+        "_reading_paused",
         "_running",
         "_sending",
         "_server",
@@ -64,7 +64,7 @@ class HttpConnection:
         self._counted = False
         """True if the connection uses some of the server's input budget."""
         self._pending: Pending | None = None
-        self._ahead = False
+        self._reading_paused = False
         """True if reading is paused because the client has sent more than can be handled yet."""
         self._stalled = False
         """True while the client does not read its responses. No further request is handled meanwhile."""
@@ -117,16 +117,16 @@ class HttpConnection:
         self._resume_reading()
 
     def _stop_reading(self) -> None:
-        self._ahead = True
+        self._reading_paused = True
         if self._connection is not None:
             self._connection.pause_reading()
 
     def _resume_reading(self) -> None:
         """Resume reading unless buffered input is still waiting. Pipelined requests stay in the kernel's buffers."""
-        if not self._ahead or self._stalled or self._deferred or self._turn:
+        if not self._reading_paused or self._stalled or self._deferred or self._turn:
             return
         if self._pending is None or self._parser is None or not self._parser.held:
-            self._ahead = False
+            self._reading_paused = False
             if self._connection is not None:
                 self._connection.resume_reading()
 
@@ -159,7 +159,7 @@ class HttpConnection:
     def writing_resumed(self) -> None:
         self._stalled = False
         self._server.backlog.unread(self, 0)
-        if self._connection is not None and not self._ahead:
+        if self._connection is not None and not self._reading_paused:
             self._connection.resume_reading()
         if self._pending is not None:
             self._deadline = 0
@@ -369,7 +369,7 @@ class HttpConnection:
         connection = self._connection
         if connection is None:
             return
-        if size < LARGE:
+        if size < ZERO_COPY_MIN_BYTES:
             connection.write(b"%b\r\n%b" % (head, body))
             return
         connection.write(head + b"\r\n")

@@ -15,7 +15,7 @@ _KNOWN_MAX: Final = 1024
 _HEAD: Final = re.compile(
     rb"(GET|PUT|POST|DELETE|HEAD) (/[!-~]*) HTTP/1\.1\r\n((?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+:[ -~]*\r\n)+)\r\n"
 )
-_ELSEWHERE: Final = frozenset(("transfer-encoding", "expect", "upgrade"))
+_SLOW_PATH_HEADERS: Final = frozenset(("transfer-encoding", "expect", "upgrade"))
 """Headers that change how the rest of the request is read."""
 
 
@@ -75,7 +75,7 @@ def _read(raw: bytes) -> RequestHead | None:
     for line in found[3].decode("ascii").split("\r\n")[:-1]:
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" ")
-        if name in headers or name in _ELSEWHERE or (name == "connection" and value.lower() != "keep-alive"):
+        if name in headers or name in _SLOW_PATH_HEADERS or (name == "connection" and value.lower() != "keep-alive"):
             return None
         headers[name] = value
     length = headers.get("content-length", "0")

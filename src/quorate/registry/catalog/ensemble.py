@@ -16,12 +16,12 @@ log = logging.getLogger(__name__)
 
 SESSION_TIMEOUT_MS: Final = 6_000
 """After this time without contact, other members take over a member's instances."""
-TRUST: Final = SESSION_TIMEOUT_MS // 2 * MILLISECOND
+SYNC_AGE_MAX: Final = SESSION_TIMEOUT_MS // 2 * MILLISECOND
 """A member whose last sync is older must assume that the others consider it dead and have taken over its instances."""
-_GIVE_UP: Final = 10 * SESSION_TIMEOUT_MS * MILLISECOND
+_RECONNECT_TIMEOUT: Final = 10 * SESSION_TIMEOUT_MS * MILLISECOND
 _CLOSED: Final = intern_acl((AclEntry(ALL, "auth", ""),))
 """The ACL that admits only clients with the credentials of the znode's creator."""
-_SYNC_EVERY: Final = 1000 * MILLISECOND
+_SYNC_INTERVAL: Final = 1000 * MILLISECOND
 """The interval between syncs while heartbeats arrive."""
 
 
@@ -106,9 +106,9 @@ class Ensemble:
         Regular calls trigger syncs, so the result stays true while the ensemble responds.
         """
         age = self._env.now() - self._fresh
-        if self._fresh < 0 or age > TRUST:
+        if self._fresh < 0 or age > SYNC_AGE_MAX:
             return False
-        if age > _SYNC_EVERY and not self._syncing:
+        if age > _SYNC_INTERVAL and not self._syncing:
             self.sync_read(lambda _: None)
         return True
 
@@ -161,11 +161,11 @@ class Ensemble:
     def _sync(self) -> None:
         callback, self._sync_waiters = self._sync_waiters, []
         quorum, self._quorum = self._quorum, False
-        began = self._env.now()
+        started_at = self._env.now()
 
         def fresh(seen: bool) -> None:
             if seen:
-                self._fresh = began
+                self._fresh = started_at
             for one in callback:
                 one(seen)
 
@@ -202,7 +202,7 @@ class Ensemble:
                 log.warning("lost the connection to the ensemble")
             self.connected = False
             self._lost = self._env.now()
-            self._env.call_at(self._lost + _GIVE_UP, self._give_up)
+            self._env.call_at(self._lost + _RECONNECT_TIMEOUT, self._give_up)
             for cache in self._caches:
                 cache.close()
         elif event.state == KeeperState.CLOSED and self._stopped is not None:
@@ -210,9 +210,10 @@ class Ensemble:
 
     def _give_up(self) -> None:
         """Abandon the session. An emptied or restored ensemble rejects a session that has seen a higher zxid."""
-        if not self.stopped and self.silent_ms * MILLISECOND >= _GIVE_UP:
+        if not self.stopped and self.silent_ms * MILLISECOND >= _RECONNECT_TIMEOUT:
             log.warning(
-                "the ensemble has not responded for %d s: trying a new session", _GIVE_UP // (1000 * MILLISECOND)
+                "the ensemble has not responded for %d s: trying a new session",
+                _RECONNECT_TIMEOUT // (1000 * MILLISECOND),
             )
             self.gave_up = True
             self.client.session.forget()

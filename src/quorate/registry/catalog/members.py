@@ -105,13 +105,13 @@ class Members:
             self._send(replace, lambda reply: self._retry() if reply.code else self._created(reply))
 
     def _create_parent(self, path: str) -> None:
-        def made(reply: Reply) -> None:
+        def on_created(reply: Reply) -> None:
             if reply.code == Code.NO_NODE:
                 self._create_parent(path.rpartition("/")[0])
             else:
                 self._retry()
 
-        self._send(self._ensemble.create(path, container=True), made)
+        self._send(self._ensemble.create(path, container=True), on_created)
 
     def _retry(self) -> None:
         self._env.call_at(self._env.now() + (_RETRY_DELAY if self._conflict_logged else MILLISECOND), self.announce)

@@ -83,7 +83,7 @@ class TreeCache:
         self._ending: list[Callable[[bool], None]] = []
         """The callbacks that wait for the end of the current round."""
         self._round: _Round | None = None
-        self._whole = False
+        self._needs_full_read = False
         self._scheduled = False
 
     # ---- the connection
@@ -91,7 +91,7 @@ class TreeCache:
     def open(self) -> None:
         """Set the watch on a new connection, and schedule a full read."""
         self.connected = True
-        self._whole = True
+        self._needs_full_read = True
         self._changed.clear()
         self._round = None
         try:
@@ -135,7 +135,7 @@ class TreeCache:
         """Call ``done(True)`` once all events so far are delivered, or ``done(False)`` on a connection loss."""
         if not self.connected:
             done(False)
-        elif self._changed or self._whole:
+        elif self._changed or self._needs_full_read:
             self._waiting.append(done)
             self._schedule()
         elif self._round is not None:
@@ -155,9 +155,9 @@ class TreeCache:
         self._scheduled = False
         if self._round is not None or not self.connected:
             return
-        round = self._round = _Round(self._whole)
+        round = self._round = _Round(self._needs_full_read)
         self._ending, self._waiting = self._waiting, []
-        changed, self._changed, self._whole = self._changed, {}, False
+        changed, self._changed, self._needs_full_read = self._changed, {}, False
         for path in [self.root] if round.whole else changed:
             self._read(round, path)
         self._send_reads(round)
@@ -217,7 +217,7 @@ class TreeCache:
         self._round = None
         if round.denied:
             # The next round reads everything, in case access has been granted.
-            self._whole = True
+            self._needs_full_read = True
             self._fail_waiters()
             return
         skip = len(self.root) + 1

@@ -21,11 +21,11 @@ from quorate.zookeeper.protocol.constants import Code
 UNKNOWN: Final = "there is no such instance, node or check"
 UNAVAILABLE: Final = "the ensemble of the registry cannot be reached"
 
-HOLD: Final = 7_000 * MILLISECOND
+HOLD_TIMEOUT: Final = 7_000 * MILLISECOND
 """The time that a write waits for a connection, so that a leader election is only a delay for clients."""
 RECORD_MAX: Final = 512 << 10
 """The size limit of a record and its path, in bytes. A ZooKeeper server accepts requests of up to 1 MiB."""
-_TRIES = 50
+_ATTEMPTS_MAX = 50
 _IN_FLIGHT_MAX = 500
 """The maximum number of changes in progress."""
 _QUEUE_MAX = 100_000
@@ -118,18 +118,18 @@ class _Change(Generic[Record]):
         self._until = 0
         """The deadline for getting a connection; 0 until the change has to wait for one."""
         self._timer: Timer | None = None
-        self._over = False
+        self._finished = False
 
     def attempt(self) -> None:
         """Run the edit on the current record and send the write."""
-        if self._over:
+        if self._finished:
             return
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._tries += 1
-        if self._tries > _TRIES:
-            self._end(f"the write conflicted with other writes {_TRIES} times")
+        if self._tries > _ATTEMPTS_MAX:
+            self._end(f"the write conflicted with other writes {_ATTEMPTS_MAX} times")
             return
         if not self._writer.ensemble.connected or self._writer.ensemble.rereading:
             # On a restored ensemble, the version that this member knows may belong to another record.
@@ -214,7 +214,7 @@ class _Change(Generic[Record]):
     def _create_parents(self, path: str) -> None:
         """Create the parents as container znodes, which the ensemble deletes when they are empty."""
 
-        def made(reply: Reply) -> None:
+        def on_created(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
                 self.attempt()
             elif reply.code == Code.NO_NODE:
@@ -222,14 +222,14 @@ class _Change(Generic[Record]):
             else:
                 self._on_reply(reply)
 
-        self._send(self._writer.ensemble.create(path, container=True), made)
+        self._send(self._writer.ensemble.create(path, container=True), on_created)
 
     def _hold(self) -> None:
         env = self._writer.env
-        self._until = self._until or env.now() + HOLD
+        self._until = self._until or env.now() + HOLD_TIMEOUT
         if env.now() >= self._until:
             self._end(UNAVAILABLE)
-        elif not self._over:
+        elif not self._finished:
             self._writer.hold(self.attempt)
             self._timer = env.call_at(self._until, self._on_timeout)
 
@@ -239,7 +239,7 @@ class _Change(Generic[Record]):
         self._end(UNAVAILABLE)
 
     def _end(self, error: str) -> None:
-        if not self._over:
-            self._over = True
+        if not self._finished:
+            self._finished = True
             self._writer.ended()
             self._done(error)

@@ -114,5 +114,5 @@ def _state(name: str, response: Response) -> _State:
             409, f"lock {name}: it is an exclusive lock for a single client, expected a semaphore"
         )
     found = json.loads(_text(common))
-    living = tuple(holder for holder in found["Holders"] or {} if holder in values)
-    return _State(response.index, common["ModifyIndex"], found["Limit"], living, values)
+    live_holders = tuple(holder for holder in found["Holders"] or {} if holder in values)
+    return _State(response.index, common["ModifyIndex"], found["Limit"], live_holders, values)

@@ -6,9 +6,9 @@ from typing import Generic, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 
-_PULSE = 250 * MILLISECOND
+_TICK_INTERVAL = 250 * MILLISECOND
 """While there are deadlines, the timer fires at least this often, to detect pauses of the process."""
-_LATE = 50 * MILLISECOND
+_PAUSE_THRESHOLD = 50 * MILLISECOND
 """A timer that fires later than this means that the process was paused, and heartbeats may be waiting unread."""
 
 Item = TypeVar("Item", bound=Hashable)
@@ -80,13 +80,13 @@ class Deadlines(Generic[Item]):
             if self._next <= first:
                 return
             self._timer.cancel()
-        self._next = min(first, self._env.now() + _PULSE)
+        self._next = min(first, self._env.now() + _TICK_INTERVAL)
         self._timer = self._env.call_at(self._next, self._fire)
 
     def _lateness(self) -> int:
         """Return the length of a pause that the timer has not yet accounted for."""
         late = self._env.now() - self._next if self._timer is not None else 0
-        return late if late > _LATE else 0
+        return late if late > _PAUSE_THRESHOLD else 0
 
     def _fire(self) -> None:
         self._paused += self._lateness()

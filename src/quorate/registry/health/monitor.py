@@ -131,9 +131,9 @@ class HealthMonitor:
         self._probes = probes
         self._change = change
         self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due)
-        self._kept: dict[Key, list[_Timeout]] = {}
+        self._timeouts: dict[Key, list[_Timeout]] = {}
         """The timeouts of each record."""
-        self._heard: dict[_Timeout, int] = {}
+        self._last_heartbeat: dict[_Timeout, int] = {}
         """The time at which this member learned of the latest heartbeat, or of the check itself."""
         self._voted: set[_Timeout] = set()
         """The expiries that this member has voted for, at the checks' current stamps."""
@@ -142,7 +142,7 @@ class HealthMonitor:
         self._syncing = False
         self._polls = 0
         """The number of polls in progress."""
-        self._ending: dict[Key, dict[_Timeout, _Decision]] = {}
+        self._pending_decisions: dict[Key, dict[_Timeout, _Decision]] = {}
         """The decisions that are being written, or that wait for the record's next write."""
         self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
         catalog.listeners.append(lambda key, before, after: self._changed(key, before, after))
@@ -171,7 +171,7 @@ class HealthMonitor:
     def unheard(self, duration: int) -> None:
         """Move all heartbeats ``duration`` into the past, which also affects this member's votes."""
         self.witnesses.age(duration)
-        self._heard = {timeout: when - duration for timeout, when in self._heard.items()}
+        self._last_heartbeat = {timeout: when - duration for timeout, when in self._last_heartbeat.items()}
 
     def age(self, duration: int) -> None:
         """Move all deadlines ``duration`` earlier. Call this after ``unheard`` has run on every member."""
@@ -179,7 +179,7 @@ class HealthMonitor:
 
     def stop(self) -> None:
         """Stop all timers, checks and links."""
-        self._kept.clear()
+        self._timeouts.clear()
         self._overdue.clear()
         self._deadlines.clear()
         self._probes.stop()
@@ -191,7 +191,7 @@ class HealthMonitor:
         return record, record.check(timeout.check) if record is not None else None
 
     def _renew(self, timeout: _Timeout, record: Record, check: Check) -> None:
-        now = self._heard[timeout] = self._env.now()
+        now = self._last_heartbeat[timeout] = self._env.now()
         self._overdue.pop(timeout, None)
         wait = _OWNER_DELAY if self._members.mine(record) else _NON_OWNER_DELAY
         if self._preservation is not None and check.remove_after_ms == 0:
@@ -200,12 +200,15 @@ class HealthMonitor:
             wait = _NON_OWNER_DELAY
         self._deadlines.set(timeout, now + check.ttl_ms * MILLISECOND + wait)
 
-    def _silent(self, timeout: _Timeout, check: Check, slack: int = 0) -> bool:
+    def _ttl_elapsed(self, timeout: _Timeout, check: Check, slack: int = 0) -> bool:
         """Return whether this member has received no heartbeat for the check's TTL."""
-        return timeout in self._heard and self._env.now() - self._heard[timeout] + slack >= check.ttl_ms * MILLISECOND
+        return (
+            timeout in self._last_heartbeat
+            and self._env.now() - self._last_heartbeat[timeout] + slack >= check.ttl_ms * MILLISECOND
+        )
 
     def _changed(self, key: Key, before: Record | None, after: Record | None) -> None:
-        old = self._kept.pop(key, [])
+        old = self._timeouts.pop(key, [])
         new: list[_Timeout] = []
         run: list[Check] = []
         if after is not None and after.checks:
@@ -232,16 +235,16 @@ class HealthMonitor:
             if timeout not in new:
                 self._forget(timeout, before.check(timeout.check) if before is not None else None)
         if new:
-            self._kept[key] = new
+            self._timeouts[key] = new
 
     def _forget(self, timeout: _Timeout, check: Check | None) -> None:
         if self._preservation is not None:
-            if check is not None and self._silent(timeout, check, _NON_OWNER_DELAY):
+            if check is not None and self._ttl_elapsed(timeout, check, _NON_OWNER_DELAY):
                 # A lease that another member has evicted counts here too.
                 self._preservation.may_end(timeout)
             self._preservation.drop(timeout)
         self._deadlines.drop(timeout)
-        self._heard.pop(timeout, None)
+        self._last_heartbeat.pop(timeout, None)
         self._voted.discard(timeout)
         self._overdue.pop(timeout, None)
 
@@ -262,7 +265,7 @@ class HealthMonitor:
             self._proceed()
 
     def _may_poll(self) -> bool:
-        return bool(self._overdue) and self._polls + len(self._ending) < _IN_FLIGHT_MAX
+        return bool(self._overdue) and self._polls + len(self._pending_decisions) < _IN_FLIGHT_MAX
 
     def _proceed(self) -> None:
         if not self._syncing and self._may_poll():
@@ -276,7 +279,12 @@ class HealthMonitor:
             timeout, _ = self._overdue.popitem(last=False)
             self._deadlines.set(timeout, now + _RETRY_DELAY)
             record, check = self._find(timeout)
-            if fresh and record is not None and check is not None and timeout not in self._ending.get(timeout.key, ()):
+            if (
+                fresh
+                and record is not None
+                and check is not None
+                and timeout not in self._pending_decisions.get(timeout.key, ())
+            ):
                 state = timeout.state(record, check)
                 decided = partial(self._decided, timeout, _Decision(state, now))
                 self._polls += 1
@@ -296,23 +304,23 @@ class HealthMonitor:
             record is None
             or check is None
             or timeout.state(record, check) != expiry.state
-            or not self._silent(timeout, check)
+            or not self._ttl_elapsed(timeout, check)
         ):
             return False
         self._voted.add(timeout)
         return True
 
     def _end(self, timeout: _Timeout, decision: _Decision) -> None:
-        if timeout.key not in self._ending:
-            self._ending[timeout.key] = {}
+        if timeout.key not in self._pending_decisions:
+            self._pending_decisions[timeout.key] = {}
             self._env.call_soon(partial(self._write, timeout.key))
-        if timeout not in self._ending[timeout.key]:
+        if timeout not in self._pending_decisions[timeout.key]:
             log.info("%s: check %s has expired", "/".join(filter(None, timeout.key)), timeout.check)
-            self._ending[timeout.key][timeout] = decision
+            self._pending_decisions[timeout.key][timeout] = decision
 
     def _write(self, key: Key) -> None:
         """Write all decisions for the record in one change."""
-        decisions = dict(self._ending[key])
+        decisions = dict(self._pending_decisions[key])
 
         def edit(record: Record | None) -> Record | None:
             for timeout, decision in decisions.items():
@@ -321,11 +329,11 @@ class HealthMonitor:
 
         def written(_: str) -> None:
             for timeout in decisions:
-                del self._ending[key][timeout]
-            if self._ending[key]:
+                del self._pending_decisions[key][timeout]
+            if self._pending_decisions[key]:
                 self._write(key)
             else:
-                del self._ending[key]
+                del self._pending_decisions[key]
                 self._proceed()
 
         self._change(key, edit, written)
@@ -336,7 +344,7 @@ class HealthMonitor:
         if before is None or check is None or timeout.state(before, check) != decision.state:
             return before
         if self._env.now() - decision.requested_at > _VOTE_LIFETIME or (
-            timeout.kind == _EXPIRY and not self._silent(timeout, check)
+            timeout.kind == _EXPIRY and not self._ttl_elapsed(timeout, check)
         ):
             return before
         if timeout.kind == _REMOVAL or check.remove_after_ms == 0:

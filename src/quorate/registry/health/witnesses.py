@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed
-from quorate.registry.catalog.ensemble import TRUST, Ensemble
+from quorate.registry.catalog.ensemble import SYNC_AGE_MAX, Ensemble
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import Key
 from quorate.registry.health.links import MISDIRECTED, CheckMessage, PeerLink, ReplyCallback, unpack_messages
@@ -49,9 +49,9 @@ class Witnesses:
         """The session in which this member is on the member list."""
         self._joined = 0
         """The time at which this member joined the list."""
-        self._gone: dict[str, int] = {}
+        self._left_at: dict[str, int] = {}
         """The times at which members left the list. Their knowledge of heartbeats is lost."""
-        self._alone: dict[str, int] = {}
+        self._unwitnessed_until: dict[str, int] = {}
         """For each older member, the time until which it may have acknowledged heartbeats without this member."""
 
     def members_changed(self) -> None:
@@ -64,19 +64,19 @@ class Witnesses:
         for name, address in alive.items():
             if name != self._members.name and name not in self._links:
                 self._links[name] = {path: PeerLink(self._env, name, address, path, self._token) for path in PATHS}
-                self._gone.pop(name, None)
+                self._left_at.pop(name, None)
         if self._members.name not in alive:
             self._session = None
         elif not self._listed:
             self._session, self._joined = self._ensemble.session, now
-            self._alone = dict.fromkeys(self._links, now + TRUST)
+            self._unwitnessed_until = dict.fromkeys(self._links, now + SYNC_AGE_MAX)
             for name, links in self._links.items():
-                links[HEARTBEATS].send(_GREETING, partial(self._greeted, self._alone, name))
+                links[HEARTBEATS].send(_GREETING, partial(self._greeted, self._unwitnessed_until, name))
 
     def age(self, duration: int) -> None:
         """Move all membership changes ``duration`` into the past."""
         self._joined -= duration
-        for times in (self._gone, self._alone):
+        for times in (self._left_at, self._unwitnessed_until):
             for name in times:
                 times[name] -= duration
 
@@ -96,7 +96,7 @@ class Witnesses:
         return self._session == self._ensemble.session
 
     def _drop(self, name: str) -> None:
-        self._gone[name] = self._env.now()
+        self._left_at[name] = self._env.now()
         for link in self._links.pop(name).values():
             link.close()
 
@@ -137,8 +137,8 @@ class Witnesses:
         if not self._listed or self._joined > since or not self._vote(expiry):
             decided(False)
             return
-        missing = {*self._links, *(name for name, when in self._gone.items() if when > since)}
-        needed = {name for name, until in self._alone.items() if until > since}
+        missing = {*self._links, *(name for name, when in self._left_at.items() if when > since)}
+        needed = {name for name, until in self._unwitnessed_until.items() if until > since}
         left = len(self._links)
 
         def enough() -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorate.registry.catalog.ensemble import TRUST
+from quorate.registry.catalog.ensemble import SYNC_AGE_MAX
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
@@ -87,7 +87,7 @@ class ExpiringInstance:
     def poll(self, network_at_fault: int) -> None:
         """Check that the expiry is not late. This is called every ``POLL_INTERVAL``."""
         nodes, now = self._nodes, self._scheduler.now
-        since = self._last - TRUST
+        since = self._last - SYNC_AGE_MAX
         healthy = [node for node in nodes if node.at_fault < since]
         expiry = max([self._last, *(self._learned.get(node.number, 0) for node in healthy)]) + self._ttl
         checkable = len(nodes) - len(healthy) <= 1 and network_at_fault < since
