@@ -16,5 +16,5 @@ def seconds(option: str, text: str) -> float:
     match = _DURATION.fullmatch(text)
     found = float(match[1]) * _UNITS[match[2]] if match else 0.0
     if not found:
-        raise UsageError(f"{option} {text!r} is not a time, expected a number with s, m or h such as 5m")
+        raise UsageError(f"{option} {text!r} is not a duration, expected a number with s, m or h such as 5m")
     return found

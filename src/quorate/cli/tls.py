@@ -28,7 +28,7 @@ def context(arguments: argparse.Namespace) -> "ssl.SSLContext | None":
     """Return the client's SSL context, or None without TLS. Raises UsageError."""
     if not arguments.cacert:
         if arguments.cert:
-            raise UsageError("--cert is for TLS: name the members' authority with --cacert")
+            raise UsageError("--cert requires --cacert, the CA file for the members' certificates")
         return None
     from quorate.runtime.tls.context import client_context
 

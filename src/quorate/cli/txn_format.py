@@ -144,9 +144,7 @@ def examined_text(examined: TransactionReport) -> str:
     if record is None:
         lines.append(("decision", "undecided"))
     elif examined.forgotten:
-        lines.append(
-            ("decision", "none is kept: what is still prepared was aborted, or never decided, and is rolled back")
-        )
+        lines.append(("decision", "no record: any prepared branch was aborted or never decided, and is rolled back"))
     else:
         lines.append(("decision", record.decision.value))
         lines.append(("decided", f"{clock(record.at)} ({age(time - record.at)} ago)"))
@@ -246,9 +244,9 @@ def carried_text(carried: CompletionReport) -> str:
     text = f"transaction {record.gtid} is decided: {record.decision.value}, by {record.by}\n"
     rows = [("participant", "its branch")]
     rows += [(name, outcome.value) for name, outcome in sorted(carried.ended.items())]
-    rows += [(name, f"not ended yet: {why}") for name, why in sorted(carried.waiting.items())]
+    rows += [(name, f"still unresolved: {why}") for name, why in sorted(carried.waiting.items())]
     if len(rows) == 1:
-        return text + "nothing is prepared anywhere\n"
+        return text + "no participant has a prepared branch\n"
     return text + table(rows)
 
 

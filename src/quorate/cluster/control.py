@@ -148,7 +148,7 @@ class ControlServer:
                 if client.waits():
                     client.response({"ok": True})
                 elif time.monotonic() >= client.until:
-                    client.response({"error": f"{client.wanted}: not within {_TIMEOUT_S:g} s"})
+                    client.response({"error": f"{client.wanted}: timed out after {_TIMEOUT_S:g} s"})
             while client.waits is None and b"\n" in client.received:
                 line, _, client.received = client.received.partition(b"\n")
                 self._execute(client, line)
@@ -321,7 +321,7 @@ class ControlServer:
                 self._held.get(name) == state or self._children[name].process is None for name, state in wanted.items()
             )
 
-        return held, "the state of the network"
+        return held, "the network fault update"
 
     # ---- Clock faults
 
@@ -335,13 +335,13 @@ class ControlServer:
             names = dict.fromkeys(name.partition("/")[0] for name in self._children)
             raise UsageError(f"there is no service {service!r}; the services are: {', '.join(names)}")
         if children[0].no_clock_advance_reason:
-            raise UsageError(f"time cannot be moved for {service}: {children[0].no_clock_advance_reason}")
+            raise UsageError(f"the clock cannot be advanced for {service}: {children[0].no_clock_advance_reason}")
         if not self._network:
-            raise UsageError("time can only be moved with `quorate up --faults`")
+            raise UsageError("the clock can only be advanced with `quorate up --faults`")
         before = self._advanced.get(service, 0)
         if not (seconds > 0 and before / 1000 + seconds <= _ADVANCE_MAX):
             raise UsageError(
-                f"time can be moved by more than 0 and at most {_ADVANCE_MAX} seconds in all, found {seconds:g}"
+                f"the clock advance must be above 0 and at most {_ADVANCE_MAX} s in total, found {seconds:g}"
             )
         self._advanced[service] = before + round(seconds * 1000)
         counted, _ = self._broadcast()

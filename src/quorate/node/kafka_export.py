@@ -54,7 +54,7 @@ def export(config: ServerConfig) -> str:
     try:
         identity = next(filter(None, [read_meta_properties(top), *_identities(config, loop)]), None)
         if identity is None:
-            raise UsageError(f"{root}: {PROPERTIES} is missing, and in log.dirs too")
+            raise UsageError(f"{root}: {PROPERTIES} was not found here or in log.dirs")
         image, epoch = _read(ours, identity.cluster_id, config)
         now_ms = time.time_ns() // 1_000_000
         chosen, snapshot = _agree(top, loop, config, image, epoch)

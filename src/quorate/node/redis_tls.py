@@ -29,7 +29,7 @@ class RedisTls:
             self.accepting = ports.server()
             self.connecting = links.client() if tls.replication else None
         except ssl.SSLError:
-            raise UsageError(f"{file}: tls-ciphers: OpenSSL knows none of {tls.ciphers!r}") from None
+            raise UsageError(f"{file}: tls-ciphers: OpenSSL supports none of {tls.ciphers!r}") from None
 
 
 def _settings(config: SentinelConfig, file: str, *, outgoing: bool) -> TlsSettings:

@@ -73,7 +73,7 @@ class StateFile:
                     error,
                 )
         elif self._failed:
-            _log.warning("%s can be replaced again", self._file.path)
+            _log.warning("%s is writable again", self._file.path)
         self._failed = bool(error)
 
 

@@ -60,7 +60,7 @@ class SessionChecks:
                 check for check in checks_of(session or {}) if self._services.check_status(check) in ("", CRITICAL)
             ]
             if session is not None and failed:
-                log.info("session %s ends with check %s", session["ID"], failed[0])
+                log.info("session %s is invalidated by check %s", session["ID"], failed[0])
                 self._end(lease.id)
 
     def _end(self, lease: int) -> None:

@@ -200,7 +200,7 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
     logins, myself = config.logins, config.myself
     for address in (config.client_address, None if _needs_certificate(config.secure) else config.secure_address):
         if address is not None and not logins.required.difference({"ip"}):
-            yield OpenPort(*address, "be a client, bound by access lists alone,", "enforce.auth.enabled")
+            yield OpenPort(*address, "access znodes, restricted only by ACLs,", "enforce.auth.enabled")
     certified = config.ssl_quorum and not config.quorum_port_unification and _needs_certificate(config.members_tls)
     by_tls = "ssl.quorum.clientAuth=need without portUnification" if config.ssl_quorum else "sslQuorum"
     logged_in = logins.members is not None and logins.members.required

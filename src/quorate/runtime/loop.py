@@ -67,7 +67,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
 
     def begin() -> None:
         assert stop is not None
-        loop.call_later(stop_timeout_s, give_up, f"not stopped within {stop_timeout_s:g} s")
+        loop.call_later(stop_timeout_s, give_up, f"shutdown did not complete within {stop_timeout_s:g} s")
         try:
             stop(loop.stop)
         except Exception:
@@ -76,7 +76,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
 
     def give_up(why: str) -> None:
         nonlocal status
-        _log.error("ending at once: %s", why)
+        _log.error("exiting immediately: %s", why)
         status = status or 1
         loop.stop()
 

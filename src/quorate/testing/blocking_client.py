@@ -17,7 +17,7 @@ class BlockingClient:
     """Runs client coroutines on a thread that starts with the first call."""
 
     def __init__(self) -> None:
-        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster has ended"))
+        self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"))
 
     def run(self, work: Callable[[AsyncioEnvironment], Coroutine[Any, Any, Value]]) -> Value:
         """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError after 20 s."""

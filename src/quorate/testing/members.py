@@ -147,7 +147,7 @@ class Service:
             if len(leading) == 1:
                 return leading[0]
             time.sleep(_PAUSE)
-        raise ClusterError(f"none of {self.hosts} leads within {_TIMEOUT_S:g} s")
+        raise ClusterError(f"none of {self.hosts} became the leader within {_TIMEOUT_S:g} s")
 
     @property
     def followers(self) -> Sequence[Member]:

@@ -66,7 +66,7 @@ def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
         line = parser.line
         yield parser.value(), line
     if parser.more():
-        raise parser.error("something follows the history, expected the end of the file")
+        raise parser.error("unexpected data after the history, expected the end of the file")
 
 
 class Parser:
@@ -140,7 +140,7 @@ class Parser:
         if first == "#":
             return self._dispatched()
         if first in ")]}":
-            raise self.error(f"{first!r} closes nothing, expected a value")
+            raise self.error(f"{first!r} has no matching opening bracket, expected a value")
         return self._atom()
 
     def _skip(self) -> None:

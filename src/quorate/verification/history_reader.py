@@ -56,7 +56,7 @@ def parse_history(text: str, source: str, *, notation: str | None = None, indepe
     events = edn.elements(text, source) if notation == "edn" else _json_elements(text, source)
     history = _assemble(events, source)
     if not history.operations:
-        raise UsageError(f"{source}: no operation in it, expected a history")
+        raise UsageError(f"{source}: contains no operations, expected a history")
     if independent is None:
         independent = notation == "edn" and _looks_independent(history)
     if independent:
@@ -84,7 +84,9 @@ def _json_elements(text: str, source: str) -> _Events:
         if array:
             if text[at] == "]":
                 if skip_blanks(at + 1) < len(text):
-                    raise UsageError(f"{source}:{line + 1}: something follows the array, expected the end of the file")
+                    raise UsageError(
+                        f"{source}:{line + 1}: unexpected data after the array, expected the end of the file"
+                    )
                 return
             if not first:
                 if text[at] != ",":
@@ -158,7 +160,7 @@ def _assemble(events: _Events, source: str) -> History:
         if identity is None:
             waiting = open_by_process.get(str(process), [])
             if not waiting:
-                raise UsageError(f"{where}: process {show(process)} has no operation open that could end")
+                raise UsageError(f"{where}: process {show(process)} has no pending operation to complete")
             operation = waiting.pop()
         else:
             found = open_by_id.pop(identity, None)

@@ -227,7 +227,7 @@ def test_lost_lock_terminates_the_command(addresses: str) -> None:
     assert running.stdout.readline() == "on\n"
     agent = _consul(addresses)
     agent.session.destroy(agent.kv.get("lost/.lock")[1]["Session"])
-    assert wait_for_exit(running) == (1, "", "quorate: lock lost was lost, and the command was ended\n")
+    assert wait_for_exit(running) == (1, "", "quorate: lock lost was lost, and the command was terminated\n")
 
 
 def test_lock_survives_the_death_of_a_member(cluster: KvCluster) -> None:

@@ -117,7 +117,7 @@ def test_file_truncated_during_send(sender: Sender, caplog: pytest.LogCaptureFix
     os.truncate(sender.path, SIZE - 1)
     sender.client.connection.resume_reading()
     sender.until(lambda: sender.client.reason and sender.server.reason)
-    assert sender.server.reason == f"a file to be sent ends at {SIZE - 1}, expected 1 bytes more"
+    assert sender.server.reason == f"sendfile: unexpected end of file at {SIZE - 1}, expected 1 bytes more"
     assert sender.server.reason in caplog.text
     assert CONTENT.startswith(sender.client.data)
 

@@ -317,9 +317,13 @@ def test_the_first_example_of_the_docs() -> None:
 
 def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
     with Cluster(sentinel=1) as cluster:
-        with pytest.raises(ClusterError, match="time cannot be moved for redis: the servers are external programs"):
+        with pytest.raises(
+            ClusterError, match="the clock cannot be advanced for redis: the servers are external programs"
+        ):
             cluster.redis.advance(1)
-        with pytest.raises(ClusterError, match="time cannot be moved for sentinel: sentinels keep no client data"):
+        with pytest.raises(
+            ClusterError, match="the clock cannot be advanced for sentinel: sentinels keep no client data"
+        ):
             cluster.sentinel.advance(1)
 
 

@@ -26,7 +26,7 @@ def example() -> Counterexample:
 def test_text_has_parallel_lanes_and_numbered_steps() -> None:
     assert example().text(width=86).splitlines() == [
         "Broken: as planned",
-        "a shortest trace to it, of 2 steps:",
+        "the shortest counterexample has 2 steps:",
         "",
         "step  one                       two                       three",
         "   1  asks <everyone> & waits",
@@ -139,8 +139,8 @@ def test_command_renders_violation_and_fails(
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["zab", "--time-budget", "5x"], "--time-budget '5x' is not a time"),
-        (["zab", "--time-budget", "0"], "--time-budget '0' is not a time"),
+        (["zab", "--time-budget", "5x"], "--time-budget '5x' is not a duration"),
+        (["zab", "--time-budget", "0"], "--time-budget '0' is not a duration"),
         (["zab", "--members", "9"], "the number of members must be from 1 to 7, not 9"),
         (["zab", "--depth", "-1"], "--depth must not be negative"),
         (["raft"], "invalid choice: 'raft'"),

@@ -68,7 +68,7 @@ def test_undecided_result_is_a_failure(tmp_path: Path, capsys: pytest.CaptureFix
         history.end(operation, "ok")
     assert main(["check", written(tmp_path, history), "--time-limit", "0.000001"]) == 1
     out = capsys.readouterr().out
-    assert "undecided: the time is up, with 1 of 1 key ('x') still open" in out
+    assert "undecided: the time limit was reached, with 1 of 1 key ('x') still open" in out
     ticks = count()
     report = check_history(history, options=Options(time_limit=0.5, clock=lambda: float(next(ticks))))
     assert report.outcome == "unknown"

@@ -140,7 +140,7 @@ def test_transaction_details() -> None:
 
 def test_completion_report() -> None:
     carried = CompletionReport(record(Decision.COMMIT))
-    assert txn_format.carried_text(carried).endswith("nothing is prepared anywhere\n")
+    assert txn_format.carried_text(carried).endswith("no participant has a prepared branch\n")
     carried.ended = {"orders": Outcome.COMMITTED, "stock": Outcome.ABORTED}
     carried.waiting = {"gone": "refused"}
     assert carried.against() == {"stock": "rolled back"}
@@ -149,7 +149,7 @@ def test_completion_report() -> None:
         "participant  its branch\n"
         "orders       committed\n"
         "stock        rolled back\n"
-        "gone         not ended yet: refused\n"
+        "gone         still unresolved: refused\n"
     )
 
 

@@ -49,7 +49,7 @@ def test_keywords_are_names_and_strings_are_not() -> None:
         ("{:a\n}", 2, "the key 'a' has no value"),
         ("{:a 1 :a 2}", 1, "the key 'a' occurs twice in a map"),
         ("#{1 1}", 1, "a set holds a member twice"),
-        ("1\n\n]", 3, "']' closes nothing"),
+        ("1\n\n]", 3, "']' has no matching opening bracket"),
         ('"abc\n', 1, "a string is not terminated"),
         (r'"\q"', 1, r"the escape \q"),
         (r"\quux", 1, r"\quux is not a character"),
@@ -80,5 +80,5 @@ def test_elements_of_vector_or_sequence_have_line_numbers() -> None:
     assert list(elements("[\n{:a 1}\n{:b 2}]\n", "it.edn")) == expected
     assert list(elements(";\n{:a 1}\n{:b 2}", "it.edn")) == expected
     assert list(elements("", "it.edn")) == []
-    with pytest.raises(UsageError, match=r"it\.edn:2: something follows"):
+    with pytest.raises(UsageError, match=r"it\.edn:2: unexpected data after"):
         list(elements("[1]\n2", "it.edn"))

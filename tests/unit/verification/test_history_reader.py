@@ -137,8 +137,8 @@ INVOKE = '{"type": "invoke", "process": "a", "name": "read"}\n'
 @pytest.mark.parametrize(
     ("text", "place", "expected"),
     [
-        ("", "it", "no operation in it"),
-        ("[]", "it", "no operation in it"),
+        ("", "it", "contains no operations"),
+        ("[]", "it", "contains no operations"),
         ('{"type": "invoke"', "it:1", "not JSON"),
         (INVOKE + "\n{nope}", "it:3", "not JSON"),
         ("3", "it:1", "3 is not an event"),
@@ -150,7 +150,7 @@ INVOKE = '{"type": "invoke", "process": "a", "name": "read"}\n'
         ('{"type": "invoke", "name": "read", "process": 1, "time": "now"}', "it:1", "the time is 'now'"),
         ('{"type": "invoke", "name": "read", "process": 1, "id": [1]}', "it:1", "the id is [1]"),
         (INVOKE + INVOKE, "it:2", "before its last operation has ended"),
-        (INVOKE + '{"type": "ok", "process": "b"}', "it:2", "process 'b' has no operation open"),
+        (INVOKE + '{"type": "ok", "process": "b"}', "it:2", "process 'b' has no pending operation"),
         (INVOKE + '{"type": "ok", "id": 4}', "it:2", "the id 4 does not belong to an open operation"),
         (INVOKE.replace("}", ', "id": 1}') * 2, "it:2", "the id 1 belongs to an operation that has not ended"),
         ('{"quorate-history": 2}', "it:1", "a history of format 2, expected 1"),
@@ -158,7 +158,7 @@ INVOKE = '{"type": "invoke", "process": "a", "name": "read"}\n'
         (INVOKE + '{"quorate-history": 1}', "it:2", "a second header"),
         (f"[{INVOKE}", "it:2", "the file ends, expected ']'"),
         (f"[{INVOKE}{INVOKE}]", "it:2", "expected ',' or ']'"),
-        (f"[{INVOKE}] 1", "it:2", "something follows the array"),
+        (f"[{INVOKE}] 1", "it:2", "unexpected data after the array"),
         (INVOKE.replace("}", ', "value": NaN}'), "it:1", "NaN is not a valid value"),
         ("[" * 100_000, "it:1", "nests too deep"),
         ('{"type": "invoke", "process": "a", "name": "read", "value": ' + "9" * 5000 + "}", "it:1", "not JSON"),

@@ -222,7 +222,7 @@ class TestBounds:
         verdict = check(history, Register(cas=True), time_limit=1.5, clock=lambda: float(next(times)))
         assert verdict.outcome == "unknown"
         assert verdict.undecided == ["hard"]
-        assert verdict.reason == "the time is up"
+        assert verdict.reason == "the time limit was reached"
 
     def test_configuration_limit_gives_unknown_verdict(self) -> None:
         verdict = check(_hard(14), Register(cas=True), configurations=1000)

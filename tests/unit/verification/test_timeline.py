@@ -22,7 +22,7 @@ and none of these can come next:
   d  write 3 → ?  leads to 3, from which no order continues
   c  read → 1     it read 1, the register holds 2
 
-What ran when (the number is the place in that order; ✗ ended without one):
+Timeline (numbers are positions in that order; ✗ ended without a position):
   a  write 1      1  ├─┤
   b  write 2      2      ├─┤
   c  read → 1                  ├─✗

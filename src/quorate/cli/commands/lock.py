@@ -126,7 +126,7 @@ class _Run:
         if not (await asyncio.wait((ended,), timeout=GRACE_SECONDS))[0]:
             child.kill()
             await ended
-        raise QuorateError(f"lock {lock.name} was lost, and the command was ended")
+        raise QuorateError(f"lock {lock.name} was lost, and the command was terminated")
 
     def _start(self, token: int) -> subprocess.Popen[bytes]:
         # The command must die with this process, which alone can detect the loss of the lock.

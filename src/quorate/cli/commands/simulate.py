@@ -76,11 +76,11 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.seed < 0:
             raise UsageError("--seed must not be negative")
         if arguments.seeds is not None:
-            raise UsageError("--seed is one run and --seeds many: expected one of them")
+            raise UsageError("--seed and --seeds are mutually exclusive: expected one of them")
         return _run_one(arguments, simulation, changes)
     for name in ("trace", "trace_json", "shrink"):
         if getattr(arguments, name):
-            raise UsageError(f"--{name.replace('_', '-')} is for one run: name it with --seed")
+            raise UsageError(f"--{name.replace('_', '-')} applies to a single run and requires --seed")
     return _run_many(arguments, place, changes)
 
 

@@ -121,7 +121,9 @@ class FileSender:
         if isinstance(data, StorageError):
             self._failed(str(data))
         elif not data:
-            self._failed(f"a file to be sent ends at {part.offset}, expected {part.end - part.offset} bytes more")
+            self._failed(
+                f"sendfile: unexpected end of file at {part.offset}, expected {part.end - part.offset} bytes more"
+            )
         else:
             part.offset += len(data)
             self.size -= len(data)

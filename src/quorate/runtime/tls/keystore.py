@@ -153,7 +153,7 @@ class _JksReader:
     def take(self, size: int) -> bytes:
         start, self._at = self._at, self._at + size
         if self._at > len(self._data):
-            raise ValueError(f"the file ends early, at byte {len(self._data)}")
+            raise ValueError(f"unexpected end of file at byte {len(self._data)}")
         return self._data[start : self._at]
 
     def number(self) -> int:

@@ -178,7 +178,7 @@ def _turn(
         if search.kept() > configurations:
             return "unknown", "the search holds too many configurations"
         if deadline is not None and clock() >= deadline:
-            return "unknown", "the time is up"
+            return "unknown", "the time limit was reached"
     return "unknown", ""
 
 

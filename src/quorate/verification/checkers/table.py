@@ -103,7 +103,7 @@ def findings(check: Callable[[History], list[str]]) -> Checker:
         problems = check(history)
         if problems:
             return Report("violation", f"{_count(len(problems), 'finding')}", "".join(f"{w}\n" for w in problems))
-        return Report("ok", f"nothing is wrong: {len(history.operations):,} operations")
+        return Report("ok", f"no violation found: {len(history.operations):,} operations")
 
     return check_history
 
@@ -134,7 +134,10 @@ def _without_reads(make: Callable[[Options], Model]) -> Checker:
 
 CHECKERS: Final[dict[str, tuple[str, Checker]]] = {
     "register": ("one value, read and written", _without_reads(lambda o: Register(initial=o.initial))),
-    "cas-register": ("the same with compare and set", _without_reads(lambda o: Register(cas=True, initial=o.initial))),
+    "cas-register": (
+        "a register with compare-and-set",
+        _without_reads(lambda o: Register(cas=True, initial=o.initial)),
+    ),
     "kv": (
         "keys with get, put, append, delete and cas, with or without versions",
         _without_reads(lambda o: KeyValue(o.initial)),
@@ -143,8 +146,8 @@ CHECKERS: Final[dict[str, tuple[str, Checker]]] = {
     "queue": ("first in, first out", _without_reads(_without_state(Queue))),
     "lock": ("one holder at a time, growing fencing tokens", _without_reads(_without_state(Lock))),
     "list-append": ("transactions of reads and appends: strictly serializable", findings(list_append.check)),
-    "kafka": ("all that Kafka guarantees producers and consumers", findings(kafka.check)),
-    "zookeeper": ("all that ZooKeeper guarantees its clients", findings(zookeeper.check)),
+    "kafka": ("Kafka's producer and consumer guarantees", findings(kafka.check)),
+    "zookeeper": ("ZooKeeper's client guarantees", findings(zookeeper.check)),
     "znode": ("writes to each ZooKeeper node", linearizable(lambda o: Znode(o.initial, reads=o.reads))),
 }
 """The description and the checker of each model name."""

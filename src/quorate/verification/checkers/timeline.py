@@ -88,7 +88,7 @@ def text_report(failure: Failure) -> str:
     lines += _aligned(table)
     lines += ["", "and none of these can come next:"]
     lines += _aligned([(call.operation.process, title(call.operation), why) for call, why in failure.open])
-    lines += ["", "What ran when (the number is the place in that order; ✗ ended without one):"]
+    lines += ["", "Timeline (numbers are positions in that order; ✗ ended without a position):"]
     lines += _bars(failure)
     return "".join(f"{line.rstrip()}\n" for line in lines)
 
@@ -173,8 +173,8 @@ def html_page(failure: Failure) -> str:
             f"<title>{escape(head)}</title><style>{_STYLE}</style></head><body>\n",
             f"<h1>{escape(head)}</h1>\n<p>Model {escape(failure.model.name)}, {len(failure.calls):,} operations. ",
             f"Until {escape(blocked.process)}'s <code>{escape(title(blocked, 200))}</code> ended there is an order ",
-            "of the operations; up to that end there is none.</p>\n<h2>What ran when</h2>\n",
-            "<p>Numbers are places in the longest order. Hover for details.",
+            "of the operations; up to that end there is none.</p>\n<h2>Timeline</h2>\n",
+            "<p>Numbers are positions in the longest order. Hover for details.",
             f'{legend}</p>\n<div id="lanes">{_svg(failure)}</div>\n<h2>None of these can come next</h2>\n',
             _table(("process", "operation", "why not"), candidates),
             "<h2>The longest order</h2>\n",

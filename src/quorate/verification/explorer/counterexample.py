@@ -46,7 +46,7 @@ class Counterexample:
     def text(self, width: int = 140) -> str:
         """Return the lanes side by side in at most ``width`` columns, provided that each gets ``LANE_MIN``."""
         lane = max(LANE_MIN, min(LANE_MAX, (width - 6) // len(self.lanes) - 2))
-        lines = [self.verdict, f"a shortest trace to it, of {len(self.rows)} steps:", ""]
+        lines = [self.verdict, f"the shortest counterexample has {len(self.rows)} steps:", ""]
         lines.append(_columns("step", self.lanes, lane))
         for number, row in enumerate(self.rows, 1):
             cells = [_cell(row.lines.get(index, []), lane) for index in range(len(self.lanes))]
@@ -70,7 +70,7 @@ class Counterexample:
             ".step{fill:#999}.lane{stroke:#ddd}.arrow{stroke:#c60;fill:none;opacity:.55}.row:hover{fill:#f4f4ff}",
             ".row{fill:transparent}h1{font-size:16px}",
             "</style></head><body>",
-            f"<h1>{escape(self.verdict)}</h1><p>A shortest trace to it, of {len(self.rows)} steps.</p>",
+            f"<h1>{escape(self.verdict)}</h1><p>The shortest counterexample has {len(self.rows)} steps.</p>",
             f'<svg width="{width}" height="{bottom + 10}" xmlns="http://www.w3.org/2000/svg">',
             '<defs><marker id="head" markerWidth="8" markerHeight="8" refX="7" refY="4" orient="auto">'
             '<path d="M0,0L8,4L0,8z" fill="#c60"/></marker></defs>',
