@@ -21,7 +21,7 @@ _LINE_MAX: Final = 1 << 16
 _TIMEOUT_S: Final = 20.0
 """The time that a request may wait for its condition."""
 
-_UNREAD: Final = 0.5
+_SEND_TIMEOUT_S: Final = 0.5
 """The send timeout for a client that does not read, in seconds."""
 
 _ADVANCE_MAX: Final = 100 * 366 * 86_400
@@ -121,7 +121,7 @@ class ControlServer:
             if len(self._clients) >= _CLIENTS_MAX:
                 sock.close()
                 return
-            sock.settimeout(_UNREAD)
+            sock.settimeout(_SEND_TIMEOUT_S)
             client = _Client(sock)
             self._clients.append(client)
             self._selector.register(sock, selectors.EVENT_READ, lambda _: self._read(client))
@@ -345,13 +345,13 @@ class ControlServer:
             )
         self._advanced[service] = before + round(seconds * 1000)
         counted, _ = self._broadcast()
-        over: Condition | None = None
+        finished: Condition | None = None
 
         def passed() -> bool:
-            nonlocal over
-            if over is None and counted():
+            nonlocal finished
+            if finished is None and counted():
                 self._elapsed[service] = self._advanced[service]
-                over, _ = self._broadcast()
-            return over is not None and over()
+                finished, _ = self._broadcast()
+            return finished is not None and finished()
 
         return passed, f"{service} {seconds:g} s later"

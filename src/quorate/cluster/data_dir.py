@@ -40,7 +40,7 @@ PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in servic
 """The number of ports, from --port-base on, that one cluster may use."""
 
 _IGNORED_ENTRIES = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
-_NAMES_OF_2 = {
+_LAYOUT_2_NAMES = {
     "client": ("zookeeper", "client"),
     "quorum": ("zookeeper", "quorum"),
     "election": ("zookeeper", "election"),
@@ -114,8 +114,8 @@ class DataFolder:
             )
         if base is not None:
             self.ports = _from_base(base, nodes)
-            for port in _all(self.ports):
-                reason = _taken(port)
+            for port in _all_ports(self.ports):
+                reason = _unavailable_reason(port)
                 if reason:
                     raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
             return []
@@ -205,14 +205,14 @@ class DataFolder:
     def _complete(self, nodes: int) -> list[str]:
         """Replace recorded ports that are now in use, and add ports for services that are new to the directory."""
         changes = []
-        kept = set(_all(self.ports))
+        kept = set(_all_ports(self.ports))
         for name, service in SERVICES.items():
             members = self.ports.setdefault(name, [])
             members += [{} for _ in range(nodes - len(members))]
             for number, ports in enumerate(members, 1):
                 for port in service.ports:
                     before = ports.get(port)
-                    reason = "" if before is None else _taken(before)
+                    reason = "" if before is None else _unavailable_reason(before)
                     if before is None or reason:
                         ports[port] = _free_port(kept)
                         kept.add(ports[port])
@@ -255,7 +255,7 @@ def _recorded(marker: str) -> tuple[Ports, Iterable[str]]:
     raise UsageError(f"{marker} has layout {layout!r}, but this quorate knows {LAYOUT} only")
 
 
-def _all(ports: Ports) -> Iterable[int]:
+def _all_ports(ports: Ports) -> Iterable[int]:
     return (port for members in ports.values() for member in members for port in member.values())
 
 
@@ -276,7 +276,7 @@ def _renamed(members: list[dict[str, int]]) -> Ports:
     for member in members:
         added: dict[str, dict[str, int]] = {}
         for name, port in member.items():
-            service, own = _NAMES_OF_2[name]
+            service, own = _LAYOUT_2_NAMES[name]
             added.setdefault(service, {})[own] = port
         for service, named in added.items():
             ports.setdefault(service, []).append(named)
@@ -299,7 +299,7 @@ def _free_ports(nodes: int, first: int | None) -> Ports:
         if first is not None and not attempt:
             base = first
         found = _from_base(base, nodes)
-        if _reserved(base) and not any(_taken(port) for port in _all(found)):
+        if _reserved(base) and not any(_unavailable_reason(port) for port in _all_ports(found)):
             return found
     raise UsageError("no free ports were found; name some with --port-base")
 
@@ -327,12 +327,12 @@ def _free_port(excluded: set[int]) -> int:
     pick = random.SystemRandom()
     for _ in range(_TRIES):
         port = pick.choice(_FREE_RANGE)
-        if port not in excluded and not _taken(port):
+        if port not in excluded and not _unavailable_reason(port):
             return port
     raise UsageError("no free port was found; name some with --port-base")
 
 
-def _taken(port: int) -> str:
+def _unavailable_reason(port: int) -> str:
     """Return the reason why a server could not listen on ``port``, or "" if it could."""
     with socket.socket() as probe:
         # Servers set this too, so that connections in TIME_WAIT do not count.

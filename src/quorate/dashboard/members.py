@@ -28,40 +28,40 @@ class Members:
         self._env = env
         self._members = [(SERVICES[name], address) for name, found in addresses.items() for address in found]
         self._responses: list[list[bytes]] = []
-        self._left = 0
+        self._pending_probes = 0
         """The number of probes in flight."""
         self._waiting: list[Pending] = []
         self._body = b""
-        self._made_at = 0
+        self._cached_at = 0
 
     def respond(self) -> Response | Pending:
-        if self._body and self._env.now() - self._made_at < FRESH:
+        if self._body and self._env.now() - self._cached_at < FRESH:
             return Response(200, self._body, JSON)
         pending = Pending()
         self._waiting.append(pending)
-        if not self._left:
+        if not self._pending_probes:
             self._probe_all()
         return pending
 
     def _probe_all(self) -> None:
         self._responses = [[b""] * len(_probes(service)) for service, _ in self._members]
-        self._left = 1 + sum(len(responses) for responses in self._responses)
+        self._pending_probes = 1 + sum(len(responses) for responses in self._responses)
         for index, (service, (host, port)) in enumerate(self._members):
             for number, probe in enumerate(_probes(service)):
                 callback = partial(self._on_response, index, number)
                 OneShot(self._env, (host, port), probe.request, probe.is_complete, TIMEOUT_MS, callback)
-        self._one_less()
+        self._probe_finished()
 
     def _on_response(self, index: int, number: int, response: bytes) -> None:
         self._responses[index][number] = response
-        self._one_less()
+        self._probe_finished()
 
-    def _one_less(self) -> None:
-        self._left -= 1
-        if self._left:
+    def _probe_finished(self) -> None:
+        self._pending_probes -= 1
+        if self._pending_probes:
             return
         self._body = json.dumps(self._described(), separators=(",", ":")).encode()
-        self._made_at = self._env.now()
+        self._cached_at = self._env.now()
         waiting, self._waiting = self._waiting, []
         for pending in waiting:
             pending.respond(Response(200, self._body, JSON))

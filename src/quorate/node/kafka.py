@@ -29,9 +29,9 @@ log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT_S = 80.0
 """Syncing thousands of logs takes time. Service managers wait 90 seconds by default."""
-_KEPT_BYTES = 32 << 20
+_ALLOCATOR_RETAINED_BYTES = 32 << 20
 """The freed memory to keep for reuse. A follower's fetch returns up to 10 MiB by default, in pieces that are joined."""
-_SCRAPERS = 32
+_METRICS_CONNECTIONS_MAX = 32
 """The connection limit of the metrics port."""
 _LOCK = ".lock"
 """Apache Kafka's lock file, so that neither program starts on a directory that the other is using."""
@@ -39,7 +39,7 @@ _LOCK = ".lock"
 
 def run(config: ServerConfig) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
-    allocator.keep_freed(_KEPT_BYTES)
+    allocator.keep_freed(_ALLOCATOR_RETAINED_BYTES)
     return loop.run(lambda env: KafkaProcess(env, config).stop, _STOP_TIMEOUT_S)
 
 
@@ -117,7 +117,7 @@ class KafkaProcess:
         from quorate.runtime.process.usage import usage
 
         router = OriginCheck([host]).protect_monitoring(host, MetricsEndpoint(self.node, usage, time.thread_time))
-        server = HttpServer(self._env, router, max_connections=_SCRAPERS)
+        server = HttpServer(self._env, router, max_connections=_METRICS_CONNECTIONS_MAX)
         self._metrics = self._env.listen(host, port, server.accept)
 
     def _age(self, _: int) -> None:

@@ -32,7 +32,7 @@ from quorate.node.kafka import lock
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import switch_to_owner
 
-_OURS = FOLDER.removeprefix(f"{kraft_import.FOLDER}/")
+_QUORATE_SUBFOLDER = FOLDER.removeprefix(f"{kraft_import.FOLDER}/")
 
 
 def export(config: ServerConfig) -> str:
@@ -65,16 +65,22 @@ def export(config: ServerConfig) -> str:
             _execute(
                 top, loop, [Write(PROPERTIES, 0, [pack_meta_properties(identity, now_ms)]), Sync(PROPERTIES), Sync("")]
             )
-        part = f"{_OURS}/export"
+        part = f"{_QUORATE_SUBFOLDER}/export"
         _execute(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
         # Apache's old files would interfere. They move aside together with Quorate's log, where neither program reads
         # them.
         old = [each for each in theirs.list("") if not os.path.isdir(f"{theirs.root}/{each}")]
-        moves = [Rename(each, f"{_OURS}/before-{each}") for each in old]
+        moves = [Rename(each, f"{_QUORATE_SUBFOLDER}/before-{each}") for each in old]
         _execute(
             theirs,
             loop,
-            [*moves, Rename(part, name), Sync(""), Rename(_OURS, f"{_OURS}-{image.offset + 1}-{epoch}"), Sync("")],
+            [
+                *moves,
+                Rename(part, name),
+                Sync(""),
+                Rename(_QUORATE_SUBFOLDER, f"{_QUORATE_SUBFOLDER}-{image.offset + 1}-{epoch}"),
+                Sync(""),
+            ],
         )
     finally:
         for disk in (ours, theirs, top):

@@ -41,10 +41,10 @@ class TlsTransports(Transports):
         get = partial(self._config.security.get, listener)
         clients = get("ssl.client.auth", "none")
         if clients not in _CLIENTS:
-            raise self._wrong("ssl.client.auth", clients, ", ".join(_CLIENTS))
+            raise self._invalid_value("ssl.client.auth", clients, ", ".join(_CLIENTS))
         protocols = _list(get("ssl.enabled.protocols", ",".join(PROTOCOLS)))
         if not protocols or not set(protocols) <= set(PROTOCOLS):
-            raise self._wrong("ssl.enabled.protocols", ",".join(protocols), ", ".join(PROTOCOLS))
+            raise self._invalid_value("ssl.enabled.protocols", ",".join(protocols), ", ".join(PROTOCOLS))
         suites = _list(get("ssl.cipher.suites"))
         server_names = self._config.security.verifies_host_names(listener)
         tls = ContextBuilder(
@@ -61,11 +61,11 @@ class TlsTransports(Transports):
             return None
         kind = get(f"{name}.type", JKS).upper()
         if kind not in (JKS, PKCS12, PEM):
-            raise self._wrong(f"{name}.type", kind, f"{JKS}, {PKCS12} or {PEM}")
+            raise self._invalid_value(f"{name}.type", kind, f"{JKS}, {PKCS12} or {PEM}")
         password = get("ssl.key.password") if kind == PEM and name == "ssl.keystore" else get(f"{name}.password")
         return StoreFile(path, kind, password)
 
-    def _wrong(self, name: str, value: str, expected: str) -> ConfigError:
+    def _invalid_value(self, name: str, value: str, expected: str) -> ConfigError:
         return ConfigError(f"{name}: invalid value {value!r}, expected one of {expected}", self._config.file)
 
     def listener(self, listener: Listener) -> Environment:

@@ -17,9 +17,9 @@ from quorate.registry.catalog.records import Instance, Key
 
 log = logging.getLogger(__name__)
 
-_EVERY: Final = 2_000 * MILLISECOND
+_POLL_INTERVAL: Final = 2_000 * MILLISECOND
 _TASK: Final = "checks of sessions"
-_USUAL: Final = b'"NodeChecks":["serfHealth"],"ServiceChecks":null'
+_DEFAULT_CHECKS: Final = b'"NodeChecks":["serfHealth"],"ServiceChecks":null'
 """Marks the metadata of a session that depends on no service check."""
 
 
@@ -38,7 +38,7 @@ class SessionChecks:
         self._tick()
 
     def _tick(self) -> None:
-        self._timer = self._env.call_at(self._env.now() + _EVERY, self._tick)
+        self._timer = self._env.call_at(self._env.now() + _POLL_INTERVAL, self._tick)
         self._poll()
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
@@ -53,7 +53,7 @@ class SessionChecks:
         if not registry.loaded or not registry.members.chosen(_TASK):
             return
         for lease in list(self._store.front.shards.services[0].machine.leases.values()):
-            if _USUAL in lease.meta or lease.id in self._ending:
+            if _DEFAULT_CHECKS in lease.meta or lease.id in self._ending:
                 continue
             session = session_meta(lease)
             failed = [

@@ -15,7 +15,7 @@ from quorate.consul.kv.json import known_lease_of, session_meta
 from quorate.consul.query.prepared_queries import QueryEndpoints, SessionCallback
 from quorate.registry.registry import Registry
 
-_EVERY: Final = 2_000 * MILLISECOND
+_POLL_INTERVAL: Final = 2_000 * MILLISECOND
 _TASK: Final = "queries of sessions"
 
 
@@ -34,7 +34,9 @@ class SessionQueries:
 
     def _look_up(self, session: str, callback: SessionCallback) -> None:
         def ready(fresh: bool) -> None:
-            callback((f'invalid session "{session}"' if not self._is_there(session) else "") if fresh else NO_LEADER)
+            callback(
+                (f'invalid session "{session}"' if not self._session_exists(session) else "") if fresh else NO_LEADER
+            )
 
         try:
             known_lease_of(session)
@@ -43,28 +45,28 @@ class SessionQueries:
         else:
             self._sessions.read(ready)
 
-    def _is_there(self, session: str) -> bool:
+    def _session_exists(self, session: str) -> bool:
         lease = self._sessions.machine.leases.get(known_lease_of(session))
         meta = None if lease is None else session_meta(lease)
         return meta is not None and str(meta["ID"]) == session.lower()
 
     def _tick(self) -> None:
-        self._timer = self._env.call_at(self._env.now() + _EVERY, self._tick)
+        self._timer = self._env.call_at(self._env.now() + _POLL_INTERVAL, self._tick)
         self._poll()
 
     def _poll(self) -> None:
         if not self._registry.loaded or not self._registry.members.chosen(_TASK):
             return
         bound = self._queries.bound()
-        if not all(map(self._is_there, bound.values())):
+        if not all(map(self._session_exists, bound.values())):
             # This member may not have applied a new session yet.
             self._sessions.read(partial(self._end, bound))
 
     def _end(self, bound: Mapping[str, str], fresh: bool) -> None:
         """Delete the queries in ``bound`` whose sessions no longer exist. All of those sessions existed earlier."""
-        over = {id_: session for id_, session in bound.items() if not self._is_there(session)}
-        if fresh and over:
-            self._queries.end(over)
+        orphaned = {id_: session for id_, session in bound.items() if not self._session_exists(session)}
+        if fresh and orphaned:
+            self._queries.end(orphaned)
 
     def close(self) -> None:
         self._sessions.lease_waiters.pop(self, None)

@@ -34,7 +34,7 @@ class NodeTls:
             self._tls.close()
 
 
-class _Named(ssl.SSLContext):
+class _ServerNameContext(ssl.SSLContext):
     """A context that verifies the certificate against ``name``, whatever host it connects to."""
 
     name = ""
@@ -55,12 +55,12 @@ def health_check_context(definition: Mapping[str, Any], alpn: str) -> ssl.SSLCon
 
     ``alpn`` is the application protocol to offer in the handshake, or empty for none.
     """
-    return _checking(bool(definition.get("skip_verify")), str(definition.get("server_name") or ""), alpn)
+    return _check_context(bool(definition.get("skip_verify")), str(definition.get("server_name") or ""), alpn)
 
 
 @lru_cache(64)
-def _checking(skip_verify: bool, name: str, alpn: str) -> ssl.SSLContext:
-    context = _Named(ssl.PROTOCOL_TLS_CLIENT)
+def _check_context(skip_verify: bool, name: str, alpn: str) -> ssl.SSLContext:
+    context = _ServerNameContext(ssl.PROTOCOL_TLS_CLIENT)
     context.name = name
     context.load_default_certs()
     if alpn:

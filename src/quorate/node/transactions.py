@@ -41,7 +41,7 @@ class RecoveryDaemon:
 
     def __init__(self, env: AsyncioEnvironment, config: Config, http: tuple[str, int] | None) -> None:
         self._env = env
-        self._every = config.sweep_every
+        self._sweep_interval = config.sweep_every
         self._began = time.monotonic()
         self._succeeded: float | None = None
         """The time of the last successful sweep, on the monotonic clock."""
@@ -55,7 +55,7 @@ class RecoveryDaemon:
             )
             open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         names = ", ".join(self._coordinator.engine.participants)
-        log.info("recovering transactions of %s every %g s, at %s", config.space, self._every, names)
+        log.info("recovering transactions of %s every %g s, at %s", config.space, self._sweep_interval, names)
         self._task = env.loop.create_task(self._sweep_always())
 
     def stop(self, stopped: Callable[[], None]) -> None:
@@ -88,7 +88,7 @@ class RecoveryDaemon:
                 self._succeeded = time.monotonic()
             # A failed connection leaves too few objects to trigger a collection, but its TLS context holds a megabyte.
             gc.collect()
-            await asyncio.sleep(self._every)
+            await asyncio.sleep(self._sweep_interval)
 
     # ---- HTTP
 
@@ -104,7 +104,7 @@ class RecoveryDaemon:
     def _health(self) -> Response:
         present = time.monotonic()
         silent = present - (self._began if self._succeeded is None else self._succeeded)
-        healthy = self._succeeded is not None and silent <= LATE_ROUNDS * self._every
+        healthy = self._succeeded is not None and silent <= LATE_ROUNDS * self._sweep_interval
         report = self._coordinator.metrics.report
         return json_response(
             {

@@ -24,7 +24,7 @@ Stopper = Callable[[Stopped], None]
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 STOP_TIMEOUT_S = 10.0
 
-_COLLECT = (200_000, 50, 1_000_000)
+_GC_THRESHOLDS = (200_000, 50, 1_000_000)
 """The garbage collector's thresholds.
 
 The objects that exist by the million (znodes, sessions) form no cycles, but a full collection must visit them all,
@@ -43,7 +43,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
     file_limits.raise_limit()
     if missing := syscalls.missing():
         _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
-    gc.set_threshold(*_COLLECT)
+    gc.set_threshold(*_GC_THRESHOLDS)
     loop = uvloop.new_event_loop()
     loop.set_exception_handler(_log_failure)
     asyncio.set_event_loop(loop)

@@ -66,7 +66,7 @@ class Cluster:
         self._services = list(
             dict.fromkeys(part for name in request for part in (SERVICE_TYPES[name].name, *SERVICE_TYPES[name].needs))
         )
-        self._kept = None if data_dir is None else os.fspath(data_dir)
+        self._given_data_dir = None if data_dir is None else os.fspath(data_dir)
         self._parts: ServiceSet | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self.data_dir = ""
@@ -79,7 +79,7 @@ class Cluster:
             UsageError: This system is not Linux.
         """
         require_linux()
-        self.data_dir = self._kept or tempfile.mkdtemp(prefix="quorate-testing-")
+        self.data_dir = self._given_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
         command += ["--nodes", str(self._nodes), "--services", ",".join(self._services)]
         with tempfile.TemporaryFile() as output:
@@ -168,7 +168,7 @@ class Cluster:
                 process.wait()
             assert process.stdout is not None
             process.stdout.close()
-        if self._kept is None and self.data_dir:
+        if self._given_data_dir is None and self.data_dir:
             shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def __enter__(self) -> "Cluster":

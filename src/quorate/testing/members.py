@@ -28,34 +28,34 @@ class Member:
     def __hash__(self) -> int:
         return hash(self.name)
 
-    def _about(self) -> dict[str, Any]:
+    def _status(self) -> dict[str, Any]:
         found: dict[str, Any] = next(row for row in self._control.request("members") if row["name"] == self.name)
         return found
 
     @property
     def address(self) -> str:
         """The client address, as ``host:port``."""
-        return str(self._about()["address"])
+        return str(self._status()["address"])
 
     @property
     def ports(self) -> dict[str, int]:
         """All of the member's ports, by name."""
-        return dict(self._about()["ports"])
+        return dict(self._status()["ports"])
 
     @property
     def role(self) -> str:
         """The current role, as ``quorate up`` shows it."""
-        return str(self._about()["role"])
+        return str(self._status()["role"])
 
     @property
     def pid(self) -> int:
         """The process ID, or 0 while the member is not running."""
-        return int(self._about()["pid"])
+        return int(self._status()["pid"])
 
     @property
     def log(self) -> str:
         """The path of the log file."""
-        return str(self._about()["log"])
+        return str(self._status()["log"])
 
     def kill(self) -> None:
         """Kill the member with SIGKILL. It stays down until ``start``."""

@@ -12,7 +12,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.testing.members import Service
 
 _TIMEOUT_S: Final = 20.0
-_AT_ONCE: Final = 32
+_CONCURRENCY: Final = 32
 """The number of concurrent deregistrations, which share the ensemble's syncs."""
 
 
@@ -84,5 +84,5 @@ class Registry(_Consul):
             for _ in range(instances[place]):
                 self._request("PUT", "/v1/catalog/deregister", {"Node": place[0], "ServiceID": place[1]}, port)
 
-        with ThreadPoolExecutor(_AT_ONCE) as threads:
+        with ThreadPoolExecutor(_CONCURRENCY) as threads:
             list(threads.map(remove, instances))

@@ -9,7 +9,7 @@ from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.protocol.constants import Code
 
-_KEPT: Final = ("zookeeper", "quorate")
+_SYSTEM_ZNODES: Final = ("zookeeper", "quorate")
 """The top-level znodes that belong to the servers or the registry."""
 
 
@@ -65,7 +65,7 @@ class ZooKeeper(Service):
 
         async def work(env: AsyncioEnvironment) -> None:
             async with session(env, self.hosts) as client:
-                while found := await self._found(client):
+                while found := await self._client_paths(client):
                     replies = await send_all(client, [requests.delete(path) for path in reversed(found)])
                     codes = {reply.code for reply in replies} - {0, Code.NO_NODE, Code.NOT_EMPTY}
                     if codes:
@@ -75,7 +75,7 @@ class ZooKeeper(Service):
 
         self._client.run(work)
 
-    async def _found(self, client: Client) -> list[str]:
+    async def _client_paths(self, client: Client) -> list[str]:
         """Return the paths of all znodes to delete, parents first."""
         found: list[str] = []
         level = [""]
@@ -86,7 +86,7 @@ class ZooKeeper(Service):
                 for path, reply in zip(level, replies, strict=True)
                 if not reply.code
                 for name in reply.value[0]
-                if path or name not in _KEPT
+                if path or name not in _SYSTEM_ZNODES
             ]
             found += level
         return found

@@ -73,16 +73,16 @@ def run(arguments: argparse.Namespace) -> int:
         elections=arguments.elections,
     )
     space = ZabSpace(bounds)
-    watched = sys.stderr.isatty()
+    interactive = sys.stderr.isatty()
     explorer = Explorer(
         space,
         max_states=arguments.max_states,
         max_depth=arguments.depth,
         time_budget=seconds("--time-budget", arguments.time_budget),
-        progress=_progress if watched else None,
+        progress=_progress if interactive else None,
     )
     found = explorer.run()
-    if watched:
+    if interactive:
         sys.stderr.write("\r\x1b[K")
     sys.stdout.write(
         f"{found.generated:,} states generated, {found.distinct:,} distinct, depth {found.depth};"
@@ -92,10 +92,10 @@ def run(arguments: argparse.Namespace) -> int:
     if found.trace is None:
         sys.stdout.write(f"{_WHY.get(found.end, 'no violation; every state within the bounds was visited')}\n")
         return 0
-    story = format_trace(space, found.trace, found.violation)
-    sys.stdout.write("\n" + story.text(shutil.get_terminal_size((140, 24)).columns))
+    counterexample = format_trace(space, found.trace, found.violation)
+    sys.stdout.write("\n" + counterexample.text(shutil.get_terminal_size((140, 24)).columns))
     if arguments.html is not None:
-        arguments.html.write_text(story.html(), encoding="utf-8")
+        arguments.html.write_text(counterexample.html(), encoding="utf-8")
         sys.stdout.write(f"\ndrawn in {arguments.html}\n")
     return 1
 

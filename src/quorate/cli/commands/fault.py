@@ -22,7 +22,7 @@ _MEMBER = {
     "resume": "resume a paused member, and wait until it serves",
 }
 
-_NAMED = "a member by number or role, such as zookeeper/2 or zookeeper/leader"
+_MEMBER_HELP = "a member by number or role, such as zookeeper/2 or zookeeper/leader"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -31,15 +31,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     faults = parser.add_subparsers(dest="fault", metavar="FAULT", required=True)
     for name, purpose in _MEMBER.items():
-        faults.add_parser(name, help=purpose, description=purpose).add_argument("member", metavar="MEMBER", help=_NAMED)
+        faults.add_parser(name, help=purpose, description=purpose).add_argument(
+            "member", metavar="MEMBER", help=_MEMBER_HELP
+        )
     cut = faults.add_parser("cut", help="partition a member from the others (needs `quorate up --faults`)")
-    cut.add_argument("member", metavar="MEMBER", help=_NAMED)
+    cut.add_argument("member", metavar="MEMBER", help=_MEMBER_HELP)
     cut.add_argument(
         "others", metavar="OTHER", nargs="*", help="the members to cut it off from (default: all other members)"
     )
     cut.add_argument("--clients", action="store_true", help="also cut it off from its clients")
     delay = faults.add_parser("delay", help="add latency to a member's network (needs `quorate up --faults`)")
-    delay.add_argument("member", metavar="MEMBER", help=_NAMED)
+    delay.add_argument("member", metavar="MEMBER", help=_MEMBER_HELP)
     delay.add_argument("ms", metavar="MILLISECONDS", type=int)
     advance = faults.add_parser("advance", help="advance a service's clock (needs `quorate up --faults`)")
     advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv or kafka")

@@ -27,7 +27,7 @@ GRACE_SECONDS: Final = 5.0
 """The time from SIGTERM to SIGKILL after the lock is lost. The store blocks a lost lock for longer than this."""
 _NOTIFY_AFTER_SECONDS: Final = 1.0
 _SIGNALLED: Final = 128
-_HELD: Final = {"CONSUL_LOCK_HELD": "true"}
+_LOCK_HELD_ENVIRONMENT: Final = {"CONSUL_LOCK_HELD": "true"}
 """Added to the command's environment, for scripts written for ``consul lock``."""
 _TOKEN: Final = "QUORATE_LOCK_TOKEN"
 """The environment variable that passes the lock's fencing token to the command."""
@@ -132,7 +132,9 @@ class _Run:
         # The command must die with this process, which alone can detect the loss of the lock.
         dying = pdeathsig.die_with_parent(signal.SIGTERM)
         token_variable = {_TOKEN: str(token)} if token else {}
-        return subprocess.Popen(self._words, env={**os.environ, **_HELD, **token_variable}, preexec_fn=dying)
+        return subprocess.Popen(
+            self._words, env={**os.environ, **_LOCK_HELD_ENVIRONMENT, **token_variable}, preexec_fn=dying
+        )
 
 
 async def _report_holders(client: Client, name: str) -> None:

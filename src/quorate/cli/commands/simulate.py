@@ -28,8 +28,8 @@ SEEDS_DEFAULT: Final = "1..1000"
 _SECOND: Final = 1_000_000_000
 _RANGE: Final = re.compile(r"(\d{1,15})(?:\.\.(\d{1,15}))?", re.ASCII)
 _RANDOM: Final = re.compile(r"random(?::([1-9]\d{0,8}))?", re.ASCII)
-_FRESH: Final = 1000
-_FRESH_SPAN: Final = 10**12
+_RANDOM_SEED_COUNT: Final = 1000
+_RANDOM_SEED_RANGE: Final = 10**12
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -112,8 +112,8 @@ def parse_seeds(text: str) -> tuple[Iterable[int], int]:
     """Return the seeds and their count. Raises UsageError."""
     match = _RANDOM.fullmatch(text)
     if match is not None:
-        count = int(match[1] or _FRESH)
-        first = secrets.randbelow(_FRESH_SPAN)
+        count = int(match[1] or _RANDOM_SEED_COUNT)
+        first = secrets.randbelow(_RANDOM_SEED_RANGE)
         sys.stdout.write(f"seeds {first}..{first + count - 1}\n")
         return range(first, first + count), count
     ranges: list[range] = []

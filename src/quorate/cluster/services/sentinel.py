@@ -27,8 +27,8 @@ _STATE = "state.conf"
 _ADDRESS = re.compile(rf"(?<= {re.escape(HOST)} )\d+(?= )|(?<= {re.escape(HOST)} )\d+$", re.MULTILINE)
 _MONITOR = re.compile(rf"^sentinel monitor {MASTER} {re.escape(HOST)} (\d+) ", re.MULTILINE)
 _EPOCH = re.compile(rf"^sentinel config-epoch {MASTER} (\d+)$", re.MULTILINE)
-_WATCHED = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
-_NAMED_MOST = 2
+_MASTER_INFO_LINE = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
+_MAX_MASTER_NAMES = 2
 _MASTERS = StatusProbe(
     b"SENTINEL MASTERS\r\nPING\r\n",
     lambda response: response.endswith(b"+PONG\r\n") or response.startswith(b"-"),
@@ -90,9 +90,9 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     text = responses[0].decode("utf-8", "replace")
     if "sentinel_masters:" not in text:
         return None
-    watched = _WATCHED.findall(text)
+    watched = _MASTER_INFO_LINE.findall(text)
     named = [f"{name}={address}" + ("" if state == "ok" else f"({state})") for name, state, address, _, _ in watched]
-    masters = ",".join(named) if 0 < len(named) <= _NAMED_MOST else str(len(named))
+    masters = ",".join(named) if 0 < len(named) <= _MAX_MASTER_NAMES else str(len(named))
     return (
         "sentinel",
         masters,

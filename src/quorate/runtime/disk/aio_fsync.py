@@ -25,9 +25,9 @@ _FLAG_RESFD: Final = 1
 MAX_IN_FLIGHT: Final = 8
 """The maximum number of concurrent syncs."""
 # The arguments of syscall(2) are longs. A plain int would fill only half of one.
-_MOST: Final = ctypes.c_long(MAX_IN_FLIGHT)
-_ONE: Final = ctypes.c_long(1)
-_NONE: Final = ctypes.c_long(0)
+_C_MAX_IN_FLIGHT: Final = ctypes.c_long(MAX_IN_FLIGHT)
+_C_ONE: Final = ctypes.c_long(1)
+_C_ZERO: Final = ctypes.c_long(0)
 
 
 class KernelSync:
@@ -52,7 +52,7 @@ class KernelSync:
         # PyDLL keeps the GIL: the calls are short, and releasing it would cost more.
         self._syscall = ctypes.PyDLL(None, use_errno=True).syscall
         self._context = ctypes.c_ulong(0)
-        if self._syscall(setup, _MOST, ctypes.byref(self._context)) != 0:
+        if self._syscall(setup, _C_MAX_IN_FLIGHT, ctypes.byref(self._context)) != 0:
             raise OSError(ctypes.get_errno(), "io_setup")
         self._prepared: tuple[int, int, bool] | None = None
         """The request that ``_iocb`` currently encodes. Usually the same file is synced again."""
@@ -69,14 +69,14 @@ class KernelSync:
             opcode = _FSYNC if whole else _FDSYNC
             _IOCB.pack_into(self._iocb, 0, tag, 0, 0, opcode, 0, fd, 0, 0, 0, 0, _FLAG_RESFD, self.eventfd)
             self._prepared = request
-        if self._syscall(self._submit, self._context, _ONE, self._iocbs) != 1:
+        if self._syscall(self._submit, self._context, _C_ONE, self._iocbs) != 1:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         self.in_flight += 1
 
     def ended(self, at_least: int = 0) -> list[tuple[int, int]]:
         """Return (tag, errno or 0) for each completed sync, waiting until there are ``at_least`` that many."""
-        least = ctypes.c_long(at_least) if at_least else _NONE
-        count = self._syscall(self._getevents, self._context, least, _MOST, self._events, None)
+        least = ctypes.c_long(at_least) if at_least else _C_ZERO
+        count = self._syscall(self._getevents, self._context, least, _C_MAX_IN_FLIGHT, self._events, None)
         if count < 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         self.in_flight -= count

@@ -15,7 +15,7 @@ from quorate.runtime.disk.open_files import OpenFile, OpenFiles
 
 MAX_UNJOINED_PIECES: Final = 4
 """A write with more pieces is joined first, because copying is faster than passing many pieces to the kernel."""
-_MOST_PIECES: Final = 1024
+_MAX_PIECES: Final = 1024
 """IOV_MAX of Linux."""
 
 
@@ -116,7 +116,7 @@ class FileOperations:
         try:
             fd = self._open.get_file(path, create=True).fd
             while pieces:
-                some = pieces[:_MOST_PIECES]
+                some = pieces[:_MAX_PIECES]
                 size = sum(map(len, some))
                 written = os.pwritev(fd, some, offset)
                 while written < size:
@@ -125,7 +125,7 @@ class FileOperations:
                         raise OSError(5, "nothing was written")
                     written += more
                 offset += size
-                pieces = pieces[_MOST_PIECES:]
+                pieces = pieces[_MAX_PIECES:]
         except OSError as error:
             raise failure(self.full(path), error) from None
 

@@ -54,12 +54,12 @@ class OpenFiles:
     Only one thread may use the cache at a time, but any thread may use a file from it.
     """
 
-    __slots__ = ("_flags", "_most", "_open", "_root")
+    __slots__ = ("_flags", "_max_open", "_open", "_root")
 
     def __init__(self, root: str, flags: int) -> None:
         self._root = root
         self._flags = flags
-        self._most = file_limits.for_files()
+        self._max_open = file_limits.for_files()
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
 
     def get(self, path: str, create: bool = False) -> OpenFile:
@@ -72,7 +72,7 @@ class OpenFiles:
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
         fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
-        if len(self._open) >= self._most:
+        if len(self._open) >= self._max_open:
             self._close_oldest()
         file = self._open[path] = OpenFile(fd, folder)
         file_limits.reserve()

@@ -15,8 +15,8 @@ from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import DiskFile
 from quorate.runtime.process import syscalls
 
-_AT_ONCE: Final = 1 << 20
-_PIECE: Final = 1 << 17
+_SENDFILE_MAX_BYTES: Final = 1 << 20
+_READ_CHUNK_BYTES: Final = 1 << 17
 
 
 class _Part:
@@ -94,20 +94,20 @@ class FileSender:
                 self._write(item)
             elif item.offset == item.end:
                 items.popleft()
-            elif sent := self._send_straight(item):
+            elif sent := self._send_zero_copy(item):
                 item.offset += sent
                 self.size -= sent
             else:
                 self._reading = True
-                item.file.read(item.offset, min(item.end - item.offset, _PIECE), self._read)
+                item.file.read(item.offset, min(item.end - item.offset, _READ_CHUNK_BYTES), self._read)
         self._moved()
 
-    def _send_straight(self, part: _Part) -> int:
+    def _send_zero_copy(self, part: _Part) -> int:
         """Try sendfile, and return the number of bytes sent."""
         if self._socket < 0 or not isinstance(part.file, DiskFile) or self._transport.get_write_buffer_size():
             return 0
         file = part.file.file
-        length = min(part.end - part.offset, _AT_ONCE)
+        length = min(part.end - part.offset, _SENDFILE_MAX_BYTES)
         if not file.in_memory(part.offset, length):
             return 0
         return syscalls.send_file(self._socket, file.fd, part.offset, length)

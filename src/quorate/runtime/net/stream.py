@@ -33,7 +33,7 @@ KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 
 The options are given by name, because ``quorate.testing`` must be importable on systems that lack one of them.
 """
-_NOWHERE = ("?", 0)
+_UNKNOWN_ADDRESS = ("?", 0)
 
 
 class _Write(Protocol):
@@ -86,8 +86,8 @@ class Stream(asyncio.BaseProtocol):
         self._timer: asyncio.TimerHandle | None = None
         self._sending: FileSender | None = None
         """The output queue while a file is being sent. ``write`` appends to it."""
-        self.peer = _NOWHERE
-        self.local = _NOWHERE
+        self.peer = _UNKNOWN_ADDRESS
+        self.local = _UNKNOWN_ADDRESS
         self.reason = ""
         """The reason for closing, if this side closed the connection."""
         self.certificate = b""
@@ -335,7 +335,7 @@ def _set_up(sock: socket.socket) -> None:
 def address_of(name: object) -> tuple[str, int]:
     """Convert a socket address to (IP address, port)."""
     if not isinstance(name, tuple):
-        return _NOWHERE  # the socket was closed before its address could be read
+        return _UNKNOWN_ADDRESS  # the socket was closed before its address could be read
     host = str(name[0])
     # An IPv4 peer on a dual-stack socket: ACLs and limits use its IPv4 address.
     if host.startswith("::ffff:") and "." in host:

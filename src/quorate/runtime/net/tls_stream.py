@@ -20,7 +20,7 @@ _HANDSHAKE: Final = b"\x16"
 """The first byte of every TLS connection."""
 _RECORD: Final = 1 << 14
 """The maximum plaintext size of a record (RFC 8446, 5.1). A read of this size leaves nothing buffered in OpenSSL."""
-_PIECE: Final = 8 * _RECORD
+_CHUNK_BYTES: Final = 8 * _RECORD
 """The most that is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
 
 
@@ -183,14 +183,14 @@ class TlsStream(Stream):
         assert tls is not None
         assert transport is not None
         try:
-            if len(data) <= _PIECE:
+            if len(data) <= _CHUNK_BYTES:
                 tls.write(data)
                 transport.write(self._outgoing.read())
                 return
             # Encrypt everything before writing, because the handler may write again from ``writing_paused``.
             pieces, view = [], memoryview(data)
-            for start in range(0, len(view), _PIECE):
-                tls.write(view[start : start + _PIECE])
+            for start in range(0, len(view), _CHUNK_BYTES):
+                tls.write(view[start : start + _CHUNK_BYTES])
                 pieces.append(self._outgoing.read())
             transport.writelines(pieces)
         except ssl.SSLError as error:

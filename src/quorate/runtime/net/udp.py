@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 Responder = Callable[[bytes, str], bytes | None]
 """Takes a datagram and its sender's IP address, and returns the response or None."""
 SIZE_MAX = 65_535
-_AT_ONCE = 64
+_READ_BATCH = 64
 """The maximum number of datagrams handled per event loop iteration."""
 
 
@@ -37,7 +37,7 @@ class DatagramListener:
         loop.add_reader(self._socket, self._read)
 
     def _read(self) -> None:
-        for _ in range(_AT_ONCE):
+        for _ in range(_READ_BATCH):
             try:
                 data, sender = self._socket.recvfrom(SIZE_MAX)
             except OSError:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 RESERVED: Final = 32
 """The descriptors kept for files and member connections. With a low limit, a quarter of it is kept."""
-_HELD: Final = 8
+_SPARE_DESCRIPTORS: Final = 8
 _held: list[int] = []
 Value = TypeVar("Value")
 
@@ -54,7 +54,7 @@ def for_files() -> int:
 def reserve() -> None:
     """Fill the reserve of descriptors for files."""
     with contextlib.suppress(OSError):
-        while len(_held) < _HELD:
+        while len(_held) < _SPARE_DESCRIPTORS:
             _held.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
 

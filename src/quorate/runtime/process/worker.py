@@ -59,9 +59,9 @@ class Worker:
         """Shorten the switch interval if no job has completed since the last check."""
         if self._completed == self._submitted:
             self._watched = -1
-            _hurry(self, False)
+            _set_short_interval(self, False)
             return
-        _hurry(self, self._watched == self._completed)
+        _set_short_interval(self, self._watched == self._completed)
         self._watched = self._completed
         self._loop.call_later(_WATCH_S, self._watch)
 
@@ -78,14 +78,14 @@ class Worker:
         done(result)
 
 
-_hurried: set[int] = set()
+_short_interval_workers: set[int] = set()
 
 
-def _hurry(worker: Worker, wanted: bool) -> None:
+def _set_short_interval(worker: Worker, wanted: bool) -> None:
     """Keep the switch interval short while any worker needs that."""
-    if wanted != (id(worker) in _hurried):
-        (_hurried.add if wanted else _hurried.discard)(id(worker))
-        sys.setswitchinterval(_SHORT_INTERVAL_S if _hurried else _LONG_INTERVAL_S)
+    if wanted != (id(worker) in _short_interval_workers):
+        (_short_interval_workers.add if wanted else _short_interval_workers.discard)(id(worker))
+        sys.setswitchinterval(_SHORT_INTERVAL_S if _short_interval_workers else _LONG_INTERVAL_S)
 
 
 def _exact_timers() -> None:

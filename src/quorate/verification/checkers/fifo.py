@@ -89,10 +89,10 @@ class Queue(Model):
         if code == _EMPTY:
             return INCONSISTENT if items else state
         if call.known:
-            fits = items and items[0] is call.argument
+            matches = items and items[0] is call.argument
         else:
-            fits = items and not items[0].claimed
-        return (bound, unclaimed, items[1:]) if fits else INCONSISTENT
+            matches = items and not items[0].claimed
+        return (bound, unclaimed, items[1:]) if matches else INCONSISTENT
 
     def explain(self, state: Any, call: Call) -> str:
         held = f"the queue is {self.describe(state)}"

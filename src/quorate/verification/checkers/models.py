@@ -279,7 +279,7 @@ class KeyValue(Model):
             return self._delete(state, call.argument, call.seen)
         by_version, old, new = call.argument
         if code == _KV_CAS:
-            if not _fits(state, by_version, old):
+            if not _cas_matches(state, by_version, old):
                 return INCONSISTENT
             if by_version and old is not None:
                 state = ("", old, True)
@@ -288,7 +288,7 @@ class KeyValue(Model):
             return state
         if by_version and old is not None:
             return INCONSISTENT if state is not None and state[2] and state[1] == old else state
-        return INCONSISTENT if _fits(state, by_version, old) else state
+        return INCONSISTENT if _cas_matches(state, by_version, old) else state
 
     def _delete(self, state: Any, version: int | None, deleted: bool | None) -> Any:
         if state is ANY:
@@ -298,7 +298,7 @@ class KeyValue(Model):
             return None if deleted is None or deleted is there else INCONSISTENT
         if deleted is False:
             return INCONSISTENT if state is not None and state[2] and state[1] == version else state
-        return None if _fits(state, True, version) else INCONSISTENT
+        return None if _cas_matches(state, True, version) else INCONSISTENT
 
     def explain(self, state: Any, call: Call) -> str:
         held = "the key is " + self.describe(state)
@@ -315,7 +315,7 @@ class KeyValue(Model):
         expected = "no key" if old is None else f"version {old}" if by_version else show(old)
         if call.code == _NOT_SWAPPED:
             return f"it did not find {expected}, {held}"
-        if _fits(state, by_version, old):
+        if _cas_matches(state, by_version, old):
             return f"it made version {call.seen}, {held}"
         return f"it found {expected}, {held}"
 
@@ -363,7 +363,7 @@ def _expected(value: Any) -> int | None:
     return version
 
 
-def _fits(state: Any, by_version: bool, old: Any) -> bool:
+def _cas_matches(state: Any, by_version: bool, old: Any) -> bool:
     if state is ANY:
         return True
     if state is None:

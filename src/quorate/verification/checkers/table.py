@@ -113,12 +113,12 @@ def _count(number: int, noun: str) -> str:
 
 
 def _without_state(make: Callable[[], Model]) -> Callable[[Options], Model]:
-    def made(options: Options) -> Model:
+    def create_model(options: Options) -> Model:
         if options.initial is not None:
             raise UsageError("this model takes no initial state")
         return make()
 
-    return made
+    return create_model
 
 
 def _without_reads(make: Callable[[Options], Model]) -> Checker:

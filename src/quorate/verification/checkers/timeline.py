@@ -23,13 +23,13 @@ _TITLE: Final = 34
 
 def title(operation: Operation, limit: int = _TITLE) -> str:
     """Return a short label for an operation, such as ``write 3``, ``read → 4`` or ``put 1 → ?`` (no reply)."""
-    said = operation.name if operation.value in (None, {}) else f"{operation.name} {show(operation.value, limit)}"
+    label = operation.name if operation.value in (None, {}) else f"{operation.name} {show(operation.value, limit)}"
     if operation.outcome == "unknown":
-        return f"{said} → ?"
+        return f"{label} → ?"
     if operation.outcome == "fail":
-        return f"{said} → failed" if operation.result is None else f"{said} → failed {show(operation.result, limit)}"
+        return f"{label} → failed" if operation.result is None else f"{label} → failed {show(operation.result, limit)}"
     quiet = operation.result is None and operation.value is not None
-    return said if quiet else f"{said} → {show(operation.result, limit)}"
+    return label if quiet else f"{label} → {show(operation.result, limit)}"
 
 
 class _Row:

@@ -161,7 +161,7 @@ class Znode(Model):
                     return INCONSISTENT
             return state
         if state is ANY:
-            return _from_anything(call)
+            return _step_from_unknown_state(call)
         if code == _CREATE:
             return (call.argument, 0, call.owner) if state is None else INCONSISTENT
         if code == _ABSENT:
@@ -203,8 +203,8 @@ class Znode(Model):
             return f"it saw {'no node' if call.seen is None else f'version {call.seen}'}, {held}"
         if code == _SET:
             expected = "" if call.argument[1] == _ANY_VERSION else f" it expected version {call.argument[1]},"
-            made = "" if call.seen is None else f" it made version {call.seen},"
-            return f"it set the node,{expected}{made} {held}"
+            new_version = "" if call.seen is None else f" it made version {call.seen},"
+            return f"it set the node,{expected}{new_version} {held}"
         if code in (_DELETE, _CHECK):
             version = "" if call.argument == _ANY_VERSION else f" at version {call.argument}"
             return f"it {'deleted' if code == _DELETE else 'found'} the node{version}, {held}"
@@ -241,8 +241,8 @@ def _write(operation: Operation, name: str, value: dict[str, Any], result: Any) 
     version = _integer(value.get("version", _ANY_VERSION), f"the version of {name}")
     if name == "set":
         stat = result.get("stat") if isinstance(result, dict) else None
-        made = stat.get("version") if isinstance(stat, dict) else None
-        return Call(operation, _SET, (freeze(value.get("data", "")), version), made)
+        new_version = stat.get("version") if isinstance(stat, dict) else None
+        return Call(operation, _SET, (freeze(value.get("data", "")), version), new_version)
     return Call(operation, _WRITES[name], version)
 
 
@@ -269,7 +269,7 @@ def _observation(name: str, result: Any) -> Any:
     return version if name == "exists" else (freeze(result.get("data")), version)
 
 
-def _from_anything(call: Call) -> Any:
+def _step_from_unknown_state(call: Call) -> Any:
     """Return the state after ``call`` on a node in an unknown state. The parts that stay unknown are ANY."""
     code = call.code
     if code == _CREATE:
