@@ -67,7 +67,7 @@ class Driver:
 
     def _internal_error(self) -> None:
         """Stop after an unexpected exception. A committed entry may be half applied, so the state must not be used."""
-        log.exception("a bug of ours; this member stops")
+        log.exception("internal error; stopping this member")
         self.failed("an internal error")
 
     def _arm(self) -> None:
@@ -99,7 +99,7 @@ class Driver:
 
         def done(error: StorageError | None) -> None:
             if error is not None:
-                self.failed(f"the disk failed, nothing is acknowledged any more: {error}")
+                self.failed(f"the disk failed; no further writes are acknowledged: {error}")
             elif not self._stopped:
                 then()
 

@@ -116,7 +116,7 @@ def test_read_flood_behind_a_write(ensemble: Ensemble) -> None:
             for _ in range(10):
                 assert_serves(member)
             assert peak() - before[member.sid] < GROWTH
-            assert member.process.output().count("does not read; dropping it") == len(greedy)
+            assert member.process.output().count("is not reading its responses") == len(greedy)
         finally:
             for client in greedy:
                 client.close()

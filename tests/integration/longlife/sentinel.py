@@ -23,7 +23,7 @@ _EVENTS = (
 class Sentinel(Workload):
     JOBS = ("planned failover", "failover after a crash", "state saved", "notification script", "idle client timeout")
     SLOW_JOBS = ("replica forgotten", "sentinel forgotten")
-    EXPECTED = (rf"# [+-]({'|'.join(_EVENTS)}) ", "it has been silent for too long")
+    EXPECTED = (rf"# [+-]({'|'.join(_EVENTS)}) ", "it has not responded for too long")
 
     def start(self) -> None:
         if reason := why_no(REDIS):

@@ -262,7 +262,7 @@ def test_reset_and_expire_from_the_command_line() -> None:
             assert owner.call(Op.CREATE, create_body("/mine", flags=EPHEMERAL))[-1].err == 0
             fault("expire", str(owner.handshake.session), owner.handshake.password.hex())
         assert create("/mine") == 0
-        with pytest.raises(AssertionError, match="has ended already, or its password is wrong"):
+        with pytest.raises(AssertionError, match="has expired, or its password is wrong"):
             fault("expire", hex(owner.handshake.session), owner.handshake.password.hex())
 
         store.put("key", b"value")

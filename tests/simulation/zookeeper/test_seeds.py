@@ -24,7 +24,7 @@ PROBES = (
     "looking: the leader cannot be reached",
     "looking: the connection to the leader was lost",
     "looking: the elected member is looking for a leader again",
-    "looking: too few of its supporters are left",
+    "looking: too few voters still support this leader",
     "looking: too few voters are connected",
     *[f"fault: {fault}" for fault in SIMULATION.faults],
 )

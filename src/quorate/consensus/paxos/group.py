@@ -232,7 +232,7 @@ class Group:
         if pending is not None and (role.ready or role.leader not in (0, self.peer.settings.sid)):
             self._pending_hand_over = None
             sid, callback = pending
-            callback(QuorateError(f"member {sid} did not take over") if role.ready else None)
+            callback(QuorateError(f"member {sid} did not become the leader") if role.ready else None)
         self.service.role_changed(role.leader, self.leading)
         self._owner.role_changed()
 

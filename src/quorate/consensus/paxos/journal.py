@@ -340,7 +340,7 @@ class Journal:
                     unstated.discard(group)
                 elif unstated:
                     raise CorruptionError(
-                        reader.shown, offset, f"the state of group {min(unstated)} is missing before it"
+                        reader.shown, offset, f"the state of group {min(unstated)} is missing before this record"
                     )
                 seen = True
                 fresh = group not in groups
@@ -349,7 +349,7 @@ class Journal:
                 _replay(groups[group], kind, body, reader.shown, offset, fresh and position == 0)
             seen = seen and not unstated
             if not newest and (reader.torn or not seen):
-                what = reader.torn or "no record in it"
+                what = reader.torn or "the segment contains no records"
                 raise CorruptionError(reader.shown, reader.end, f"{what}, and there is a later segment")
             if reader.torn:
                 notes.append(f"{reader.shown}: {reader.torn}, cut")

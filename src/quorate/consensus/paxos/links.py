@@ -418,7 +418,7 @@ class Links:
         if link is None or link.connection is None:
             return
         if link.connection.queued() > QUEUE_MAX:
-            log.warning("member %d does not read: closing the connection", sid)
+            log.warning("member %d is not reading its messages: closing the connection", sid)
             link.connection.abort()
             return
         link.sent_at = self.env.now()
@@ -451,7 +451,7 @@ class Links:
                 connection.abort()
             elif now - link.heard_at >= self._idle_timeout(link.sid) and not stalled:
                 if link.sid:
-                    log.info("member %d is silent: closing the connection", link.sid)
+                    log.info("member %d timed out: closing the connection", link.sid)
                     self._silent[link.sid] = now
                 connection.abort()
             elif link.sid and now - link.sent_at >= self._idle // 4:

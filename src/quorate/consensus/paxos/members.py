@@ -66,7 +66,7 @@ def check(payload: bytes) -> None:
     """Raise RemoteProtocolError unless ``payload`` is a valid new configuration."""
     found = unpack(payload)
     if not found:
-        raise RemoteProtocolError("a group without members")
+        raise RemoteProtocolError("a group must have at least one member")
     for member in found:
         if not is_host_port(member.addresses.get(PEER)):
             raise RemoteProtocolError(f"{member}: expected a {PEER} address, host:port")

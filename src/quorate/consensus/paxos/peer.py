@@ -164,7 +164,7 @@ class PaxosPeer:
     def propose(self, payload: bytes) -> None:
         """Propose a command. Raises LocalProtocolError if this member is not the leader."""
         if self.leader is None or not self.leading:
-            raise LocalProtocolError("cannot propose a command: this member does not lead")
+            raise LocalProtocolError("cannot propose a command: this member is not the leader")
         self.leader.propose(PaxosEntry(Kind.COMMAND, payload))
 
     def read(self, key: Hashable) -> None:
@@ -230,7 +230,7 @@ class PaxosPeer:
         """
         leader, log = self.leader, self.acceptor.log
         if leader is None or not self.leading:
-            raise LocalProtocolError("cannot change the membership: this member does not lead")
+            raise LocalProtocolError("cannot change the membership: this member is not the leader")
         if log.members_at > log.decided or leader.changing:
             raise QuorateError("another membership change is in progress")
         before, after = {member.sid for member in log.members}, {member.sid for member in members}
@@ -259,7 +259,7 @@ class PaxosPeer:
         Raises LocalProtocolError if this member is not the leader, and UsageError if ``sid`` is not another member.
         """
         if self.leader is None or not self.leading:
-            raise LocalProtocolError("cannot transfer the leadership: this member does not lead")
+            raise LocalProtocolError("cannot transfer the leadership: this member is not the leader")
         if sid not in self.acceptor.log.sids or sid == self.settings.sid:
             raise UsageError(
                 f"member {sid} cannot take over from {self.settings.sid}: the members are {self.acceptor.log.sids}"

@@ -86,7 +86,7 @@ class SnapshotHolds:
             self._holds[sid] = index, now, held[2]
             return
         if held is not None and logged > held[2]:
-            log.warning("member %d fetches a snapshot more slowly than the log grows; it has started again", sid)
+            log.warning("member %d fetches a snapshot more slowly than the log grows; the transfer has restarted", sid)
         self._holds[sid] = index, now, logged + min(size + self._spare, HELD_MAX)
 
     def expire(self, now: int, timeout: int) -> bool:

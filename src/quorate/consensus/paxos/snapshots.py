@@ -167,7 +167,7 @@ class Reader:
         if _U32.unpack(self._read(_U32.size))[0] != crc32(head + packed):
             raise CorruptionError(self._shown, 0, "the header has a wrong checksum")
         if of_group != group:
-            raise CorruptionError(self._shown, 0, f"a snapshot of group {of_group}, expected one of {group}")
+            raise CorruptionError(self._shown, 0, f"a snapshot of group {of_group}, expected group {group}")
         try:
             self.members = members.unpack(packed)
         except (RemoteProtocolError, struct.error) as error:
@@ -192,10 +192,10 @@ class Reader:
                 restorer.finish()
                 return
             if length > PIECE_MAX:
-                raise CorruptionError(self._shown, at, f"a piece of {length} bytes, expected at most {PIECE_MAX}")
+                raise CorruptionError(self._shown, at, f"a chunk of {length} bytes, expected at most {PIECE_MAX}")
             piece = self._read(length)
             if crc32(piece) != checksum:
-                raise CorruptionError(self._shown, at, "a piece has a wrong checksum")
+                raise CorruptionError(self._shown, at, "a chunk has a wrong checksum")
             checksums = crc32(_U32.pack(checksum), checksums)
             restorer.feed(piece)
             yield

@@ -56,7 +56,7 @@ class Bounds:
     def check_index(self, index: int) -> None:
         """Raise RemoteProtocolError if ``index`` exceeds the bound."""
         if index > self.index:
-            raise RemoteProtocolError(f"index {index} is greater than any cluster can have by now")
+            raise RemoteProtocolError(f"index {index} exceeds the limit for the current time")
 
 
 def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
@@ -102,7 +102,7 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
     if not fits:
         raise RemoteProtocolError(f"{kind.__name__}: inconsistent fields from member {sender}: {_numbers(message)}")
     if greatest >= bounds.ballot:
-        raise RemoteProtocolError(f"{kind.__name__}: ballot {greatest:#x} is greater than any cluster can have by now")
+        raise RemoteProtocolError(f"{kind.__name__}: ballot {greatest:#x} exceeds the limit for the current time")
     bounds.check_index(last)
     return entries
 

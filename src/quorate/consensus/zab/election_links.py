@@ -222,7 +222,7 @@ class _ElectionLink(BaseHandler):
     def send(self, data: bytes) -> None:
         assert self._connection is not None
         if self._connection.queued() > QUEUE_MAX:
-            log.warning("member %d does not read its election link; dropping it", self.peer)
+            log.warning("member %d is not reading its election connection; closing it", self.peer)
             self._connection.abort()
         else:
             self._connection.write(data)

@@ -301,7 +301,7 @@ class Leader:
         if epoch_of(acks.last) < self.epoch:
             return  # Apache's followers also acknowledge the older epochs' proposals of the synchronisation
         if epoch_of(acks.last) > self.epoch or (acks.last > self.last_proposed and acks.last & LAST_COUNTER):
-            raise RemoteProtocolError(f"learner {learner.sid} acknowledged {acks.last:#x}, never proposed")
+            raise RemoteProtocolError(f"learner {learner.sid} acknowledged {acks.last:#x}, which was never proposed")
         if learner.phase == SyncPhase.SYNCING:
             if acks.first != first_zxid(self.epoch):
                 learner.early = max(learner.early, acks.last)
@@ -338,7 +338,7 @@ class Leader:
 
     def propose(self, payload: bytes, decoded: object) -> int:
         if not self.established or self.failed:
-            raise LocalProtocolError("proposal by a member that does not lead an established epoch")
+            raise LocalProtocolError("cannot propose: this member is not the leader of an established epoch")
         zxid = self.last_proposed + 1
         if zxid & LAST_COUNTER == LAST_COUNTER:
             self.failed = "the epoch's zxids are exhausted"
@@ -441,12 +441,12 @@ class Leader:
     def tick(self, now: int) -> None:
         settings = self._settings
         if not self.established and now >= self._init_deadline:
-            self.failed = "no quorum of learners in initLimit"
+            self.failed = "no quorum of learners synchronised within initLimit"
             return
         if self.epoch < 0 and now >= self._gather_deadline:
             # Connecting needs no disk or state transfer, so a member that has not connected by now follows another
             # leader.
-            self.failed = "no quorum of learners connected in syncLimit"
+            self.failed = "no quorum of learners connected within syncLimit"
             return
         if now >= self._ping_at:
             self._ping_at = now + settings.tick // 2

@@ -157,7 +157,7 @@ class Peer:
     def propose(self, payload: bytes, decoded: object = None) -> int:
         """Propose a payload, and return its zxid. Raises LocalProtocolError if this member is not the leader."""
         if self.leader is None:
-            raise LocalProtocolError("proposal by a member that does not lead")
+            raise LocalProtocolError("cannot propose: this member is not the leader")
         return self.leader.propose(payload, decoded)
 
     def open_writes(self) -> tuple[int, int]:
@@ -197,7 +197,7 @@ class Peer:
     def sync(self, link: int, key: Hashable) -> None:
         """Signal when everything proposed so far is committed. See ``Leader.sync``. Only a leader may call it."""
         if self.leader is None:
-            raise LocalProtocolError("sync at a member that does not lead")
+            raise LocalProtocolError("cannot sync: this member is not the leader")
         self.leader.sync(link, key)
 
     def send_to_leader(self, message: Service) -> None:
@@ -272,7 +272,7 @@ class Peer:
                 learner.link = 0
                 learner.phase = LearnerPhase.CONNECTING
                 if self._dials >= CONNECT_ATTEMPTS:
-                    learner.failed = "the elected member does not lead"
+                    learner.failed = "the elected member is not leading"
                 self.dial_failed(now)
             else:
                 learner.lost(link)
@@ -317,7 +317,7 @@ class Peer:
         )
         supporters -= leader.spent
         if sum(sid in supporters for sid in voters) < self.settings.quorum and not leader.failed:
-            leader.failed = "too few of its supporters are left"
+            leader.failed = "too few voters still support this leader"
 
     def _settle(self) -> None:
         """Make the change of role that the last event requires, if any."""

@@ -297,7 +297,7 @@ class QuorumLink:
         else:
             connection.write(data)
         if self._waiting_bytes + connection.queued() > QUEUE_MAX:
-            log.warning("learner at %s:%d does not keep up; dropping its link", *connection.peer)
+            log.warning("learner at %s:%d is too slow; closing its connection", *connection.peer)
             connection.abort()
 
     def _pump(self) -> None:

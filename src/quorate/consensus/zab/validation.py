@@ -42,7 +42,7 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
         vote = message.vote
         epoch = max(epoch_of(vote.zxid), vote.epoch)
         if message.round > passed:
-            raise RemoteProtocolError(f"election round {message.round} is greater than any ensemble can have by now")
+            raise RemoteProtocolError(f"election round {message.round} exceeds the limit for the current time")
     elif isinstance(message, FollowerInfo):
         epoch = message.accepted_epoch
     elif isinstance(message, LeaderInfo):
@@ -54,5 +54,5 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
         epoch = epoch_of(message.zxid)
     if epoch > passed // 1000:
         raise RemoteProtocolError(
-            f"{type(message).__name__}: epoch {epoch:#x} is greater than any ensemble can have by now"
+            f"{type(message).__name__}: epoch {epoch:#x} exceeds the limit for the current time"
         )

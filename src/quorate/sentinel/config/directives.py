@@ -169,7 +169,7 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
         target = config.tls
         found = _SUPPORTED_TLS.get(name)
     if found is None:
-        raise ValueError("no version of Redis or Valkey knows this directive")
+        raise ValueError("unknown directive in all versions of Redis and Valkey")
     if len(values) != 1:
         raise ValueError(f"expected one value, found {len(values)}")
     field, read = found

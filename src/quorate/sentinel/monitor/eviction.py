@@ -61,7 +61,7 @@ class Eviction:
             return
         for sentinel in gone:
             if now - max(sentinel.s_down_at, sentinel.hello_at) >= limit:
-                log.warning("removed sentinel %s of %s: it has been silent for too long", sentinel.name, master.name)
+                log.warning("removed sentinel %s of %s: it has not responded for too long", sentinel.name, master.name)
                 self._topology.remove_sentinel(sentinel)
 
 

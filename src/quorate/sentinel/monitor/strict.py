@@ -172,7 +172,7 @@ class StrictSelection:
         responsive = self._env.now() - master.info_requested_at <= 2 * FENCE_TIMEOUT
         complete = master.restarted or replication_ids.ahead_of(master, master) is None
         if responsive and master.role_reported == SLAVE and complete:
-            log.warning("%s was left as a replica; restoring it as the master of %s", master.address, master.name)
+            log.warning("%s is still a replica; restoring it as the master of %s", master.address, master.name)
             replicaof.follow(self._config, master, None)
 
     def _give_up(self, fencing: FencingAttempt, reason: str) -> None:

@@ -39,9 +39,9 @@ async def session(
         if event.state == KeeperState.SYNC_CONNECTED and not connected.done():
             connected.set_result(None)
         elif event.state == KeeperState.EXPIRED and not connected.done():
-            connected.set_exception(QuorateError(f"the session {id:#x} has ended already, or its password is wrong"))
+            connected.set_exception(QuorateError(f"the session {id:#x} has expired, or its password is wrong"))
         elif event.state == KeeperState.AUTH_FAILED and not connected.done():
-            connected.set_exception(QuorateError(f"the member at {hosts} refuses the login"))
+            connected.set_exception(QuorateError(f"the member at {hosts} rejected the login"))
         elif event.type == Event.NONE and event.state == KeeperState.CLOSED and not ended.done():
             ended.set_result(None)
 

@@ -129,7 +129,7 @@ class ClientSession:
         if size > self._max_buffer:
             raise UnsentError(f"request of {size} bytes, expected at most {self._max_buffer}")
         if request.body and self._open and self._open_bytes + size > OPEN_BYTES_MAX:
-            raise UnsentError(f"{len(self._open)} requests wait for their replies")
+            raise UnsentError(f"{len(self._open)} requests are outstanding, which is the limit")
         if request.watch and len(self._watches) >= WATCHES_MAX:
             raise UnsentError(f"the session has {WATCHES_MAX} watches already")
         self.xid = self.xid % _LAST_XID + 1
@@ -275,10 +275,10 @@ class ClientSession:
         elif xid == SET_WATCHES_XID and self._unset_watches:
             self._unset_watches -= 1
             if code:
-                raise RemoteProtocolError(f"watches cannot be set again: error {code}")
+                raise RemoteProtocolError(f"failed to restore the watches: error {code}")
         elif xid != PING_XID:
             if not self._open or xid != self._open[0][0]:
-                expected = f"that to request {self._open[0][0]}" if self._open else "none"
+                expected = f"the reply to request {self._open[0][0]}" if self._open else "none"
                 raise RemoteProtocolError(f"reply to request {xid}, expected {expected}")
             self._handle_reply(frame, zxid, code)
 

@@ -164,7 +164,7 @@ class _Parser:
                 self.warn("the line has no effect: it has no key", line)
                 continue
             if key in last:
-                self.warn(f"{key} was already set in line {last[key].line}; this line wins", line)
+                self.warn(f"{key} was already set in line {last[key].line}; this line overrides it", line)
                 del last[key]
             last[key] = Property(key, value, line)
         return list(last.values())
@@ -460,13 +460,13 @@ class _Parser:
             self.fail_at("standaloneEnabled", "standaloneEnabled is false, so there must be a server.N that votes")
         if observers and (voters == 0 or (voters == 1 and config.standalone_enabled)):
             needed = "a participant" if voters == 0 else "more than one participant, or standaloneEnabled=false"
-            raise ConfigError(f"there are observers, which need {needed}", self.file)
+            raise ConfigError(f"observers require {needed}", self.file)
         self.finish_my_id()
         if config.extended_types_enabled and config.my_id > _MAX_TTL_SERVER_ID:
             self.fail_at("extendedTypesEnabled", "with extendedTypesEnabled the number in myid must be below 255")
         if config.standalone:
             if voters == 1:
-                self.note("only one server is listed, so this member serves alone")
+                self.note("only one server is listed, so this member runs standalone")
             return
         if config.init_limit_ticks == 0:
             self.fail_at("initLimit", "initLimit is not set, which an ensemble needs")
@@ -487,7 +487,7 @@ class _Parser:
         myself = config.myself
         if myself is not None and myself.peer_type is not config.peer_type:
             if "peerType" in self.seen:
-                self.note(f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which wins")
+                self.note(f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which takes precedence")
             config.peer_type = myself.peer_type
 
     def finish_my_id(self) -> None:

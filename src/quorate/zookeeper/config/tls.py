@@ -103,7 +103,7 @@ def _suites(values: Mapping[str, str], key: str, fail: Fail) -> tuple[str, ...]:
     suites = tuple([name.strip() for name in values.get(key, "").split(",") if name.strip()])
     for suite in suites:
         if not openssl_suite(suite):
-            fail(key, f"{key}: {suite!r} is not the name of a suite, such as {_EXAMPLE}")
+            fail(key, f"{key}: {suite!r} is not a cipher suite name, such as {_EXAMPLE}")
     return suites
 
 

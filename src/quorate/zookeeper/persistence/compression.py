@@ -64,7 +64,7 @@ def _gunzip(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
     for piece in pieces:
         while piece:
             if stream.eof:
-                raise CorruptionError(name, 0, "bytes after the end of the gzip stream")
+                raise CorruptionError(name, 0, "unexpected bytes after the end of the gzip stream")
             try:
                 out = stream.decompress(piece, _PIECE)
             except zlib.error as error:

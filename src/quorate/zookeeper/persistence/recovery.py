@@ -133,7 +133,7 @@ class Recovery:
         logged = {entry.zxid for entry in self.tail}
         for zxid in unreadable:
             if zxid > last:
-                problem = f"the log ends at {last:#x} before it"
+                problem = f"the log ends at {last:#x}, before the snapshot's zxid"
             elif zxid & LAST_COUNTER and zxid not in logged:
                 problem = f"the log, up to {last:#x}, lacks the snapshot's last transaction"
             else:
@@ -155,7 +155,7 @@ class Recovery:
                 return load_snapshot_file(self._pieces(path), self._data_folder + path), unreadable
             except IncompleteSnapshotError as error:
                 # An Apache server does not rely on a snapshot before it is complete.
-                _log.warning("snapshot skipped, a server was stopped while it wrote it: %s", error)
+                _log.warning("snapshot skipped because the server stopped while writing it: %s", error)
             except CorruptionError as error:
                 _log.warning("snapshot skipped: %s", error)
                 unreadable.append(zxid)

@@ -444,7 +444,7 @@ class SnapshotParser:
         tree = self.tree
         for path in self._limited:
             subject = limited_by(path)
-            assert subject is not None, "only limits nodes are noted"
+            assert subject is not None, "only quota limit nodes are recorded"
             tree.limited.add(subject)
             tree.measure_quota(subject)
 
@@ -480,7 +480,7 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
             header = header[: _HEADER.size]
             magic, version, _ = _HEADER.unpack(header)
             if not magic.strip(b"\0"):
-                raise IncompleteSnapshotError(name, 0, "it holds nothing but zeros where the header should be")
+                raise IncompleteSnapshotError(name, 0, "the header contains only zeros")
             if magic != _MAGIC or version != _VERSION:
                 raise CorruptionError(
                     name, 0, f"header {magic!r} version {version}, expected {_MAGIC!r} version {_VERSION}"
@@ -525,7 +525,7 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
         expected = adler32(tail[: end - seal], check)
         if value != expected or size != 1 or slash != b"/":
             raise CorruptionError(
-                name, offset + end - seal, f"the seal says checksum {value:#x}, the contents have {expected:#x}"
+                name, offset + end - seal, f"the stored checksum is {value:#x}, but the computed checksum is {expected:#x}"
             )
     if with_zxid:
         at = len(tail) - seal - LONG.size

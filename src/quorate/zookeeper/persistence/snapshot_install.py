@@ -99,7 +99,7 @@ class Installation:
             previous = tail.last_zxid = entry.zxid
             tail.entries.append(entry)
         if reader.torn or not tail.entries:
-            raise CorruptionError(reader.shown, reader.end, reader.torn or "no transaction in it")
+            raise CorruptionError(reader.shown, reader.end, reader.torn or "the file contains no transactions")
         return tail
 
 

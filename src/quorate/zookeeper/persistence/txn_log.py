@@ -365,7 +365,7 @@ class LogReader:
                 self.shown, offset, f"{what}, and {data_end - min(record_end, data_end)} bytes of data after it"
             )
         if not more and self._is_bit_rot(offset, record_end if length else 0, data_end):
-            raise CorruptionError(self.shown, offset, f"{what}, though the record was written to its end")
+            raise CorruptionError(self.shown, offset, f"{what}, although the record was written completely")
         self.torn = f"{what} at offset {offset}"
         self.incomplete = not whole
         self.more = more
@@ -485,10 +485,10 @@ def read_tail(disk: Disk, after: int, folder: str = "") -> LogTail:
             # The log that a snapshot covers was durable before the snapshot, so a crash cannot have torn it.
             raise CorruptionError(reader.shown, reader.end, f"{reader.torn}, before the snapshot at {after:#x}")
         elif empty:
-            tail.notes.append(f"{reader.shown}: no transaction in it, removed")
+            tail.notes.append(f"{reader.shown}: removed because it contains no transactions")
             tail.repairs.append([Remove(path), Sync(FOLDER)])
         elif reader.torn:
-            tail.notes.append(f"{reader.shown}: torn tail ({reader.torn}), cut")
+            tail.notes.append(f"{reader.shown}: torn tail ({reader.torn}), truncated")
             tail.repairs.append([Truncate(path, reader.end), Sync(path)])
     return tail
 

@@ -791,6 +791,6 @@ class ClientConnection:
             out.clear()
             self._out_bytes = 0
             if self._paused and connection.queued() > UNREAD_MAX:
-                log.warning("client %s:%d session %#x does not read; dropping it", *self.address, self.session)
+                log.warning("client %s:%d session %#x is not reading its responses; closing the connection", *self.address, self.session)
                 self._state = _CLOSED
                 connection.abort()

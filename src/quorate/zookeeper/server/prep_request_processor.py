@@ -458,7 +458,7 @@ class PrepRequestProcessor:
             change_of_path = self._find(path)
             above = parent_path(path)
             parent = self._find(above)
-            assert change_of_path is not None, "an ephemeral is in the tree or among the changes"
+            assert change_of_path is not None, "an ephemeral node must be in the tree or in the outstanding changes"
             assert parent is not None, "every node but the root has a parent"
             self._deleted(path, change_of_path, above, parent, zxid)
         self._closing[session] = zxid

@@ -39,14 +39,14 @@ _CREATE2_PART = INT.pack(Op.CREATE2) + b"\0"
 def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> bytes:
     """Return the reply body for a request of type ``op`` whose transaction ``record`` was applied successfully."""
     if op == _SET_DATA or op == _SET_ACL:
-        assert result.stat is not None, "the tree packs the Stat of what changed"
+        assert result.stat is not None, "the result must include the Stat of the changed node"
         return result.stat
     if op == _CREATE:
         return pack_string(result.path)
     if op == _CREATE2 or op == _CREATE_CONTAINER or op == _CREATE_TTL:
         return pack_string(result.path) + _stat(result)
     if op == _MULTI:
-        assert isinstance(record, Multi), "a multi that is applied is a multi"
+        assert isinstance(record, Multi), "a successful multi request must have a multi transaction"
         return _results(result, record, request)
     return b""
 
@@ -60,7 +60,7 @@ def sync_body(body: bytes) -> bytes:
 
 def _stat(result: TxnResult) -> bytes:
     stat = result.stat
-    assert stat is not None, "the tree packs the Stat of what changed"
+    assert stat is not None, "the result must include the Stat of the changed node"
     return stat
 
 
@@ -85,7 +85,7 @@ def _results(result: TxnResult, multi: Multi, request: bytes) -> bytes:
         elif isinstance(record, Delete):
             results.append(_OF_DELETE)
         else:
-            assert isinstance(record, Check), f"a multi has no {type(record).__name__}"
+            assert isinstance(record, Check), f"a multi cannot contain {type(record).__name__}"
             results.append(_OF_CHECK)
     results.append(_END)
     return b"".join(results)

@@ -193,7 +193,7 @@ class Server(ConnectionServer):
 
     def adopt(self, tree: DataTree) -> None:
         """Replace the tree with the snapshot from the leader."""
-        assert not self.serving, "the state of a serving member is its own"
+        assert not self.serving, "cannot replace the tree while serving"
         self.tree = tree
 
     # ---- connections
@@ -212,7 +212,7 @@ class Server(ConnectionServer):
         self._per_address[host] = count + 1
         if self._address_limit and count >= self._address_limit:
             self.stats.connection_rejected += 1
-            return f"too many connections from it, maxClientCnxns is {self._address_limit}"
+            return f"too many connections from this address, maxClientCnxns is {self._address_limit}"
         return ""
 
     def remove_connection(self, connection: ClientConnection) -> None:
@@ -369,7 +369,7 @@ class Server(ConnectionServer):
             if len(data) < _FORWARDED_HEAD:
                 raise RemoteProtocolError(f"forwarded request of {len(data)} bytes")
             if self.tracker is None:
-                raise RemoteProtocolError("a request forwarded to a member that does not lead")
+                raise RemoteProtocolError("received a forwarded request, but this member is not the leader")
             session, cxid, op = read_i64_be(data, 0), read_i32_be(data, 8), read_i32_be(data, 12)
             authinfo = message.authinfo
             if authinfo is not self._authinfo:

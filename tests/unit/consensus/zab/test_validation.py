@@ -48,7 +48,7 @@ def messages_with_epoch(epoch: int) -> list[Notification | Packet]:
 def test_implausible_epoch_is_rejected(number: int) -> None:
     for wall_ms in (NOW, 0):  # the clock may never have been set
         check(messages_with_epoch(100_000_000)[number], wall_ms)
-        with pytest.raises(RemoteProtocolError, match="is greater than any ensemble can have by now"):
+        with pytest.raises(RemoteProtocolError, match="exceeds the limit for the current time"):
             check(messages_with_epoch(LAST)[number], wall_ms)
 
 

@@ -82,7 +82,7 @@ def test_line_order_does_not_matter(tmp_path: Path) -> None:
         ("sentinel myid abc", "Malformed Sentinel id"),
         ("sentinel nonsense k 1", "Unrecognized sentinel configuration statement"),
         ("sentinel consistency loose k", "expected strict or default"),
-        ("nonsense 1", "knows this directive"),
+        ("nonsense 1", "unknown directive in all versions"),
         ("port 1 2", "expected one value"),
         ("protected-mode maybe", "expected yes or no"),
         ("dir /nowhere", "is not a directory"),

@@ -60,7 +60,7 @@ def test_pending_requests_are_bounded() -> None:
         for _ in range(OPEN_BYTES_MAX // 900):
             core.put(requests.set_data("/", bytes(900)))
 
-    with pytest.raises(UnsentError, match="wait for their replies"):
+    with pytest.raises(UnsentError, match="requests are outstanding"):
         fill()
     # The session can still be closed.
     core.put(requests.CLOSE)

@@ -303,7 +303,7 @@ def test_one_server_or_none_is_standalone() -> None:
     assert config.standalone
     assert config.my_id == 5
     assert [str(warning) for warning in config.warnings] == [
-        "zoo.cfg: only one server is listed, so this member serves alone"
+        "zoo.cfg: only one server is listed, so this member runs standalone"
     ]
     alone = read("standaloneEnabled=false\nserver.5=a:1:2\ninitLimit=1\nsyncLimit=1", "5")
     assert not alone.standalone
@@ -454,7 +454,7 @@ def test_harmless_unsupported_keys_warn() -> None:
 def test_duplicate_key_warns_and_last_value_wins() -> None:
     config = read("tickTime=1\ntickTime=2")
     assert config.tick_time == 2
-    assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line wins"
+    assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line overrides it"
 
 
 def test_values_that_apache_reinterprets_warn() -> None:
@@ -574,7 +574,7 @@ def test_the_secure_port_in_a_server_line() -> None:
         (SECURE.replace("/t.p12", "/t.pfx"), "5: /t.pfx ends in none of .jks, .p12 and .pem"),
         (f"{SECURE}\nssl.enabledProtocols=TLSv1,TLSv1.1", "6: ssl.enabledProtocols names none of TLSv1.2 and TLSv1.3"),
         (f"{SECURE}\nssl.protocol=TLSv2", "6: ssl.protocol: 'TLSv2' is not a protocol"),
-        (f"{SECURE}\nssl.ciphersuites=ALL", "6: ssl.ciphersuites: 'ALL' is not the name of a suite"),
+        (f"{SECURE}\nssl.ciphersuites=ALL", "6: ssl.ciphersuites: 'ALL' is not a cipher suite name"),
         (f"{SECURE}\nssl.keyStore.locatoin=/k", ""),
     ],
 )

@@ -360,7 +360,7 @@ def test_every_corrupt_byte_is_detected() -> None:
         damaged[offset] ^= 0x04
         if 8 <= offset < 16:
             # The database id is unused, but the checksum covers it.
-            expected = "the seal says"
+            expected = "the stored checksum is"
         else:
             expected = "snapshot.1: offset"
         with pytest.raises(CorruptionError, match=expected) as failure:

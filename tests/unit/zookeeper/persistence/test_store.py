@@ -294,7 +294,7 @@ class TestSnapshots:
         contents = {"nothing": b"", "a part": whole[:100], "zeros": bytes(1000)}[left]
         (tmp_path / FOLDER / "snapshot.ff").write_bytes(contents)
         assert zxids(recover(tmp_path).tail) == [1, 2, 3]
-        assert "a server was stopped while it wrote it" in caplog.text
+        assert "the server stopped while writing it" in caplog.text
         # The same, without any other snapshot.
         (tmp_path / FOLDER / "snapshot.0").write_bytes(contents)
         with pytest.raises(StorageError, match="no snapshot that they continue from"):
