@@ -28,7 +28,7 @@ HELD_MAX: Final = 5 * MILLISECOND
 class Batching:
     """The batching policy of one log. Times are in nanoseconds."""
 
-    __slots__ = ("_back_by", "_expected", "_held_since", "_proposed_at", "deadline")
+    __slots__ = ("_expected", "_held_since", "_proposed_at", "_return_deadline", "deadline")
 
     def __init__(self) -> None:
         self.deadline = NEVER
@@ -36,7 +36,7 @@ class Batching:
         self._expected = 0
         self._held_since = NEVER
         self._proposed_at = 0
-        self._back_by = 0
+        self._return_deadline = 0
         """The time until which the clients of the last batch are expected, or NEVER while that batch is in flight."""
 
     def holds(self, waiting: int, in_flight: int, now: int) -> bool:
@@ -48,18 +48,18 @@ class Batching:
             now: The current time.
         """
         expected = self._expected = max(self._expected, waiting + in_flight)
-        if not in_flight and self._back_by == NEVER:
-            self._back_by = now + max(now - self._proposed_at, LINGER_MIN)
+        if not in_flight and self._return_deadline == NEVER:
+            self._return_deadline = now + max(now - self._proposed_at, LINGER_MIN)
         if expected >= SIBLINGS and 0 < waiting < min(expected, FULL):
             if self._held_since == NEVER:
                 self._held_since = now
             self.deadline = self._held_since + HELD_MAX
             if not in_flight:
-                self.deadline = min(self.deadline, self._back_by)
+                self.deadline = min(self.deadline, self._return_deadline)
             if now < self.deadline:
                 return True
         self.deadline = self._held_since = NEVER
         if waiting:
             self._expected = waiting + in_flight
-            self._proposed_at, self._back_by = now, NEVER
+            self._proposed_at, self._return_deadline = now, NEVER
         return False

@@ -213,8 +213,8 @@ def _own_members(self: PaxosLeader, first: int, entries: Any) -> tuple[int, ...]
 def _hand_over_keeping_the_lease(self: PaxosLeader) -> None:
     from quorate.consensus.paxos.messages import Lead
 
-    if not self._queue and self.progress(self.handing_to) == self._acceptor.log.last:
-        self._outbox.send(self.handing_to, Lead(self.ballot))
+    if not self._queue and self.progress(self.transfer_target) == self._acceptor.log.last:
+        self._outbox.send(self.transfer_target, Lead(self.ballot))
 
 
 _heartbeat = PaxosPeer._heartbeat

@@ -40,7 +40,7 @@ _HELLO = Struct(">4sHQHH32s")
 """The magic, version, cluster id, sender's sid, receiver's sid, and random bytes."""
 _PROOF_SIZE = 32
 _YES, _NO = b"\1", b"\0"
-_DIALS, _IS_DIALLED = b"dials", b"is dialled"
+_DIALLER_LABEL, _LISTENER_LABEL = b"dials", b"is dialled"
 
 
 def no_key() -> Sequence[bytes]:
@@ -153,12 +153,12 @@ class Handshake:
         self.sid = sid
         self._hello = self._pack(sid)
         self._then(len(_YES), self._read_verdict)
-        return self._hello + self._proof(self._keys[0], _IS_DIALLED, self._peer_hello, self._hello)
+        return self._hello + self._proof(self._keys[0], _LISTENER_LABEL, self._peer_hello, self._hello)
 
     def _read_listener_proof(self) -> bytes:
-        self._check(_IS_DIALLED, self._hello, self._peer_hello)
+        self._check(_LISTENER_LABEL, self._hello, self._peer_hello)
         self._then(len(_YES), self._read_final_verdict)
-        return _YES + self._proof(self._keys[0], _DIALS, self._hello, self._peer_hello)
+        return _YES + self._proof(self._keys[0], _DIALLER_LABEL, self._hello, self._peer_hello)
 
     def _read_verdict(self) -> bytes:
         self._check_verdict()
@@ -166,7 +166,7 @@ class Handshake:
         return b""
 
     def _read_dialler_proof(self) -> bytes:
-        self._check(_DIALS, self._peer_hello, self._hello)
+        self._check(_DIALLER_LABEL, self._peer_hello, self._hello)
         self.done = True
         return _YES
 
@@ -183,8 +183,8 @@ class Handshake:
     def _check(self, role: bytes, dialling: bytes, dialled: bytes) -> None:
         found = self._take(_PROOF_SIZE)
         # Compare against every key, so that the timing reveals nothing.
-        fits = [hmac.compare_digest(found, self._proof(key, role, dialling, dialled)) for key in self._keys]
-        if not any(fits):
+        matches = [hmac.compare_digest(found, self._proof(key, role, dialling, dialled)) for key in self._keys]
+        if not any(matches):
             what = (
                 "does not have this member's cluster key"
                 if any(self._keys)

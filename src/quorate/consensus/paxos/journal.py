@@ -8,7 +8,7 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
 ``durable`` is the length of the segment that was known to be on disk when the record was written. The kinds are:
 
     PROMISE  ballot
-    ADOPT    ballot, first, parted, entries: atomically replaces the log from ``first`` on with the ``parted``
+    ADOPT    ballot, first, count, entries: atomically replaces the log from ``first`` on with the ``count``
              entries of the preceding PART records and these entries
     PART     first index of the adoption, first, entries: has no effect without the ADOPT that follows
     APPEND   first, entries
@@ -151,7 +151,7 @@ class Journal:
         self._watermark = (0, 0)
         """The segment and offset after the last durable write."""
         self._unsynced = 0
-        self._unready = False
+        self._repairing = False
         """True until the repairs of recovery are durable."""
         self._waiting: deque[tuple[list[tuple[int, Write]], int, Done]] = deque()
 
@@ -172,7 +172,7 @@ class Journal:
             self._start(work, done)
 
     def _must_wait(self, size: int) -> bool:
-        if self._unready:
+        if self._repairing:
             return True
         return self._unsynced > 0 and (self._unsynced + size > UNSYNCED_LIMIT or self._offset > self._segment_size)
 
@@ -333,21 +333,21 @@ class Journal:
             if self._segments:
                 self._segments[-1].ends = {group: log.last for group, log in groups.items()}
             # A segment is valid once all its STATE records are complete. Only then can earlier segments be removed.
-            unstated = set(groups)
+            missing_state = set(groups)
             seen = False
             for offset, group, kind, body in reader:
                 if kind == STATE:
-                    unstated.discard(group)
-                elif unstated:
+                    missing_state.discard(group)
+                elif missing_state:
                     raise CorruptionError(
-                        reader.shown, offset, f"the state of group {min(unstated)} is missing before this record"
+                        reader.shown, offset, f"the state of group {min(missing_state)} is missing before this record"
                     )
                 seen = True
                 fresh = group not in groups
                 if fresh:
                     groups[group] = GroupLog()
                 _replay(groups[group], kind, body, reader.shown, offset, fresh and position == 0)
-            seen = seen and not unstated
+            seen = seen and not missing_state
             if not newest and (reader.torn or not seen):
                 what = reader.torn or "the segment contains no records"
                 raise CorruptionError(reader.shown, reader.end, f"{what}, and there is a later segment")
@@ -383,7 +383,7 @@ class Journal:
             # The first write reuses the number of the removed segment.
             self._offset = 0
         if repairs:
-            self._unready = True
+            self._repairing = True
             disk.submit(repairs, self._ready)
         return groups, notes
 
@@ -406,7 +406,7 @@ class Journal:
 
     def _ready(self, error: StorageError | None) -> None:
         """Start the waiting writes. If the repairs failed, the disk has failed, and so will the first write."""
-        self._unready = False
+        self._repairing = False
         self._start_waiting()
 
 
@@ -434,15 +434,15 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
                 )
             log.parts += unpack_entries(body, _QQ.size)
         elif kind == ADOPT:
-            ballot, first, parted = _QQI.unpack_from(body)
-            if first > log.last + 1 or (parted and parted != len(log.parts)):
+            ballot, first, part_entries = _QQI.unpack_from(body)
+            if first > log.last + 1 or (part_entries and part_entries != len(log.parts)):
                 raise CorruptionError(
                     shown,
                     offset,
-                    f"ADOPT from {first} with {parted} entries in parts does not match last index {log.last} and "
+                    f"ADOPT from {first} with {part_entries} entries in parts does not match last index {log.last} and "
                     f"{len(log.parts)} such entries",
                 )
-            entries = [*(log.parts if parted else ()), *unpack_entries(body, _QQI.size)]
+            entries = [*(log.parts if part_entries else ()), *unpack_entries(body, _QQI.size)]
             log.parts = []
             log.replace(first, entries)
             log.promised = log.accepted = ballot
@@ -484,13 +484,13 @@ class _Reader:
         while True:
             head = self._head(offset)
             if head is None:
-                self._bad(offset, 0)
+                self._handle_invalid_record(offset, 0)
                 return
             length, group, kind, _, checksum = head
             start = offset + RECORD.size
             body = data[start : start + length]
             if data[start + length : start + length + 1] != _END or crc32(body) != checksum:
-                self._bad(offset, length)
+                self._handle_invalid_record(offset, length)
                 return
             yield offset, group, kind, body
             offset = self.end = start + length + len(_END)
@@ -519,7 +519,7 @@ class _Reader:
         length, group, kind, durable, checksum = _HEAD.unpack_from(head)
         return length, group, kind, durable, checksum
 
-    def _bad(self, offset: int, length: int) -> None:
+    def _handle_invalid_record(self, offset: int, length: int) -> None:
         """Classify an invalid record as the end of the log, a torn tail or corruption.
 
         ``length`` is the length of its body, or 0 if that cannot be trusted.
@@ -531,13 +531,13 @@ class _Reader:
         if data_end < record_end:
             self.torn = f"incomplete record at offset {offset}"
             return
-        if not self._lost_sector(offset, record_end):
+        if not self._has_lost_sector(offset, record_end):
             raise CorruptionError(self.shown, offset, "the record is invalid, although it was written completely")
-        if any(durable > offset for durable in self._durable_behind(record_end if length else offset)):
+        if any(durable > offset for durable in self._durable_offsets_after(record_end if length else offset)):
             raise CorruptionError(self.shown, offset, "the record is invalid, although it was durable")
         self.torn = f"torn record at offset {offset}"
 
-    def _lost_sector(self, offset: int, record_end: int) -> bool:
+    def _has_lost_sector(self, offset: int, record_end: int) -> bool:
         start = offset
         while start < record_end:
             stop = start // SECTOR * SECTOR + SECTOR
@@ -546,7 +546,7 @@ class _Reader:
             start = stop
         return False
 
-    def _durable_behind(self, offset: int) -> Iterator[int]:
+    def _durable_offsets_after(self, offset: int) -> Iterator[int]:
         """Yield the ``durable`` field of each record after ``offset``."""
         for found in _KINDS.finditer(self._data, offset):
             head = self._head(found.start() - _KIND_AT)

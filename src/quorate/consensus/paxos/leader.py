@@ -86,13 +86,13 @@ class PaxosLeader:
         """The members that were sent a Prepare."""
         self._token = token
         """The token of the write of our own promise."""
-        self.outranked = False
+        self.preempted = False
         """True if this ballot cannot succeed, because we are no longer a member or lack entries."""
         self.lagging = 0
         """The member that has the entries we lack only as a snapshot, or 0."""
-        self.handing_to = 0
+        self.transfer_target = 0
         """The target of a leadership transfer, or 0. No commands are accepted during a transfer."""
-        self._handed = False
+        self._transfer_sent = False
         """True once Lead was sent. From then on, our lease may end at any time."""
         self._promises: dict[int, Promise] = {}
         self._adopted = (0, 0)
@@ -160,7 +160,7 @@ class PaxosLeader:
 
     def check_promises(self, now: int) -> None:
         """End phase 1 if a quorum that includes us has promised. The log to be adopted defines the members."""
-        if self.established or self.outranked or self._outbox.durable < self._token:
+        if self.established or self.preempted or self._outbox.durable < self._token:
             return
         acceptor = self._acceptor
         log = acceptor.log
@@ -171,14 +171,14 @@ class PaxosLeader:
         if best is not None and (best.accepted, best.last) > (acceptor.accepted, log.last):
             first, entries = best.first, best.entries
             if first > (log.decided if best.accepted > acceptor.accepted else log.last) + 1:
-                self.outranked, self.lagging = True, source
+                self.preempted, self.lagging = True, source
                 return
             adopted = best.accepted, best.last
         else:
             adopted = acceptor.accepted, log.last
         sids = self._members_with(first, entries)
         if self._settings.sid not in sids:
-            self.outranked = True
+            self.preempted = True
             return
         for sid in sids:
             if sid not in self.prepared:
@@ -271,7 +271,7 @@ class PaxosLeader:
         if message.ballot == self.ballot and follower is not None and message.last > follower.accepted:
             follower.accepted = message.last
             self._choose()
-            if sender == self.handing_to:
+            if sender == self.transfer_target:
                 self._hand_over()
 
     def persisted(self, now: int) -> None:
@@ -341,7 +341,7 @@ class PaxosLeader:
 
     def leased(self, now: int) -> bool:
         """Return whether we hold a lease. No other member can then be the leader, so our decided index is current."""
-        return self.ready and not self._handed and now < self._lease_until
+        return self.ready and not self._transfer_sent and now < self._lease_until
 
     def read(self, now: int, key: Hashable) -> None:
         """Start a read. It ends with a ReadReady event, or with ReadFailed if the ballot is lost."""
@@ -372,18 +372,18 @@ class PaxosLeader:
 
     def hand_over(self, sid: int) -> None:
         """Transfer the leadership to member ``sid`` once it has our whole log. Propose no commands until then."""
-        self.handing_to = sid
+        self.transfer_target = sid
         self._hand_over()
 
     def cancel_hand_over(self) -> None:
         """Cancel a leadership transfer that did not complete."""
-        self.handing_to = 0
+        self.transfer_target = 0
 
     def _hand_over(self) -> None:
         log = self._acceptor.log
-        if not self._queue and self.progress(self.handing_to) == log.last:
-            self._handed = True
-            self._outbox.send(self.handing_to, Lead(self.ballot))
+        if not self._queue and self.progress(self.transfer_target) == log.last:
+            self._transfer_sent = True
+            self._outbox.send(self.transfer_target, Lead(self.ballot))
 
     def disconnected(self, sid: int) -> None:
         self._followers.pop(sid, None)
@@ -402,10 +402,10 @@ class PaxosLeader:
             (
                 tuple(sorted(self._rejecting)),
                 tuple(sorted(self.prepared)),
-                self.outranked,
+                self.preempted,
                 self.lagging,
-                self.handing_to,
-                self._handed,
+                self.transfer_target,
+                self._transfer_sent,
             ),
             tuple(self._queue),
             tuple([(ahead(token), last) for token, last in self._unsynced]),

@@ -248,7 +248,7 @@ class Links:
         self._closed = False
         self._check_at = self.env.now()
         for sid in self._addresses:
-            self._seek(sid)
+            self._establish_link(sid)
         self._check_links()
 
     @property
@@ -284,11 +284,11 @@ class Links:
             if self._eager and sid not in before:
                 self._dial(sid)
             else:
-                self._seek(sid)
+                self._establish_link(sid)
 
     # ---- dialling
 
-    def _seek(self, sid: int) -> None:
+    def _establish_link(self, sid: int) -> None:
         if sid < self._sid:
             self._dial(sid)
         else:

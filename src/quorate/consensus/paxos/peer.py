@@ -145,7 +145,7 @@ class PaxosPeer:
         """The reads that were forwarded to the leader, by request number."""
         # Start at a random number, so that a late reply to the previous process matches no read.
         self._read_number = random.getrandbits(62)
-        self._handing_until = NEVER
+        self._transfer_deadline = NEVER
         if settings.lease and promised:
             # The lease holder before the restart is unknown, so promise nothing for one lease period.
             self.acceptor.bound_until = now + settings.lease
@@ -159,7 +159,7 @@ class PaxosPeer:
     @property
     def leading(self) -> bool:
         """Whether commands may be proposed."""
-        return self.leader is not None and self.leader.ready and not self.leader.handing_to
+        return self.leader is not None and self.leader.ready and not self.leader.transfer_target
 
     def propose(self, payload: bytes) -> None:
         """Propose a command. Raises LocalProtocolError if this member is not the leader."""
@@ -265,7 +265,7 @@ class PaxosPeer:
                 f"member {sid} cannot take over from {self.settings.sid}: the members are {self.acceptor.log.sids}"
             )
         self.leader.hand_over(sid)
-        self._handing_until = self._now + self.settings.election_timeout
+        self._transfer_deadline = self._now + self.settings.election_timeout
         self.acceptor.events.append(LeaderChange(self.settings.sid, self.leader.ballot, False))
 
     def persisted(self, token: int) -> None:
@@ -299,7 +299,7 @@ class PaxosPeer:
             self._suspected = {sid for sid in self.acceptor.log.sids if sid in self._reachable}
             self._step_down()
         else:
-            if leader.handing_to and now >= self._handing_until:
+            if leader.transfer_target and now >= self._transfer_deadline:
                 leader.cancel_hand_over()
                 self.acceptor.events.append(LeaderChange(self.settings.sid, leader.ballot, True))
             self._send_heartbeats(leader)
@@ -394,16 +394,16 @@ class PaxosPeer:
         )
         self.leader.check_promises(self._now)
         self._deadline = self._next_heartbeat_time()
-        self._check_outranked()
+        self._check_preempted()
 
     def _next_heartbeat_time(self) -> int:
         """Return the next heartbeat time. All groups of a process use the same instants, so they share frames."""
         heartbeat = self.settings.heartbeat
         return (self._now // heartbeat + 1) * heartbeat
 
-    def _check_outranked(self) -> None:
+    def _check_preempted(self) -> None:
         leader = self.leader
-        if leader is not None and leader.outranked:
+        if leader is not None and leader.preempted:
             if leader.lagging:
                 self.acceptor.events.append(Lagging(leader.lagging))
             self._step_down()
@@ -462,7 +462,7 @@ class PaxosPeer:
             self._timeout_changed_at = now
         if isinstance(message, Accept):
             acceptor.accept(sender, message)
-            self._heard(sender, message.ballot)
+            self._note_leader_message(sender, message.ballot)
         elif isinstance(message, Accepted):
             if self.leader is not None:
                 self.leader.accepted(sender, message)
@@ -473,14 +473,14 @@ class PaxosPeer:
                 self.leader.heard(now, sender, message)
         elif isinstance(message, AcceptSync):
             acceptor.accept_sync(sender, message)
-            self._heard(sender, message.ballot)
+            self._note_leader_message(sender, message.ballot)
         elif isinstance(message, Prepare):
             if acceptor.prepare(now, sender, message):
                 self._follow(message.ballot)
         elif isinstance(message, Promise):
             if self.leader is not None:
                 self.leader.promised(now, sender, message)
-                self._check_outranked()
+                self._check_preempted()
         elif isinstance(message, ReadRequest):
             self._read_requested(sender, message)
         elif isinstance(message, ReadReply):
@@ -501,7 +501,7 @@ class PaxosPeer:
         else:
             self._receive_nack(sender, message)
 
-    def _heard(self, sender: int, ballot: int) -> None:
+    def _note_leader_message(self, sender: int, ballot: int) -> None:
         if ballot == self.acceptor.promised and proposer_of(ballot) == sender:
             self._follow(ballot)
 
@@ -553,7 +553,7 @@ class PaxosPeer:
             return
         if nack.promised <= leader.ballot:
             leader.rejected(sender)
-        elif leader.ready and not leader.handing_to and self._now - leader.confirmed_at < self._election_timeout:
+        elif leader.ready and not leader.transfer_target and self._now - leader.confirmed_at < self._election_timeout:
             # A rejoining member has promised a ballot that failed. We still have a quorum, so prepare a greater one.
             leader.fail_reads()
             self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
@@ -571,7 +571,7 @@ class PaxosPeer:
             None if self.leader is None else self.leader.state(now),
             self.following,
             self._round,
-            (tuple(self._reads.items()), tuple(self.learners), until(self._handing_until, now)),
+            (tuple(self._reads.items()), tuple(self.learners), until(self._transfer_deadline, now)),
             self._probe,
             tuple(sorted(self._grants)),
             until(self._deadline, now),

@@ -103,7 +103,7 @@ class Writer:
         self._submit([Remove(self._path)], [head, _U32.pack(crc32(head))], self._next)
 
     def _submit(self, before: list[Operation], data: list[bytes], then: Callable[[int], None]) -> None:
-        began = self._env.now()
+        started_at = self._env.now()
         write = disks.Write(self._path, self._offset, data)
         self._offset += sum(map(len, data))
 
@@ -111,13 +111,13 @@ class Writer:
             if error is not None:
                 self._done(error)
             else:
-                then(began)
+                then(started_at)
 
         self._disk.submit([*before, write], written)
 
-    def _next(self, began: int) -> None:
+    def _next(self, started_at: int) -> None:
         now = self._env.now()
-        self._env.call_at(now + (now - began) * _PAUSE_FACTOR, self._step)
+        self._env.call_at(now + (now - started_at) * _PAUSE_FACTOR, self._step)
 
     def _step(self) -> None:
         data: list[bytes] = []
@@ -133,7 +133,7 @@ class Writer:
         data.append(_PIECE.pack(0, self._checksum))
         self._submit([], data, self._end)
 
-    def _end(self, began: int) -> None:
+    def _end(self, started_at: int) -> None:
         install(self._disk, self._group, self.index, self._path, self._held(), self._done)
 
 

@@ -48,10 +48,10 @@ class Bounds:
     __slots__ = ("ballot", "index")
 
     def __init__(self, wall_ms: int) -> None:
-        passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
-        self.ballot = ballot_of(passed + 1, 0)
+        elapsed_ms = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
+        self.ballot = ballot_of(elapsed_ms + 1, 0)
         """The exclusive upper bound of ballots."""
-        self.index = passed * _ENTRIES_PER_MS
+        self.index = elapsed_ms * _ENTRIES_PER_MS
 
     def check_index(self, index: int) -> None:
         """Raise RemoteProtocolError if ``index`` exceeds the bound."""
@@ -71,8 +71,8 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
         bounds.check_index(message.index)
         return ()
     ballot = message.ballot
-    speaks = isinstance(message, (Accept, Heartbeat, Probe, Prepare, AcceptSync, Behind, Lead))
-    if proposer_of(ballot) != (sender if speaks else own):
+    from_proposer = isinstance(message, (Accept, Heartbeat, Probe, Prepare, AcceptSync, Behind, Lead))
+    if proposer_of(ballot) != (sender if from_proposer else own):
         raise RemoteProtocolError(
             f"{kind.__name__}: member {sender} used ballot {ballot:#x}, which belongs to member {proposer_of(ballot)}"
         )
@@ -80,10 +80,10 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
     entries: Entries = ()
     if isinstance(message, (Accept, AcceptSync)):
         last, entries = message.first + len(message.entries) - 1, message.entries
-        fits = message.first > 0 and message.decided <= last
+        consistent = message.first > 0 and message.decided <= last
     elif isinstance(message, Promise):
         last, entries = message.last, message.entries
-        fits = (
+        consistent = (
             message.first > 0
             and message.first + len(entries) == last + 1
             and message.decided <= last
@@ -91,15 +91,15 @@ def check(message: Message, sender: int, own: int, bounds: Bounds) -> Entries:
         )
     elif isinstance(message, Prepare):
         greatest, last = max(ballot, message.released), message.last
-        fits = message.decided <= last and message.accepted <= ballot
+        consistent = message.decided <= last and message.accepted <= ballot
     elif isinstance(message, (Nack, ProbeReply)):
-        greatest, fits = max(ballot, message.promised), True
+        greatest, consistent = max(ballot, message.promised), True
     else:
         last = message.last if isinstance(message, Accepted) else message.base if isinstance(message, Behind) else 0
         if isinstance(message, Heartbeat):
             last = message.decided
-        fits = True
-    if not fits:
+        consistent = True
+    if not consistent:
         raise RemoteProtocolError(f"{kind.__name__}: inconsistent fields from member {sender}: {_numbers(message)}")
     if greatest >= bounds.ballot:
         raise RemoteProtocolError(f"{kind.__name__}: ballot {greatest:#x} exceeds the limit for the current time")

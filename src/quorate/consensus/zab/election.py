@@ -205,15 +205,15 @@ class Election:
         vote = notification.vote
         if notification.round == self.round:
             self._received[sender] = ballot
-            if self._joins(self._received, ballot):
+            if self._can_join(self._received, ballot):
                 self._settle(vote)
                 return
         self._settled[sender] = ballot
-        if self._joins(self._settled, ballot):
+        if self._can_join(self._settled, ballot):
             self.round = notification.round
             self._settle(vote)
 
-    def _joins(self, ballots: dict[int, _Ballot], ballot: _Ballot) -> bool:
+    def _can_join(self, ballots: dict[int, _Ballot], ballot: _Ballot) -> bool:
         """Return whether a quorum, counting us, supports this ballot, and its leader reports LEADING.
 
         An Apache server counts itself only if it has already cast the same vote. A leader that lacks only our vote

@@ -22,7 +22,7 @@ log = getLogger(__name__)
 
 DIAL_TIMEOUT_MS = 2000
 LOGIN_TIMEOUT = 5000 * MILLISECOND
-STREAM_AHEAD = 1 << 20
+STREAM_QUEUE_BYTES = 1 << 20
 """The bytes of a snapshot that are kept in the connection's send queue."""
 STREAM_TURN = 2 * MILLISECOND
 """The time slice for sending a snapshot, after which other events run."""
@@ -306,7 +306,7 @@ class QuorumLink:
         if stream is None or connection is None:
             return
         turn_ends = env.now() + STREAM_TURN
-        while connection.queued() < STREAM_AHEAD and env.now() < turn_ends:
+        while connection.queued() < STREAM_QUEUE_BYTES and env.now() < turn_ends:
             chunk = next(stream, None)
             if chunk is None:
                 self._stream = None

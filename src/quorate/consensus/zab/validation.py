@@ -27,12 +27,12 @@ _ORIGIN_MS: Final = 1_193_875_200_000
 _ELAPSED_MIN: Final = 1 << 38
 """The minimum elapsed time in milliseconds, for clocks that were never set."""
 
-_NUMBERED: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
+_CHECKED_TYPES: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
 
 
 def check(message: Notification | Packet, wall_ms: int) -> None:
     """Raise RemoteProtocolError for an impossible epoch or round. Call it before the core sees the message."""
-    if type(message) not in _NUMBERED:
+    if type(message) not in _CHECKED_TYPES:
         return  # the core compares the other messages with values that it already has
     passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
     if isinstance(message, Proposals):
@@ -53,6 +53,4 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
         assert isinstance(message, Diff | Trunc | Snap)
         epoch = epoch_of(message.zxid)
     if epoch > passed // 1000:
-        raise RemoteProtocolError(
-            f"{type(message).__name__}: epoch {epoch:#x} exceeds the limit for the current time"
-        )
+        raise RemoteProtocolError(f"{type(message).__name__}: epoch {epoch:#x} exceeds the limit for the current time")

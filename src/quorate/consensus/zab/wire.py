@@ -144,9 +144,9 @@ SNAPSHOT_SIGNATURE = pack_string("BenWasHere")
 
 _HEAD: Final = Struct(">iqi")
 """The type, the zxid, and the length of the data (-1 for null)."""
-_BARE: Final = Struct(">iqii")
+_EMPTY_PACKET: Final = Struct(">iqii")
 """A packet with neither data nor authinfo."""
-_BARE_SIZE: Final = 20
+_EMPTY_PACKET_SIZE: Final = 20
 _LOW_BYTE_AT: Final = 11
 """The offset of the zxid's lowest byte in a packet."""
 _NULL: Final = INT.pack(-1)
@@ -173,7 +173,7 @@ def encode(message: Message) -> bytes:
         return _encode_service(message)
     if isinstance(message, Ping):
         if message.data is None:
-            return _BARE.pack(PING, message.zxid, -1, -1)
+            return _EMPTY_PACKET.pack(PING, message.zxid, -1, -1)
         return _pack(PING, message.zxid, message.data)
     if isinstance(message, FollowerInfo):
         info = _LEARNER_INFO.pack(message.sid, PROTOCOL_VERSION, message.config_version)
@@ -185,13 +185,13 @@ def encode(message: Message) -> bytes:
     if isinstance(message, NewLeader):
         return _pack(NEWLEADER, message.zxid, message.config)
     if isinstance(message, UpToDate):
-        return _BARE.pack(UPTODATE, -1, -1, -1)
+        return _EMPTY_PACKET.pack(UPTODATE, -1, -1, -1)
     if isinstance(message, Diff):
-        return _BARE.pack(DIFF, message.zxid, -1, -1)
+        return _EMPTY_PACKET.pack(DIFF, message.zxid, -1, -1)
     if isinstance(message, Trunc):
-        return _BARE.pack(TRUNC, message.zxid, -1, -1)
+        return _EMPTY_PACKET.pack(TRUNC, message.zxid, -1, -1)
     if isinstance(message, Snap):
-        return _BARE.pack(SNAP, message.zxid, -1, -1)
+        return _EMPTY_PACKET.pack(SNAP, message.zxid, -1, -1)
     raise TypeError(f"no packet for {message!r}")
 
 
@@ -210,7 +210,7 @@ def _encode_run(type_: int, first: int, last: int) -> bytes:
     while first <= last:
         low = first & 0xFF
         count = min(last - first + 1, 0x100 - low)
-        parts.append(_block(type_, first - low)[low * _BARE_SIZE : (low + count) * _BARE_SIZE])
+        parts.append(_block(type_, first - low)[low * _EMPTY_PACKET_SIZE : (low + count) * _EMPTY_PACKET_SIZE])
         first += count
     return b"".join(parts)
 
@@ -218,8 +218,8 @@ def _encode_run(type_: int, first: int, last: int) -> bytes:
 @lru_cache(8)
 def _block(type_: int, first: int) -> bytes:
     """Encode packets without data for the 256 zxids that differ from ``first`` only in the lowest byte."""
-    block = bytearray(_BARE.pack(type_, first, -1, -1) * 0x100)
-    block[_LOW_BYTE_AT::_BARE_SIZE] = bytes(range(0x100))
+    block = bytearray(_EMPTY_PACKET.pack(type_, first, -1, -1) * 0x100)
+    block[_LOW_BYTE_AT::_EMPTY_PACKET_SIZE] = bytes(range(0x100))
     return bytes(block)
 
 
@@ -428,8 +428,8 @@ class PacketDecoder:
         first = zxid
         # Usually the run covers all received bytes. Otherwise, find its end by halving the step.
         step = 0x100
-        while more := min(step, min((len(data) - offset) // _BARE_SIZE, LAST_COUNTER - (zxid & LAST_COUNTER))):
-            end = offset + more * _BARE_SIZE
+        while more := min(step, min((len(data) - offset) // _EMPTY_PACKET_SIZE, LAST_COUNTER - (zxid & LAST_COUNTER))):
+            end = offset + more * _EMPTY_PACKET_SIZE
             if read_i32_be(data, offset) != type_ or read_i64_be(data, offset + 4) != zxid + 1:
                 break
             if data[offset:end] == _encode_run(type_, zxid + 1, zxid + more):

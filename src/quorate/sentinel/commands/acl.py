@@ -19,7 +19,7 @@ _PASSWORD_BITS = 256
 _PASSWORD_BITS_MAX = 4096
 _LOG_ENTRIES = 10
 """The default number of entries that ACL LOG returns."""
-_NO_FILE = ReplyError(
+_NO_ACL_FILE = ReplyError(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER "
     "command and then issue a"
     " CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis "
@@ -163,7 +163,7 @@ def dry_run(client: Client, arguments: list[bytes]) -> CommandResult:
 def save(client: Client, arguments: list[bytes]) -> CommandResult:
     server = client.server
     if not server.config.aclfile:
-        return _NO_FILE
+        return _NO_ACL_FILE
     deferred = DeferredReply()
 
     def written(error: str) -> None:
@@ -182,7 +182,7 @@ def save(client: Client, arguments: list[bytes]) -> CommandResult:
 def load(client: Client, arguments: list[bytes]) -> CommandResult:
     server = client.server
     if not server.config.aclfile:
-        return _NO_FILE
+        return _NO_ACL_FILE
     try:
         text = server.process.read_acl_file()
     except OSError as error:

@@ -134,10 +134,10 @@ def kill(client: Client, arguments: list[bytes]) -> CommandResult:
                 return SYNTAX_ERROR
             skip_me = value.lower() == b"yes"
             continue
-        made = _filter(client, option.lower(), value)
-        if isinstance(made, ReplyError):
-            return made
-        filters.append(made)
+        parsed_filter = _filter(client, option.lower(), value)
+        if isinstance(parsed_filter, ReplyError):
+            return parsed_filter
+        filters.append(parsed_filter)
     if len(arguments) % 2:
         return SYNTAX_ERROR
     killed = [one for one in connected if not (skip_me and one is client) and all(test(one) for test in filters)]

@@ -27,7 +27,7 @@ HANDLERS: dict[str, Handler] = {
 """The handlers by full command name."""
 
 _WHILE_SUBSCRIBED = frozenset(("ping", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"))
-_FOREIGN = frozenset((b"post", b"host:"))
+_HTTP_WORDS = frozenset((b"post", b"host:"))
 """The words that start an HTTP request or header. A web page may have made a browser send the request."""
 
 
@@ -39,7 +39,7 @@ def run(client: Client, request: list[bytes]) -> CommandResult:
         client.tracking.caching = ""  # CLIENT CACHING applies to one command only.
     found = find(request)
     if isinstance(found, ReplyError):
-        if request[0].lower() in _FOREIGN:
+        if request[0].lower() in _HTTP_WORDS:
             client.drop()
             return MultipleReplies()
         return found

@@ -30,7 +30,7 @@ def _master(client: Client, name: bytes) -> Master | None:
     return client.server.monitor.masters.get(_text(name))
 
 
-def _described(client: Client, one: Instance) -> Value:
+def _describe_instance(client: Client, one: Instance) -> Value:
     return replies.instance(one, client.server.config, client.server.env.now())
 
 
@@ -38,24 +38,24 @@ def _described(client: Client, one: Instance) -> Value:
 
 
 def masters(client: Client, arguments: list[bytes]) -> CommandResult:
-    return [_described(client, master) for master in client.server.monitor.masters.values()]
+    return [_describe_instance(client, master) for master in client.server.monitor.masters.values()]
 
 
 def master(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
-    return NO_SUCH_MASTER if found is None else _described(client, found)
+    return NO_SUCH_MASTER if found is None else _describe_instance(client, found)
 
 
 def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
-    return [_described(client, replica) for replica in found.replicas.values() if replica.announced]
+    return [_describe_instance(client, replica) for replica in found.replicas.values() if replica.announced]
 
 
 def sentinels(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
-    return NO_SUCH_MASTER if found is None else [_described(client, one) for one in found.sentinels.values()]
+    return NO_SUCH_MASTER if found is None else [_describe_instance(client, one) for one in found.sentinels.values()]
 
 
 def master_address(client: Client, arguments: list[bytes]) -> CommandResult:

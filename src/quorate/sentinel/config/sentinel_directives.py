@@ -22,14 +22,14 @@ from quorate.sentinel.config.model import (
 
 _ID_LENGTH = 40
 _EPOCH_MAX = (1 << 64) - 1
-_FIRST = ("resolve-hostnames", "announce-hostnames")
+_APPLIED_FIRST = ("resolve-hostnames", "announce-hostnames")
 """The directives that ``monitor`` lines depend on."""
 _ALIASES = {"known-slave": "known-replica", "primary-reboot-down-after-period": "master-reboot-down-after-period"}
 
 
 def order(name: str) -> int:
     """Return the sort key by which directives are applied, regardless of their order in the file."""
-    return 0 if name in _FIRST else 1 if name == "monitor" else 2
+    return 0 if name in _APPLIED_FIRST else 1 if name == "monitor" else 2
 
 
 def canonical_name(name: str) -> str:

@@ -427,7 +427,7 @@ class Link(Generic[User]):
 
     def closed(self, channel: LinkConnection[User], reason: str) -> None:
         """Handle the end of a connection. Connections that were already replaced are ignored."""
-        lasted = channel.opened_at and self.now() - channel.opened_at >= STABLE_AFTER
+        was_stable = channel.opened_at and self.now() - channel.opened_at >= STABLE_AFTER
         if channel is self._commands:
             self._commands = None
             if not self.ping_since:
@@ -437,7 +437,7 @@ class Link(Generic[User]):
             self.subscribed = False
         else:
             return
-        self.failures = 0 if lasted else 1 if channel.healthy else self.failures + 1
+        self.failures = 0 if was_stable else 1 if channel.healthy else self.failures + 1
         if not self.ended:
             self._owner.lost(self, reason)
 

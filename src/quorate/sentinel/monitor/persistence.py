@@ -89,10 +89,10 @@ class Persistence:
         self._changed.clear()
         self._saving = True
         covered = self._changes
-        began = self._env.now()
+        started_at = self._env.now()
 
         def saved(error: str) -> None:
-            self.save_time = self._env.now() - began
+            self.save_time = self._env.now() - started_at
             self._done(covered, error)
 
         self._write(saved)

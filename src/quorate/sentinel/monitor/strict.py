@@ -43,12 +43,12 @@ WARNING_INTERVAL = 60_000 * MILLISECOND
 class FencingAttempt:
     """One attempt to fence all replicas of a master."""
 
-    __slots__ = ("began", "epoch", "followed", "master", "replied", "unsaved", "waiting")
+    __slots__ = ("epoch", "followed", "master", "replied", "started_at", "unsaved", "waiting")
 
     def __init__(self, master: Master, now: int, waiting: int) -> None:
         self.master = master
         self.epoch = master.failover_epoch
-        self.began = now
+        self.started_at = now
         self.waiting = waiting
         """The number of replicas that have not finished yet."""
         self.followed: list[RedisReplica] = []
@@ -94,7 +94,7 @@ class StrictSelection:
         if missing or not reached:
             self._give_up(fencing, missing or "it has no replica")
             return
-        self._state.step_at(fencing.began + FENCE_TIMEOUT, lambda: self._choose(fencing))
+        self._state.step_at(fencing.started_at + FENCE_TIMEOUT, lambda: self._choose(fencing))
         for replica in reached:
             self._fence(fencing, replica)
 
@@ -129,7 +129,7 @@ class StrictSelection:
 
         Another sentinel's fence would close this sentinel's connection.
         """
-        unbroken = replica.link.connected_since(fencing.began)
+        unbroken = replica.link.connected_since(fencing.started_at)
         return unbroken and replica in fencing.replied and replica.follows(FENCE_ADDRESS, self._resolver)
 
     def _missing(self, reached: list[RedisReplica]) -> str:

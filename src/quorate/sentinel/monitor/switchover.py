@@ -104,8 +104,8 @@ class Switchover:
             and replica.master_link_up
             and replica.follows(self._master.address, self._resolver)
         ]
-        alike = [replica for replica in connected if replica.priority == connected[0].priority]
-        return min(alike, key=lambda replica: len(self._incompatible(replica)), default=None)
+        same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
+        return min(same_priority, key=lambda replica: len(self._incompatible(replica)), default=None)
 
     def _incompatible(self, chosen: RedisReplica) -> list[str]:
         others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])

@@ -11,7 +11,7 @@ _WORD = re.compile(
     r"""\s*+(?P<plain>[^\s"']*+)(?:"(?P<double>(?:\\.|[^"\\])*+)"|'(?P<single>(?:\\'|[^'])*+)')?(?=\s|$)""", re.ASCII
 )
 _ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|(.))")
-_MEANINGS = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "a": "\a"}
+_ESCAPED_CHARACTERS = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "a": "\a"}
 _ESCAPES = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b", "\a": "\\a", "\\": "\\\\", '"': '\\"'}
 _PLAIN = re.compile(r"""[^\x00-\x20\x7f"'\\]+""")
 _SPECIAL = re.compile(r"""[\x00-\x1f\x7f"\\]""")
@@ -49,7 +49,9 @@ def _unescaped(text: str) -> str:
         parts.append(text[at : escape.start()].encode("utf-8", "surrogateescape"))
         number, char = escape.groups()
         parts.append(
-            bytes([int(number, 16)]) if number else _MEANINGS.get(char, char).encode("utf-8", "surrogateescape")
+            bytes([int(number, 16)])
+            if number
+            else _ESCAPED_CHARACTERS.get(char, char).encode("utf-8", "surrogateescape")
         )
         at = escape.end()
     parts.append(text[at:].encode("utf-8", "surrogateescape"))

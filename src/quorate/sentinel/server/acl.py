@@ -19,11 +19,11 @@ DEFAULT = "default"
 
 _SYNTAX = "Syntax error"
 _UNKNOWN = "Unknown command or category name in ACL"
-_FULL = (
+_PATTERN_AFTER_WILDCARD = (
     "Adding a pattern after the * pattern (or the '{0}' flag) is not valid and does not have any effect. "
     "Try '{1}' to start with an empty list of {2}"
 )
-_NO_HASH = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+_INVALID_HASH = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
 _SPACES = frozenset(" \t\n\r\v\f\0")
 
 
@@ -132,7 +132,7 @@ class Selector:
         if not tilde or not marks or marks - {"R", "W"}:
             raise RuleError(_SYNTAX)
         if self.keys.get("*") == "RW":
-            raise RuleError(_FULL.format("allkeys", "resetkeys", "patterns"))
+            raise RuleError(_PATTERN_AFTER_WILDCARD.format("allkeys", "resetkeys", "patterns"))
         if _SPACES & set(key):
             raise RuleError(_SYNTAX)
         marks |= set(self.keys.get(key, ""))
@@ -140,7 +140,7 @@ class Selector:
 
     def _channel(self, channel: str) -> None:
         if "*" in self.channels:
-            raise RuleError(_FULL.format("allchannels", "resetchannels", "channels"))
+            raise RuleError(_PATTERN_AFTER_WILDCARD.format("allchannels", "resetchannels", "channels"))
         if _SPACES & set(channel):
             raise RuleError(_SYNTAX)
         self.channels[channel] = GlobPattern(_bytes(channel))
@@ -271,8 +271,8 @@ class User:
         return {
             b"flags": RespSet(flag.encode() for flag in self.flags()),
             b"passwords": [one.encode() for one in self.passwords],
-            **_described(main),
-            b"selectors": [_described(other) for other in others],
+            **_describe_selector(main),
+            b"selectors": [_describe_selector(other) for other in others],
         }
 
     # ---- Rules
@@ -309,7 +309,7 @@ class User:
     def _password(self, rule: str) -> None:
         hashed = rule[1:] if rule[0] in "#!" else password_hash(_bytes(rule[1:]))
         if len(hashed) != 64 or set(hashed) - set("0123456789abcdef"):
-            raise RuleError(_NO_HASH)
+            raise RuleError(_INVALID_HASH)
         if rule[0] in ">#":
             self.passwords[hashed] = None
             self.no_password = False
@@ -319,7 +319,7 @@ class User:
             raise RuleError("The password you are trying to remove from the user does not exist")
 
 
-def _described(selector: Selector) -> dict[Value, Value]:
+def _describe_selector(selector: Selector) -> dict[Value, Value]:
     return {
         b"commands": _bytes(" ".join(selector.commands)),
         b"keys": _bytes(selector.key_rules()),

@@ -31,7 +31,7 @@ def run(view: MemberView, name: str, arguments: Arguments = _nothing) -> Fields:
     command = COMMANDS.get(primary)
     if command is None:
         return {"command": name, "error": f"Unknown command: {name}"}
-    if not view.serving and primary not in _ALWAYS:
+    if not view.serving and primary not in _ALLOWED_WHEN_NOT_SERVING:
         return {"command": name, "error": NOT_SERVING}
     fields = command(view, arguments)
     fields["command"] = primary
@@ -63,7 +63,7 @@ class AdminCommands:
     def changes(self, request: Request) -> bool:
         """Return whether the request is for a command that changes state."""
         name = request.path[len(self._url) + 1 :]
-        return _ALIASES.get(name, name) in _CHANGES
+        return _ALIASES.get(name, name) in _MUTATING_COMMANDS
 
     def _index(self) -> str:
         return "".join([f'<a href="{self._url}/{name}">{name}</a>\n<br/>\n' for name in sorted(COMMANDS)])
@@ -383,7 +383,7 @@ def _ms(nanoseconds: int) -> int:
     return int(nanoseconds * MILLISECONDS)
 
 
-_CHANGES = ("connection_stat_reset", "observer_connection_stat_reset", "set_trace_mask", "stat_reset")
+_MUTATING_COMMANDS = ("connection_stat_reset", "observer_connection_stat_reset", "set_trace_mask", "stat_reset")
 
 COMMANDS: dict[str, Callable[[MemberView, Arguments], Fields]] = {
     "configuration": _configuration,
@@ -439,5 +439,7 @@ _ALIASES = {
     "wchs": "watch_summary",
 }
 
-_ALWAYS = frozenset({"environment", "get_trace_mask", "set_trace_mask", "system_properties", "zabstate"})
+_ALLOWED_WHEN_NOT_SERVING = frozenset(
+    {"environment", "get_trace_mask", "set_trace_mask", "system_properties", "zabstate"}
+)
 """The commands that work while the member is not serving."""

@@ -53,8 +53,8 @@ def execute(
     if not view.serving:
         alternative = _WHEN_NOT_SERVING.get(word)
         return (NOT_SERVING + "\n" if alternative is None else alternative(view)).encode()
-    if word in _LISTS:
-        return _LISTS[word](view, secure).encode()
+    if word in _CONNECTION_LIST_HANDLERS:
+        return _CONNECTION_LIST_HANDLERS[word](view, secure).encode()
     return _HANDLERS[word](view).encode()
 
 
@@ -323,7 +323,7 @@ _HANDLERS: dict[bytes, Callable[[MemberView], str]] = {
 }
 """The function that produces the output of each word on a serving member."""
 
-_LISTS: dict[bytes, Callable[[MemberView, bool], str]] = {b"cons": _cons, b"stat": _stat}
+_CONNECTION_LIST_HANDLERS: dict[bytes, Callable[[MemberView, bool], str]] = {b"cons": _cons, b"stat": _stat}
 """The words that list connections."""
 
 _WHEN_NOT_SERVING: dict[bytes, Callable[[MemberView], str]] = {

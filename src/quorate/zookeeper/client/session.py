@@ -43,7 +43,7 @@ OPEN_BYTES_MAX: Final = 16 << 20
 _REQUEST_BYTES = 256
 """The memory that an outstanding request uses in addition to its body."""
 WATCHES_MAX: Final = 100_000
-_LATE: Final = 100 * MILLISECOND
+_PAUSE_THRESHOLD: Final = 100 * MILLISECOND
 """A tick that is this late shows that the process was paused."""
 
 _LAST_XID = (1 << 31) - 1
@@ -84,14 +84,14 @@ class ClientSession:
         self._logins: list[DigestClient] = []
         """The SASL logins that are incomplete on this connection. Nothing else is sent until they finish."""
         self._max_buffer = max_buffer
-        self._wanted_timeout_ms = timeout_ms
+        self._requested_timeout_ms = timeout_ms
         self._established = False
         self._open: deque[tuple[int, Request, Done]] = deque()
         self._open_bytes = 0
         self._unset_watches = 0
         """The number of setWatches requests without a reply."""
         self._buffer = b""
-        self._heard = 0
+        self._last_received_at = 0
         self._sent = 0
         self._due = 0
         """The time for which the next tick was requested."""
@@ -103,7 +103,7 @@ class ClientSession:
         """Discard the session's state, so that the next connection starts a new session."""
         self.id = 0
         self.last_zxid = 0
-        self.timeout_ms = self._wanted_timeout_ms
+        self.timeout_ms = self._requested_timeout_ms
         """The negotiated session timeout."""
         self.password = NO_PASSWORD
         self._watches = ClientWatchManager()
@@ -148,26 +148,26 @@ class ClientSession:
         """Start the handshake on a new connection."""
         self.must_close = False
         self._buffer = b""
-        self._heard = self._due = now
+        self._last_received_at = self._due = now
         self._grace_tick = False
         self._sent = 0
         self._unset_watches = 0
         self._logins = []
-        hello = _CONNECT.pack(0, self.last_zxid, self._wanted_timeout_ms, self.id)
+        hello = _CONNECT.pack(0, self.last_zxid, self._requested_timeout_ms, self.id)
         self.out = [pack_buffer(hello + pack_buffer(self.password) + BOOL.pack(False))]
 
     def tick(self, now: int) -> int:
         """Send a ping if one is due, or abandon a silent server. Return the time of the next tick."""
         timeout = self.timeout_ms * MILLISECOND
         read_timeout = timeout * 2 // 3 if self._established else max(timeout // 3, 1)
-        due = self._heard + read_timeout
+        due = self._last_received_at + read_timeout
         if now >= due:
-            if self._grace_tick or now - self._due < _LATE:
+            if self._grace_tick or now - self._due < _PAUSE_THRESHOLD:
                 self.must_close = True
                 return now
             # Data that the server sent during the pause may still be unread.
             self._grace_tick = True
-            due = now + _LATE
+            due = now + _PAUSE_THRESHOLD
         if self._established:
             if now - self._sent >= timeout // 3:
                 self._send(PING_XID, Op.PING, b"", now)
@@ -191,7 +191,7 @@ class ClientSession:
 
     def received(self, data: bytes, now: int) -> None:
         """Handle bytes from the server. Raises RemoteProtocolError."""
-        self._heard = now
+        self._last_received_at = now
         self._grace_tick = False
         buffer = self._buffer + data if self._buffer else data
         offset = 0

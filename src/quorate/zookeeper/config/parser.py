@@ -102,7 +102,7 @@ def parse_int(text: str) -> int | None:
 
 def decode_int(text: str) -> int | None:
     """Parse a decimal, hexadecimal or octal number as Java's ``Long.decode`` does. Return None if that would fail."""
-    match = _DECODED.fullmatch(text)
+    match = _JAVA_INTEGER.fullmatch(text)
     if match is None:
         return None
     sign, hexadecimal, octal, decimal = match.groups()
@@ -111,7 +111,7 @@ def decode_int(text: str) -> int | None:
     return number if -_LONG_MAX - 1 <= number <= _LONG_MAX else None
 
 
-_DECODED = re.compile(r"([+-]?)(?:(?:0[xX]|#)([0-9a-fA-F]{1,64})|0([0-7]{1,64})|([1-9][0-9]{0,63}|0))")
+_JAVA_INTEGER = re.compile(r"([+-]?)(?:(?:0[xX]|#)([0-9a-fA-F]{1,64})|0([0-7]{1,64})|([1-9][0-9]{0,63}|0))")
 
 
 class _Parser:
@@ -487,7 +487,9 @@ class _Parser:
         myself = config.myself
         if myself is not None and myself.peer_type is not config.peer_type:
             if "peerType" in self.seen:
-                self.note(f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which takes precedence")
+                self.note(
+                    f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which is used"
+                )
             config.peer_type = myself.peer_type
 
     def finish_my_id(self) -> None:

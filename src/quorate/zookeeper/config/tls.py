@@ -32,7 +32,7 @@ MEMBER_KEYS = frozenset([MEMBERS + name for name in (*_NAMES, "hostnameVerificat
 
 _KINDS = {".jks": JKS, ".pem": PEM, ".p12": PKCS12}
 _CLIENT_AUTH = {"": REQUIRED, "need": REQUIRED, "want": OPTIONAL, "none": NONE}
-_OLD = ("SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1")
+_OBSOLETE_PROTOCOLS = ("SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1")
 """Protocol names that Java knows, but that Java 17 and OpenSSL 3 disable by default."""
 
 Fail = Callable[[str, str], NoReturn]
@@ -70,16 +70,16 @@ def _store(values: Mapping[str, str], key: str, fail: Fail) -> StoreFile | None:
         return None
     kind = values.get(f"{key}.type", "").upper()
     if kind:
-        blamed = f"{key}.type"
+        error_key = f"{key}.type"
     else:
-        blamed = f"{key}.location"
+        error_key = f"{key}.location"
         extension = os.path.splitext(path)[1]
         kind = _KINDS.get(extension, "BCFKS" if extension == ".bcfks" else "")
         if not kind:
-            fail(blamed, f"{path} ends in none of .jks, .p12 and .pem: set its type with {key}.type")
+            fail(error_key, f"{path} ends in none of .jks, .p12 and .pem: set its type with {key}.type")
     if kind not in (JKS, PKCS12, PEM):
-        reason = "BCFKS is refused, because only Java reads it" if kind == "BCFKS" else f"{blamed} is {kind!r}"
-        fail(blamed, f"{reason}; expected JKS, PKCS12 or PEM")
+        reason = "BCFKS is refused, because only Java reads it" if kind == "BCFKS" else f"{error_key} is {kind!r}"
+        fail(error_key, f"{reason}; expected JKS, PKCS12 or PEM")
     return StoreFile(path, kind, values.get(f"{key}.password", ""), values.get(f"{key}.passwordPath", ""))
 
 
@@ -91,7 +91,7 @@ def _protocols(values: Mapping[str, str], prefix: str, fail: Fail) -> tuple[str,
     if names in ([""], ["TLS"]):
         return PROTOCOLS
     for name in names:
-        if name not in (*_OLD, *PROTOCOLS):
+        if name not in (*_OBSOLETE_PROTOCOLS, *PROTOCOLS):
             fail(key, f"{key}: {name!r} is not a protocol, expected {' or '.join(PROTOCOLS)}")
     found = tuple([name for name in PROTOCOLS if name in names])
     if not found:

@@ -24,9 +24,9 @@ MAGIC_BYTES: Final = len(_SNAPPY_MAGIC)
 
 _BLOCK: Final = 32 << 10
 """The block size of snappy-java."""
-_LONGEST_BLOCK: Final = 1 << 20
+_MAX_BLOCK_BYTES: Final = 1 << 20
 """The maximum size of a block, both before and after decompression."""
-_PIECE: Final = 1 << 20
+_OUTPUT_CHUNK_BYTES: Final = 1 << 20
 
 
 def has_magic(head: bytes, extension: str) -> bool:
@@ -66,7 +66,7 @@ def _gunzip(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
             if stream.eof:
                 raise CorruptionError(name, 0, "unexpected bytes after the end of the gzip stream")
             try:
-                out = stream.decompress(piece, _PIECE)
+                out = stream.decompress(piece, _OUTPUT_CHUNK_BYTES)
             except zlib.error as error:
                 raise CorruptionError(name, 0, f"not a gzip stream: {error}") from None
             piece = stream.unconsumed_tail or stream.unused_data
@@ -108,15 +108,15 @@ def _unsnappy(pieces: Iterator[bytes], name: str) -> Iterator[bytes]:
             at = len(_SNAPPY_HEAD)
         while len(buffer) - at >= INT.size:
             size: int = INT.unpack_from(buffer, at)[0]
-            if not 0 < size <= _LONGEST_BLOCK:
-                raise CorruptionError(name, start + at, f"a block of {size} bytes, expected 1 to {_LONGEST_BLOCK}")
+            if not 0 < size <= _MAX_BLOCK_BYTES:
+                raise CorruptionError(name, start + at, f"a block of {size} bytes, expected 1 to {_MAX_BLOCK_BYTES}")
             end = at + INT.size + size
             if end > len(buffer):
                 break
             block = buffer[at + INT.size : end]
             try:
-                if snappy.decompress_raw_len(block) > _LONGEST_BLOCK:
-                    raise CorruptionError(name, start + at, f"a block of more than {_LONGEST_BLOCK} bytes")
+                if snappy.decompress_raw_len(block) > _MAX_BLOCK_BYTES:
+                    raise CorruptionError(name, start + at, f"a block of more than {_MAX_BLOCK_BYTES} bytes")
                 out = bytes(snappy.decompress_raw(block))
             except DecompressionError as error:
                 raise CorruptionError(name, start + at, f"not a Snappy block: {error}") from None

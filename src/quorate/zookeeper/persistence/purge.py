@@ -18,7 +18,7 @@ from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, files
 _log = logging.getLogger(__name__)
 
 KEEP_MIN: Final = 3
-_SMALLEST_SNAPSHOT: Final = 10
+_MIN_SNAPSHOT_BYTES: Final = 10
 
 
 def is_valid_snapshot(disk: Disk, path: str) -> bool:
@@ -30,7 +30,7 @@ def is_valid_snapshot(disk: Disk, path: str) -> bool:
         if path.endswith(extension):
             return has_magic(disk.read(path, 0, MAGIC_BYTES), extension)
     size = disk.size(path)
-    return size >= _SMALLEST_SNAPSHOT and disk.read(path, size - len(SEAL_END), len(SEAL_END)) == SEAL_END
+    return size >= _MIN_SNAPSHOT_BYTES and disk.read(path, size - len(SEAL_END), len(SEAL_END)) == SEAL_END
 
 
 def unneeded(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], list[str]]:

@@ -34,7 +34,7 @@ TEMPORARY_PREFIX: Final = "tmp."
 """The prefix of snapshots that are being written. A suffix would not work: Apache loads ``snapshot.5.tmp``."""
 
 _READ_BYTES: Final = 1 << 20
-_LONGEST_EPOCH: Final = 20
+_MAX_EPOCH_BYTES: Final = 20
 
 
 class Recovery:
@@ -197,8 +197,8 @@ class Recovery:
         """Set ``accepted_epoch`` and ``current_epoch``. A missing file is derived from the last zxid."""
         epoch = epoch_of(self.last_zxid)
         # A temporary file that is not adopted now is obsolete, and must not be found next to a later history.
-        begun = (ACCEPTED_EPOCH + ".tmp", CURRENT_EPOCH + ".tmp")
-        self._repairs += [Remove(f"{FOLDER}/{name}") for name in begun if name in self._names]
+        unfinished = (ACCEPTED_EPOCH + ".tmp", CURRENT_EPOCH + ".tmp")
+        self._repairs += [Remove(f"{FOLDER}/{name}") for name in unfinished if name in self._names]
         current = self._read_epoch(CURRENT_EPOCH)
         accepted = self._read_epoch(ACCEPTED_EPOCH)
         if current is None:
@@ -225,11 +225,11 @@ class Recovery:
         leaves this state. The old epoch is then still the right one to vote with. Apache adopts the new epoch if only
         the rename of its file is missing, and otherwise refuses to start (ZOOKEEPER-1653).
         """
-        begun = self._read_epoch(CURRENT_EPOCH + ".tmp")
-        if begun is not None and epoch <= begun <= accepted:
-            _log.warning("the current epoch is %d: a crash kept its file from being renamed", begun)
-            self._repairs += epoch_operations(CURRENT_EPOCH, begun)
-            return begun
+        unfinished = self._read_epoch(CURRENT_EPOCH + ".tmp")
+        if unfinished is not None and epoch <= unfinished <= accepted:
+            _log.warning("the current epoch is %d: a crash kept its file from being renamed", unfinished)
+            self._repairs += epoch_operations(CURRENT_EPOCH, unfinished)
+            return unfinished
         if epoch > accepted:
             raise CorruptionError(
                 f"{self._data_folder}{FOLDER}/{CURRENT_EPOCH}",
@@ -247,9 +247,9 @@ class Recovery:
     def _read_epoch(self, name: str) -> int | None:
         if name not in self._names:
             return None
-        text = self._data_disk.read(f"{FOLDER}/{name}", 0, _LONGEST_EPOCH + 1)
+        text = self._data_disk.read(f"{FOLDER}/{name}", 0, _MAX_EPOCH_BYTES + 1)
         digits = text.split(b"\n", 1)[0].strip()
-        if len(text) <= _LONGEST_EPOCH and digits.isdigit():
+        if len(text) <= _MAX_EPOCH_BYTES and digits.isdigit():
             return int(digits)
         if name.endswith(".tmp"):
             return None  # a crash interrupted the write

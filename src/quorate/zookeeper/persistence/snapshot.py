@@ -244,7 +244,7 @@ class SnapshotParser:
         """The number of bytes of the stream that have been consumed."""
         return self._consumed
 
-    def _bad(self, position: int, reason: str) -> MalformedSnapshotError:
+    def _malformed(self, position: int, reason: str) -> MalformedSnapshotError:
         return MalformedSnapshotError(self._consumed + position, reason)
 
     def _head(self, buffer: bytes) -> int:
@@ -290,7 +290,7 @@ class SnapshotParser:
     def _count(self, buffer: bytes, position: int, what: str) -> int:
         count: int = INT.unpack_from(buffer, position)[0]
         if count < 0:
-            raise self._bad(position, f"{count} {what}")
+            raise self._malformed(position, f"{count} {what}")
         return count
 
     def _end_of_acl(self) -> None:
@@ -309,7 +309,7 @@ class SnapshotParser:
                 return position - at - 4
             size: int = INT.unpack_from(buffer, at)[0]
             if not -1 <= size <= self._max:
-                raise self._bad(at, f"a string of {size} bytes, expected at most {self._max}")
+                raise self._malformed(at, f"a string of {size} bytes, expected at most {self._max}")
             start = at + 4
             at = start + max(size, 0)
             if len(buffer) < at:
@@ -317,7 +317,7 @@ class SnapshotParser:
             try:
                 fields.append(buffer[start:at].decode())
             except UnicodeDecodeError:
-                raise self._bad(start, "a string that is not UTF-8") from None
+                raise self._malformed(start, "a string that is not UTF-8") from None
         self._entries.append(AclEntry(INT.unpack_from(buffer, position)[0], *fields))
         return at
 
@@ -342,12 +342,12 @@ class SnapshotParser:
                 break
             size: int = unpack_int(buffer, position)[0]
             if not 0 <= size <= limit:
-                raise self._bad(position, f"a path of {size} bytes, expected at most {limit}")
+                raise self._malformed(position, f"a path of {size} bytes, expected at most {limit}")
             start = position + 4
             data_at = start + size
             if size == 1 and buffer[start] == 0x2F:
                 if not nodes:
-                    raise self._bad(position, "the stream ends before the root")
+                    raise self._malformed(position, "the stream ends before the root")
                 self.done = True
                 position = data_at
                 break
@@ -359,11 +359,11 @@ class SnapshotParser:
             if data_length >= 0:
                 stat_at = data_start + data_length
                 if data_length > limit:
-                    raise self._bad(data_at, f"data of {data_length} bytes, expected at most {limit}")
+                    raise self._malformed(data_at, f"data of {data_length} bytes, expected at most {limit}")
             elif data_length == -1:
                 stat_at = data_start
             else:
-                raise self._bad(data_at, f"data of {data_length} bytes")
+                raise self._malformed(data_at, f"data of {data_length} bytes")
             next_position = stat_at + 68
             if next_position > end:
                 self._need = next_position - position
@@ -372,7 +372,7 @@ class SnapshotParser:
             try:
                 path = raw.decode()
             except UnicodeDecodeError:
-                raise self._bad(start, "a path that is not UTF-8") from None
+                raise self._malformed(start, "a path that is not UTF-8") from None
             (key, czxid, mzxid, ctime, mtime, version, cversion, aversion, owner, pzxid) = unpack(buffer, stat_at)
             data = buffer[data_start:stat_at] if data_length >= 0 else None
             node = new(DataNode)
@@ -401,18 +401,18 @@ class SnapshotParser:
                 if prefix != last_prefix or siblings is None:
                     parent = nodes.get(prefix or "/")
                     if parent is None or not slash:
-                        raise self._bad(start, f"node {path!r} comes before its parent")
+                        raise self._malformed(start, f"node {path!r} comes before its parent")
                     if parent.children is None:
                         parent.children = set()
                     siblings = parent.children
                     last_prefix = prefix
                 if not name or path in nodes:
-                    raise self._bad(start, f"node {path!r} is a duplicate or has no name")
+                    raise self._malformed(start, f"node {path!r} is a duplicate or has no name")
                 siblings.add(name)
                 if owner:
                     tree.own(path, owner)
             elif nodes:
-                raise self._bad(start, "a second root")
+                raise self._malformed(start, "a second root")
             else:
                 path = "/"
             nodes[path] = node
@@ -525,7 +525,9 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
         expected = adler32(tail[: end - seal], check)
         if value != expected or size != 1 or slash != b"/":
             raise CorruptionError(
-                name, offset + end - seal, f"the stored checksum is {value:#x}, but the computed checksum is {expected:#x}"
+                name,
+                offset + end - seal,
+                f"the stored checksum is {value:#x}, but the computed checksum is {expected:#x}",
             )
     if with_zxid:
         at = len(tail) - seal - LONG.size

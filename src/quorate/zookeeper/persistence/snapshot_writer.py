@@ -76,12 +76,12 @@ class SnapshotWriter:
         if self._ended:
             return
         env = self._env
-        began = env.now()
+        started_at = env.now()
         pieces: list[bytes] = []
         size = 0
         last = False
         try:
-            while size < self._turn_bytes and (not pieces or env.now() - began < _TURN_TIME):
+            while size < self._turn_bytes and (not pieces or env.now() - started_at < _TURN_TIME):
                 pieces.append(next(self._chunks))
                 size += len(pieces[-1])
         except StopIteration:
@@ -110,7 +110,7 @@ class SnapshotWriter:
 
         self._disk.submit(operations, written)
         if self._unwritten < _SYNC_BYTES:
-            self._schedule((env.now() - began) * self._pause)
+            self._schedule((env.now() - started_at) * self._pause)
 
     def _schedule(self, rest: int) -> None:
         self._scheduled = True

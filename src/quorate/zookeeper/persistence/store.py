@@ -257,11 +257,11 @@ class Store:
                     "folder to"
                     " have the member rebuilt from its peers"
                 )
-            self._lower_watermark(zxid, lambda: self._cut(zxid, finished), finished)
+            self._lower_watermark(zxid, lambda: self._truncate_log(zxid, finished), finished)
 
         self._run(start, self._recording(lambda watermark: watermark.truncated(zxid, self._watermark_written), done))
 
-    def _cut(self, zxid: int, finished: Done) -> None:
+    def _truncate_log(self, zxid: int, finished: Done) -> None:
         """Truncate the log after ``zxid``, which it must contain."""
         groups, last = cut_after(self._log_disk, zxid)
         last = max(last, self.snapshot_zxid, 0)  # every log contains zxid 0, the state before the first transaction
@@ -308,7 +308,7 @@ class Store:
 
         def start(finished: Done) -> None:
             self._cancel_snapshot()
-            began = self._env.now()
+            started_at = self._env.now()
             temporary, _ = snapshot_paths(zxid, PREFIX, compression)
 
             def written(error: StorageError | None) -> None:
@@ -339,7 +339,7 @@ class Store:
 
             def installed(error: StorageError | None) -> None:
                 if error is None:
-                    self._snapshot_done(zxid, began)
+                    self._snapshot_done(zxid, started_at)
                     self._reset_due()
                 finished(error)
 
@@ -389,7 +389,7 @@ class Store:
             self._end_later(done, StorageError(f"{self._settings.data_folder}{FOLDER}: {problem}"))
             return
         self._txn_log.roll()
-        began = self._env.now()
+        started_at = self._env.now()
         temporary, final = snapshot_paths(zxid, "", self._settings.compression)
 
         def written(error: StorageError | None) -> None:
@@ -407,7 +407,7 @@ class Store:
 
         def visible(error: StorageError | None) -> None:
             if error is None:
-                self._snapshot_done(zxid, began)
+                self._snapshot_done(zxid, started_at)
             if self._writer is writer:
                 self._writer = None
             self._error = self._error or error
@@ -433,10 +433,10 @@ class Store:
         pieces = compress(snapshot_file(tree, turn // 4), self._settings.compression)
         return SnapshotWriter(self._data_disk, self._env, path, pieces, turn, pause, done)
 
-    def _snapshot_done(self, zxid: int, began: int) -> None:
+    def _snapshot_done(self, zxid: int, started_at: int) -> None:
         self.snapshot_zxid = zxid
         self.snapshots_taken += 1
-        self.snapshot_ms = (self._env.now() - began) / MILLISECOND
+        self.snapshot_ms = (self._env.now() - started_at) / MILLISECOND
         _log.info("snapshot %#x is on disk, after %.0f ms", zxid, self.snapshot_ms)
 
     def _cancel_snapshot(self) -> None:

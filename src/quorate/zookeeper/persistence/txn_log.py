@@ -54,7 +54,7 @@ _END_BYTE: Final = END[0]
 _OVERHEAD: Final = RECORD.size + 1
 _ZXID: Final = Struct(">q")
 ZXID_OFFSET: Final = 12
-_SMALLEST_TXN: Final = 32
+_MIN_TXN_BYTES: Final = 32
 
 UNSYNCED_LIMIT: Final = 16 << 20
 SECTOR: Final = 512
@@ -318,7 +318,7 @@ class LogReader:
             if adler32(payload) != checksum:
                 self._ended(offset, length, "record with a wrong checksum", whole=True)
                 return
-            if length < _SMALLEST_TXN:
+            if length < _MIN_TXN_BYTES:
                 raise CorruptionError(self.shown, offset, f"a transaction of {length} bytes is shorter than its header")
             zxid: int = _ZXID.unpack_from(payload, ZXID_OFFSET)[0]
             if zxid <= last:
@@ -334,9 +334,9 @@ class LogReader:
         if self.size == 0:
             return False
         head = self._disk.read(self.path, 0, HEADER.size)
-        begun = head.rstrip(b"\0")
+        written_prefix = head.rstrip(b"\0")
         short = len(head) < HEADER.size
-        if (short or len(begun) < len(_FILE_HEADER.rstrip(b"\0"))) and _FILE_HEADER.startswith(begun):
+        if (short or len(written_prefix) < len(_FILE_HEADER.rstrip(b"\0"))) and _FILE_HEADER.startswith(written_prefix):
             self._ended(0, 0, "no header")
             return False
         if short:
@@ -357,10 +357,10 @@ class LogReader:
             return
         record_end = offset + (length + _OVERHEAD if length else RECORD.size)
         more = data_end > record_end if length else False
-        if not more and self._whole_record_behind(offset, data_end):
+        if not more and self._has_valid_record_after(offset, data_end):
             more = True
             record_end = offset + RECORD.size  # its stated length is wrong
-        if more and not (data_end - offset <= UNSYNCED_LIMIT and self._lost_sector(offset, record_end)):
+        if more and not (data_end - offset <= UNSYNCED_LIMIT and self._has_lost_sector(offset, record_end)):
             raise CorruptionError(
                 self.shown, offset, f"{what}, and {data_end - min(record_end, data_end)} bytes of data after it"
             )
@@ -377,8 +377,8 @@ class LogReader:
         changed.
         """
         if data_end == record_end:
-            return not self._lost_sector(offset, record_end)
-        if data_end - offset < _OVERHEAD + _SMALLEST_TXN or data_end - offset > UNSYNCED_LIMIT:
+            return not self._has_lost_sector(offset, record_end)
+        if data_end - offset < _OVERHEAD + _MIN_TXN_BYTES or data_end - offset > UNSYNCED_LIMIT:
             return False
         data = self._disk.read(self.path, offset, data_end - offset)
         checksum: int = RECORD.unpack_from(data)[0]
@@ -398,7 +398,7 @@ class LogReader:
             offset += len(window)
         return end
 
-    def _lost_sector(self, offset: int, record_end: int) -> bool:
+    def _has_lost_sector(self, offset: int, record_end: int) -> bool:
         """Return whether one of the record's sectors reads as zeros, from the start of the record on."""
         start = offset
         while start < record_end:
@@ -409,18 +409,18 @@ class LogReader:
             start = stop
         return False
 
-    def _whole_record_behind(self, offset: int, data_end: int) -> bool:
+    def _has_valid_record_after(self, offset: int, data_end: int) -> bool:
         """Return whether a valid record follows an end mark anywhere after the bad record's header."""
         data = self._disk.read(self.path, offset, min(data_end - offset, UNSYNCED_LIMIT))
         at = data.find(END)
-        limit = len(data) - _OVERHEAD - _SMALLEST_TXN
+        limit = len(data) - _OVERHEAD - _MIN_TXN_BYTES
         while 0 <= at < limit:
             checksum, length = RECORD.unpack_from(data, at + 1)
             start = at + _OVERHEAD
             stop = start + length
             if (
                 0 < checksum <= 0xFFFFFFFF
-                and _SMALLEST_TXN <= length < len(data) - start
+                and _MIN_TXN_BYTES <= length < len(data) - start
                 and data[stop] == END[0]
                 and adler32(data[start:stop]) == checksum
             ):

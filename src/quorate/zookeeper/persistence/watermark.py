@@ -80,9 +80,9 @@ class HistoryWatermark:
             self.incomplete, self.accepted_epoch, self._current_epoch = False, 0, 0
         self.accepted_epoch = max(self.accepted_epoch, found.accepted_epoch)
         self._current_epoch = max(self._current_epoch, found.current_epoch)
-        self._cut(found.last_zxid)
+        self._drop_after(found.last_zxid)
         self._ends = [zxid for zxid in self._ends if zxid <= found.snapshot_zxid]
-        self._reach([found.snapshot_zxid, *[entry.zxid for entry in found.tail]])
+        self._advance_to([found.snapshot_zxid, *[entry.zxid for entry in found.tail]])
 
     def _check_gaps(self, found: Recovery, log_folder: str) -> None:
         base = max(found.snapshot_zxid, 0)
@@ -125,7 +125,7 @@ class HistoryWatermark:
         """Record that ``entries`` are durable."""
         if entries:
             one_epoch = epoch_of(entries[0].zxid) == epoch_of(entries[-1].zxid)
-            self._reach([entries[-1].zxid] if one_epoch else [entry.zxid for entry in entries])
+            self._advance_to([entries[-1].zxid] if one_epoch else [entry.zxid for entry in entries])
         self._file.advance(self._body, done)
 
     def installed(self, zxid: int, entries: Sequence[ZabEntry], done: Done) -> None:
@@ -135,7 +135,7 @@ class HistoryWatermark:
 
     def truncated(self, zxid: int, done: Done) -> None:
         """Record that the log now ends at ``zxid``."""
-        self._reach([zxid])
+        self._advance_to([zxid])
         self._file.advance(self._body, done)
 
     def accepted(self, epoch: int, done: Done) -> None:
@@ -153,7 +153,7 @@ class HistoryWatermark:
 
     def lower(self, zxid: int, done: Done) -> None:
         """Durably lower the watermark to ``zxid``. The history may be truncated there after ``done``."""
-        self._cut(zxid)
+        self._drop_after(zxid)
         self.store(done)
 
     def store(self, done: Done) -> None:
@@ -164,12 +164,12 @@ class HistoryWatermark:
         """Submit the delayed write now, before the process ends."""
         self._file.flush()
 
-    def _cut(self, zxid: int) -> None:
+    def _drop_after(self, zxid: int) -> None:
         self._ends = [end for end in self._ends if end <= zxid]
         if self._installed > zxid:
             self._installed = 0
 
-    def _reach(self, zxids: Iterable[int]) -> None:
+    def _advance_to(self, zxids: Iterable[int]) -> None:
         ends = self._ends
         for zxid in zxids:
             if zxid <= 0 or not zxid & LAST_COUNTER:

@@ -9,11 +9,11 @@ it.
 import re
 from typing import Final
 
-_UNUSUAL = re.compile(
+_INVALID_PATH = re.compile(
     r"[\0-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff]"  # characters
     r"|/\.{0,2}(?=/|\Z)"  # components: empty, . or ..
 )
-_UNUSUAL_NAME = re.compile(r"[\0-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff/]|\A\.{0,2}\Z")
+_INVALID_NAME = re.compile(r"[\0-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff/]|\A\.{0,2}\Z")
 
 SYSTEM_NODES: Final = frozenset(("/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"))
 """The nodes that no client may delete."""
@@ -25,14 +25,14 @@ def valid_path(path: str) -> bool:
         return False
     if path.isascii() and path.isprintable() and "//" not in path and "/." not in path and path[-1] != "/":
         return True
-    return path == "/" or _UNUSUAL.search(path) is None
+    return path == "/" or _INVALID_PATH.search(path) is None
 
 
 def valid_name(name: str) -> bool:
     """Return whether a child of a valid path may have this name."""
     if name.isascii() and name.isprintable() and name and "/" not in name and name[0] != ".":
         return True
-    return _UNUSUAL_NAME.search(name) is None
+    return _INVALID_NAME.search(name) is None
 
 
 def split_path(path: str) -> tuple[str, str]:

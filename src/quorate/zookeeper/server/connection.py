@@ -65,7 +65,7 @@ UNREAD_MAX = 64 << 20
 """The maximum bytes queued for a client that does not read, before it is dropped. Watch events can still add some."""
 PENDING_MAX: Final = 2000
 """The number of pending requests at which a connection stops reading."""
-_HEAVY_IDENTITIES: Final = 256
+_LARGE_IDENTITY_BYTES: Final = 256
 """The size of a client's identities, in bytes, above which overload is checked after each request.
 
 Every forwarded request carries the identities, so a check after the whole read would be too late.
@@ -290,9 +290,9 @@ class ClientConnection:
             return
         certificate = connection.certificate
         if certificate:
-            self._certified(certificate)
+            self._authenticate_certificate(certificate)
 
-    def _certified(self, certificate: bytes) -> None:
+    def _authenticate_certificate(self, certificate: bytes) -> None:
         try:
             self.identities = (*certificate_identities(certificate, self.server.settings), *self.identities)
         except (ValueError, IndexError) as error:
@@ -561,7 +561,7 @@ class ClientConnection:
                 responded += 1
                 if self._out_bytes >= FLUSH_BYTES:
                     self.flush()
-                    if self._paused or self._yields():
+                    if self._paused or self._yield_if_due():
                         break
             elif op == _PING and not pending:
                 out.append(_pack_reply(16, xid, tree.last_zxid, 0))
@@ -571,7 +571,7 @@ class ClientConnection:
                 ops[op] += 1
                 self._read(xid, op, body)
                 responded += 1
-                if self._paused or self._yields():
+                if self._paused or self._yield_if_due():
                     break
             elif op in LISTS and may_take_long(tree, op, body):
                 # Thousands of these could become due at once after a write, so read this one again when the write is
@@ -584,7 +584,7 @@ class ClientConnection:
                 self._request(xid, op, body, started)
                 if self._state != _ESTABLISHED:
                     return
-                if self.identity_bytes > _HEAVY_IDENTITIES and server.overloaded:
+                if self.identity_bytes > _LARGE_IDENTITY_BYTES and server.overloaded:
                     break
         else:
             if end - offset >= 4:
@@ -609,7 +609,7 @@ class ClientConnection:
         if (len(pending) > PENDING_MAX or server.overloaded) and not self._throttled:
             server.throttle(self)
 
-    def _yields(self) -> bool:
+    def _yield_if_due(self) -> bool:
         """Return whether the time slice is used up. If so, pause until other connections have had their turn."""
         arrivals = self.server.arrivals
         if not arrivals.full():
@@ -791,6 +791,10 @@ class ClientConnection:
             out.clear()
             self._out_bytes = 0
             if self._paused and connection.queued() > UNREAD_MAX:
-                log.warning("client %s:%d session %#x is not reading its responses; closing the connection", *self.address, self.session)
+                log.warning(
+                    "client %s:%d session %#x is not reading its responses; closing the connection",
+                    *self.address,
+                    self.session,
+                )
                 self._state = _CLOSED
                 connection.abort()

@@ -139,9 +139,9 @@ class ZooKeeperMember(Driver):
             self.schedule,
         )
         self.server.timings.standalone = config.standalone
-        began = env.now()
+        started_at = env.now()
         recovered = store.recover()
-        self.server.stats.dbinittime.record(env.now() - began)
+        self.server.stats.dbinittime.record(env.now() - started_at)
         self.server.stats.startup_txns_loaded.record(len(recovered.tail))
         self.server.tree = recovered.tree
         base, tail = recovered.snapshot_zxid, recovered.tail
@@ -260,7 +260,7 @@ class ZooKeeperMember(Driver):
 
     def _handle_events(self, events: list[ServiceEvent]) -> None:
         server = self.server
-        serving, proposed, began = server.serving, server.stats.proposal_count, server.batch_time
+        serving, proposed, started_at = server.serving, server.stats.proposal_count, server.batch_time
         commits = 0
         for event in events:
             if type(event) is ZabEntry:
@@ -271,10 +271,10 @@ class ZooKeeperMember(Driver):
         if commits < len(events):
             self.schedule()  # an event may have made the core produce output
         if commits and serving:
-            server.timings.committed(began, len(events), commits, server.applied_ms, self.core.leading)
+            server.timings.committed(started_at, len(events), commits, server.applied_ms, self.core.leading)
         proposed = server.stats.proposal_count - proposed
         if proposed:
-            server.timings.prepared(began, len(events), proposed)
+            server.timings.prepared(started_at, len(events), proposed)
 
     def _send(self, drained: ZabOutput) -> None:
         following = self.peer is not None and self.peer.learner is not None

@@ -436,9 +436,9 @@ class Server(ConnectionServer):
 
     def _propose_close(self, request: ServerRequest) -> None:
         """Propose a closeSession, and time it separately, because a session can have any number of ephemerals."""
-        began = self.env.now()
+        started_at = self.env.now()
         self._propose(request)
-        self.stats.close_session_prep_time.record(self.env.now() - began)
+        self.stats.close_session_prep_time.record(self.env.now() - started_at)
 
     def _propose_txn(self, txn: Txn) -> None:
         assert self._core is not None

@@ -30,17 +30,17 @@ class Timings:
         self.preparing = 0
         """The nanoseconds spent preparing the proposals that are not submitted to the log yet."""
 
-    def prepared(self, began: int, requests: int, proposals: int) -> None:
-        """Record a batch of ``requests`` that started at ``began``, of which ``proposals`` were proposed."""
-        self.preparing += (self._env.now() - began) * proposals // requests
+    def prepared(self, started_at: int, requests: int, proposals: int) -> None:
+        """Record a batch of ``requests`` that started at ``started_at``, of which ``proposals`` were proposed."""
+        self.preparing += (self._env.now() - started_at) * proposals // requests
 
-    def committed(self, began: int, events: int, commits: int, created: int, leading: bool) -> None:
-        """Record a batch of ``events`` that started at ``began``, of which ``commits`` were transactions.
+    def committed(self, started_at: int, events: int, commits: int, created: int, leading: bool) -> None:
+        """Record a batch of ``events`` that started at ``started_at``, of which ``commits`` were transactions.
 
         ``created`` is the last transaction's wall-clock time in ms.
         """
         stats = self._stats
-        stats.commit_process_time.record((self._env.now() - began) * commits // events)
+        stats.commit_process_time.record((self._env.now() - started_at) * commits // events)
         stats.commit_commit_proc_req_queued.record(commits)
         if leading:
             stats.commit_count += commits
@@ -49,8 +49,8 @@ class Timings:
             stats.learner_commit_received_count += commits
             self._since(created, commits, stats.commit_propagation_latency)
 
-    def logging(self, began: int, entries: list[ZabEntry], leading: bool, done: Done) -> Done:
-        """Record that ``entries`` were submitted to the log at ``began``.
+    def logging(self, started_at: int, entries: list[ZabEntry], leading: bool, done: Done) -> Done:
+        """Record that ``entries`` were submitted to the log at ``started_at``.
 
         Return ``done``, wrapped to time the write.
         """
@@ -65,7 +65,7 @@ class Timings:
             self._since(created, count, stats.proposal_latency)
 
         def logged(error: StorageError | None) -> None:
-            stats.sync_process_time.record((self._env.now() - began) // count, count)
+            stats.sync_process_time.record((self._env.now() - started_at) // count, count)
             if created:
                 self._since(created, count, stats.proposal_ack_creation_latency)
             done(error)

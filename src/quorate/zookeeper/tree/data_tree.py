@@ -364,7 +364,7 @@ class DataTree:
         if acl is not OPEN_ACL:
             self._release(acl)
         if node.owner:
-            self._disown(path, node.owner)
+            self._remove_from_owner(path, node.owner)
         size = 0 if node.data is None else len(node.data)
         self.data_size -= len(path) + size
         if self.limited:
@@ -474,7 +474,7 @@ class DataTree:
             else:
                 paths.add(path)
 
-    def _disown(self, path: str, owner: int) -> None:
+    def _remove_from_owner(self, path: str, owner: int) -> None:
         if owner == CONTAINER_OWNER:
             self.containers.discard(path)
         elif is_ttl_owner(owner):

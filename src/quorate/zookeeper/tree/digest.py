@@ -19,7 +19,7 @@ DIGEST_VERSION: Final = 2
 crc32: Final = zlib.crc32
 """A Final alias, because compiled code looks up an imported name on every call."""
 
-_COPIED: Final = 4096
+_COPY_THRESHOLD: Final = 4096
 """Data below this size is copied into one buffer, which is cheaper than a second call of crc32."""
 
 
@@ -33,7 +33,7 @@ def node_digest(path: str, node: DataNode | ChangeRecord) -> int:
     crc = 0
     data = node.data
     if data is not None:
-        if len(data) < _COPIED:
+        if len(data) < _COPY_THRESHOLD:
             out.write(data)
         else:
             crc = crc32(data, crc32(out.getvalue()))

@@ -8,7 +8,7 @@ from typing import Final
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, Id
 
 _JAVA_INT = re.compile(r"[+-]?[0-9]{1,10}\Z")
-_LONGEST_RANGE: Final = 64
+_MAX_RANGE_LENGTH: Final = 64
 """The maximum length of an address range. It also keeps the caches small."""
 _HEX_GROUP = re.compile(r"[0-9a-fA-F]{1,4}\Z")
 
@@ -40,7 +40,7 @@ def permitted(acl: Acl, perm: int, identities: tuple[Id, ...]) -> bool:
 
 def is_ip_range(id_: str) -> bool:
     """Return whether ``id_`` is a valid id of the ip scheme: ``address[/bits]``."""
-    return len(id_) <= _LONGEST_RANGE and _range(id_) is not None
+    return len(id_) <= _MAX_RANGE_LENGTH and _range(id_) is not None
 
 
 @lru_cache(maxsize=4096)
@@ -81,7 +81,7 @@ def _address(text: str) -> tuple[int, int] | None:
 
 
 def _address_matches(own: str, expression: str) -> bool:
-    if len(expression) > _LONGEST_RANGE or len(own) > _LONGEST_RANGE:
+    if len(expression) > _MAX_RANGE_LENGTH or len(own) > _MAX_RANGE_LENGTH:
         return False
     wanted = _range(expression)
     address = _address(own)

@@ -52,7 +52,7 @@ ROUND_SECONDS = 5.0
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 SETTINGS = {"tickTime": "200", "initLimit": "50", "syncLimit": "5"}
 TIMEOUT = 60.0
-NEVER_LOGGED = ("Traceback (most recent call last)", "a bug of ours", "Digests are not matching")
+NEVER_LOGGED = ("Traceback (most recent call last)", "internal error; stopping this member", "Digests are not matching")
 MIN_PROGRESS = 100
 """The number of writes to be acknowledged between two faults, and during each fault."""
 

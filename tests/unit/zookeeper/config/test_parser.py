@@ -417,7 +417,7 @@ def test_required_ensemble_settings() -> None:
         config_error(THREE.replace("initLimit=10", ""), "1") == "zoo.cfg: initLimit is not set, which an ensemble needs"
     )
     assert "syncLimit is not set" in config_error(THREE.replace("syncLimit=5", ""), "1")
-    assert "observers, which need a participant" in config_error("server.1=a:1:2:observer")
+    assert "observers require a participant" in config_error("server.1=a:1:2:observer")
     assert "need more than one participant" in config_error("server.1=a:1:2\nserver.2=a:1:2:observer")
     assert "must be a server.N that votes" in config_error("standaloneEnabled=false")
     assert "must be below 255" in config_error(THREE + "server.255=a:1:2\nextendedTypesEnabled=true", "255")

@@ -263,7 +263,7 @@ class TestSnapshots:
             session.do(partial(session.store.install, apply(DataTree(), entries(1, 9)), 9, []))
         newest = tmp_path / FOLDER / "snapshot.9"
         newest.write_bytes(newest.read_bytes()[:-3])
-        with pytest.raises(CorruptionError, match=r"snapshot\.9: offset 0: .* the log ends at 0x5 before it"):
+        with pytest.raises(CorruptionError, match=r"snapshot\.9: offset 0: .* the log ends at 0x5, before the"):
             recover(tmp_path)
 
     def test_unreadable_snapshot_from_leader_is_corruption(self, tmp_path: Path) -> None:
