@@ -388,7 +388,7 @@ class PacketDecoder:
             offset = next_offset
             if type_ == SNAP:
                 if self._new_parser is None:
-                    raise RemoteProtocolError("a learner sent SNAP, which only a leader may send")
+                    raise RemoteProtocolError("received SNAP from a learner, but only a leader may send it")
                 self._snap_zxid = zxid
                 self._parser = self._new_parser()
                 return data[offset:]

@@ -418,7 +418,7 @@ def test_required_ensemble_settings() -> None:
     )
     assert "syncLimit is not set" in config_error(THREE.replace("syncLimit=5", ""), "1")
     assert "observers require a participant" in config_error("server.1=a:1:2:observer")
-    assert "need more than one participant" in config_error("server.1=a:1:2\nserver.2=a:1:2:observer")
+    assert "require more than one participant" in config_error("server.1=a:1:2\nserver.2=a:1:2:observer")
     assert "must be a server.N that votes" in config_error("standaloneEnabled=false")
     assert "must be below 255" in config_error(THREE + "server.255=a:1:2\nextendedTypesEnabled=true", "255")
 
