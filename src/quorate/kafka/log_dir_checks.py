@@ -121,7 +121,7 @@ class StorageDirectories:
         if identity is None:
             return
         if identity.node_id != config.node_id:
-            raise UsageError(f"{path}: it belongs to node {identity.node_id}, and node.id is {config.node_id}")
+            raise UsageError(f"{path}: it belongs to node {identity.node_id}, but node.id is {config.node_id}")
         for other, known in self._found.items():
             if known.directory_id == identity.directory_id:
                 raise UsageError(
@@ -144,7 +144,7 @@ class StorageDirectories:
         try:
             id_from(cluster_id)
         except ValueError as error:
-            raise UsageError(f"the cluster's id: {error}") from None
+            raise UsageError(f"invalid cluster id: {error}") from None
         return cluster_id
 
     def _require_metadata(self, disks: Disks) -> None:

@@ -293,7 +293,7 @@ class Broker:
             self.lifecycle.confirm(partial(self.replicas.when_settled, done))
 
     def _directory_failed(self, folder: StorageDirectory, reason: str) -> None:
-        log.error("the log directory %s cannot be used any more: %s", folder.path, reason)
+        log.error("the log directory %s is offline: %s", folder.path, reason)
         if not self.replicas.log_dirs.online():
             self._node._failed(reason)
         elif self.lifecycle is not None:

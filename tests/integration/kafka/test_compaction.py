@@ -100,7 +100,7 @@ def test_cleaner_stops_at_corruption_until_the_log_is_salvaged(single: Cluster) 
     node.stop()
     node.start("--salvage", "state-0")
     single.serving()
-    assert "the records at offsets 0 to 0 are given up" in node.log()
+    assert "the records at offsets 0 to 0 are lost and will be skipped" in node.log()
     wait_until(lambda: compacted(node, "state"), TIMEOUT, "the partition is compacted")
     assert read(single, "state") == (pairs[1:], KafkaError._PARTITION_EOF)
     assert len([*first.parent.glob("*.damaged")]) == 1

@@ -227,7 +227,7 @@ def test_node_without_quorum_ignores_stale_retention_in_its_snapshot(three: Clus
     start(three, *three.nodes[:2])
     assert read(three, "kept") == RECORDS
     alter(admin, "kept", "retention.ms", "1000")
-    wait_until(lambda: "kept-0: 1 segments are deleted" in node.log(), TIMEOUT, "retention runs with a quorum")
+    wait_until(lambda: "kept-0: deleting 1 segments" in node.log(), TIMEOUT, "retention runs with a quorum")
 
 
 def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster) -> None:
@@ -272,7 +272,7 @@ def test_replica_with_missing_directory_does_not_truncate_the_others(three: Clus
     node.stop()
     corruption.delete(node.folder / "data" / "orders-0")
     start(three, node)
-    wait_until(lambda: "its folder is gone or set aside" in node.log(), TIMEOUT, "the loss is reported")
+    wait_until(lambda: "its folder is missing or was set aside" in node.log(), TIMEOUT, "the loss is reported")
     start(three, three.node(2))
     wait_until(lambda: len(state(node, "orders")["isr_nodes"]) == 2, TIMEOUT, "the replica is in sync")
     assert read(three, "orders") == RECORDS

@@ -102,7 +102,7 @@ class _File:
             except KafkaError as error:
                 raise self._error(name, str(error)) from None
             if name not in SUPPORTED_SETTINGS and values[name] != definition.default:
-                warnings.append(f"{self._file}:{found.line}: {name} is a setting of Kafka's that has no effect here")
+                warnings.append(f"{self._file}:{found.line}: {name} is a Kafka setting that has no effect here")
         roles = self._roles()
         names = [name.upper() for name in self._list("controller.listener.names")]
         controllers = set(names)

@@ -314,7 +314,7 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
     expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
     reached = max(expected, known.high_watermark)
     if loaded.end_offset < reached:
-        loaded.report_incomplete(f"it had reached offset {reached}", expected)
+        loaded.report_incomplete(f"its end offset was previously {reached}", expected)
     elif recovery.lost or manifest.expected_end >= 0:
         loaded.report_incomplete("records may be missing from its end", expected)
 

@@ -409,7 +409,7 @@ class PartitionLog(LogFiles):
             if data and read_batch(data).leader_epoch >= self.epochs.latest and not self.damaged:
                 self.append_as_follower(data, leader_epoch)
         except (KafkaError, StorageError) as error:
-            logger.warning("%s: offset %d cannot be taken from the files set aside: %s", self.folder, offset, error)
+            logger.warning("%s: offset %d cannot be restored from the files set aside: %s", self.folder, offset, error)
         self.truncation, self._refilled_at = None, offset
         self.on_change()
 

@@ -139,7 +139,7 @@ class LogRecovery:
                 skips = scan.position == segment.size and batch.base_offset > scan.next_offset >= self._dense_from
                 if skips:
                     # No later batch contradicts this offset, so the scanner could not detect that it is wrong.
-                    reason = f"the batch claims offset {batch.base_offset}"
+                    reason = f"the batch has unexpected base offset {batch.base_offset}"
                     log.error("%s", Damage(segment.path, scan.position, scan.next_offset, batch.next_offset, reason))
                     self.tail_damaged = True
                     yield from self._truncate(segment.path, scan.position, size, keep=True)
@@ -193,7 +193,7 @@ class LogRecovery:
             self._note_unreadable(damage.end)
             return True
         if torn:
-            log.warning("%s: cut at byte %d of %d, where a write was interrupted", damage.path, start, scan.end)
+            log.warning("%s: truncated at byte %d of %d after an incomplete write", damage.path, start, scan.end)
         else:
             log.error("%s", damage)
             self.tail_damaged = True
@@ -223,7 +223,7 @@ class LogRecovery:
             if self._volume.disk.size(segment.path):
                 self.lost = True
                 target = damaged_path(segment.path, self._volume.env.wall_ms())
-                log.warning("%s does not continue the log, and is set aside as %s", segment.path, target)
+                log.warning("%s is not contiguous with the log; renaming it to %s", segment.path, target)
                 self.operations.append(Rename(segment.path, target))
             else:
                 self.operations.append(Remove(segment.path))

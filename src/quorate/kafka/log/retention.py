@@ -64,7 +64,7 @@ def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool
     if len(deletable) == len(segments):
         partition.roll(partition.end_offset)
     log.info(
-        "%s: %d segments are deleted, from offset %d on", partition.folder, len(deletable), deletable[0].base_offset
+        "%s: deleting %d segments, starting at offset %d", partition.folder, len(deletable), deletable[0].base_offset
     )
     start = partition.segments[len(deletable)].base_offset
     partition.volume.disk.submit(remove(partition, deletable, DELETED), partition.volume.check)

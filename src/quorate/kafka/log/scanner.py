@@ -92,7 +92,7 @@ class SegmentScanner:
         if not problem and not (yield from self._crc_matches(batch)):
             problem = "the batch fails its checksum"
         if not problem and batch.base_offset > self.next_offset and (yield from self._overlaps_next(batch)):
-            problem = f"the batch claims offset {batch.base_offset}, which overlaps the next batch"
+            problem = f"the batch has base offset {batch.base_offset}, which overlaps the next batch"
         if not problem and self.epochs is not None and batch.base_offset >= self.written_from:
             expected = self.epochs.epoch_of(batch.base_offset)
             if expected >= 0 and batch.leader_epoch not in (expected, -1):
@@ -178,10 +178,10 @@ class SegmentScanner:
         if magic != 2:
             return f"the batch has magic {magic}, expected 2"
         if not HEADER_SIZE <= size <= left:
-            return f"the batch claims {size} bytes, expected {HEADER_SIZE} to {left}"
+            return f"the batch length is {size} bytes, expected {HEADER_SIZE} to {left}"
         if not self.next_offset <= offset <= offset + delta < self.limit:
             expected = f"{self.next_offset} to {self.limit - 1}"
-            return f"the batch claims offsets {offset} to {offset + delta}, expected {expected}"
+            return f"the batch has offsets {offset} to {offset + delta}, expected {expected}"
         return ""
 
     def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:

@@ -36,11 +36,11 @@ def unpack_entry(data: bytes) -> list[MetadataRecord]:
     at, end = 0, len(data)
     while at < end:
         if end - at < _LENGTH.size:
-            raise RemoteProtocolError(f"metadata entry cut short at byte {at} of {end}")
+            raise RemoteProtocolError(f"metadata entry is truncated at byte {at} of {end}")
         (length,) = _LENGTH.unpack_from(data, at)
         at += _LENGTH.size
         if length > end - at:
-            raise RemoteProtocolError(f"metadata record of {length} bytes at byte {at} of {end}")
+            raise RemoteProtocolError(f"metadata record of {length} bytes at byte {at} exceeds the entry size {end}")
         name, _, message = unpack_metadata(data[at : at + length])
         found.append((name, message))
         at += length

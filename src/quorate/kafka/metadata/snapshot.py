@@ -154,6 +154,6 @@ class SnapshotLoader:
         """Complete the image. Raises CorruptionError if the snapshot is truncated."""
         if self._head is None or self._buffer:
             raise CorruptionError(
-                "metadata snapshot", 0, f"cut short: {len(self._buffer)} bytes of an incomplete header or entry"
+                "metadata snapshot", 0, f"truncated: {len(self._buffer)} bytes of an incomplete header or entry"
             )
         _, self.image.offset, self.image.features_epoch = self._head

@@ -189,10 +189,10 @@ class ClientConnection:
         try:
             self._process_requests()
         except RemoteProtocolError as error:
-            log.warning("client %s on %s is dropped: %s", self.host, self.listener, error)
+            log.warning("disconnecting client %s on %s: %s", self.host, self.listener, error)
             self.abort()
         except Exception:
-            log.exception("client %s on %s is dropped: internal error in its request", self.host, self.listener)
+            log.exception("disconnecting client %s on %s: internal error in its request", self.host, self.listener)
             self.abort()
 
     def schedule(self) -> None:
@@ -293,7 +293,7 @@ class ClientConnection:
                             connection.send_file(part.file, part.position, part.length)
                 except Exception:
                     log.exception(
-                        "client %s on %s is dropped: a response was only partly sent", self.host, self.listener
+                        "disconnecting client %s on %s: a response was only partly sent", self.host, self.listener
                     )
                     self.abort()
                     connection = None
@@ -424,7 +424,7 @@ class SocketServer:
         if self._buffered > self._max_buffered:
             largest = max(buffered, key=buffered.__getitem__)
             log.warning(
-                "client %s on %s is dropped: incomplete requests have %d bytes, "
+                "disconnecting client %s on %s: incomplete requests have %d bytes, "
                 "expected at most %d (queued.max.request.bytes)",
                 largest.host,
                 largest.listener,

@@ -152,7 +152,7 @@ def read_batch(data: Data, at: int = 0) -> BatchHeader:
     """
     left = len(data) - at
     if left < HEADER_SIZE:
-        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch cut short: {left} bytes, need {HEADER_SIZE}")
+        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch is truncated: {left} bytes, need {HEADER_SIZE}")
     (offset, length, epoch, magic, crc, attributes, delta, base, newest, producer, producer_epoch, sequence, count) = (
         HEADER.unpack_from(data, at)
     )
@@ -161,7 +161,7 @@ def read_batch(data: Data, at: int = 0) -> BatchHeader:
     size = length + LENGTH_END
     if not HEADER_SIZE <= size <= left:
         raise KafkaError(
-            ErrorCode.CORRUPT_MESSAGE, f"batch at offset {offset} has {size} bytes, of which {left} are there"
+            ErrorCode.CORRUPT_MESSAGE, f"batch at offset {offset} has invalid size {size} ({left} bytes available)"
         )
     return BatchHeader(
         offset, size, epoch, crc, attributes, delta, base, newest, producer, producer_epoch, sequence, count
@@ -221,18 +221,18 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
         for _ in range(batch.count):
             size, at = read_varint(payload, at)
             if not 0 < size <= end - at:
-                raise RemoteProtocolError(f"a record of {size} bytes, of which {end - at} are there")
+                raise RemoteProtocolError(f"a record with invalid size {size} ({end - at} bytes available)")
             stop = at + size
             timestamp, at = read_varint(payload, at + 1)
             delta, at = read_varint(payload, at)
             if not previous < delta <= batch.last_offset_delta:
-                raise RemoteProtocolError(f"a record at offset {base_offset + delta}")
+                raise RemoteProtocolError(f"a record with invalid offset {base_offset + delta}")
             previous = delta
             key, at = _read_bytes(payload, at, stop)
             value, at = _read_bytes(payload, at, stop)
             count, at = read_varint(payload, at)
             if not 0 <= count <= (stop - at) // 2:
-                raise RemoteProtocolError(f"a record with {count} headers")
+                raise RemoteProtocolError(f"a record with invalid header count {count}")
             room -= count
             if room < 0 and batch.codec:
                 raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
@@ -240,7 +240,7 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
             if count:
                 headers, at = _read_headers(payload, at, stop, count)
             if at != stop:
-                raise RemoteProtocolError(f"a record of {size} bytes whose fields end elsewhere")
+                raise RemoteProtocolError(f"a record whose fields do not match its size of {size} bytes")
             yield Record(
                 key,
                 value,
@@ -262,7 +262,7 @@ def _read_bytes(data: bytes, at: int, stop: int) -> tuple[bytes | None, int]:
         return None, at
     end = at + size
     if end > stop:
-        raise RemoteProtocolError(f"a field of {size} bytes, of which {stop - at} are there")
+        raise RemoteProtocolError(f"a truncated field of {size} bytes ({stop - at} available)")
     return data[at:end], end
 
 

@@ -56,7 +56,7 @@ class FrameReader:
         while end - at >= 4:
             (size,) = _LENGTH.unpack_from(data, at)
             if not 0 < size <= self.max_bytes:
-                raise RemoteProtocolError(f"a frame of {size} bytes, expected 1 to {self.max_bytes}")
+                raise RemoteProtocolError(f"invalid frame size {size}, expected 1 to {self.max_bytes}")
             at += 4
             if end - at < size:
                 if at < end:

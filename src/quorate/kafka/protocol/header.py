@@ -66,7 +66,7 @@ def read_header(frame: bytes) -> tuple[RequestHeader, int]:
     if length >= 0:
         at += length
         if at > size:
-            raise RemoteProtocolError(f"client id of {length} bytes in a request of {size}")
+            raise RemoteProtocolError(f"client id of {length} bytes exceeds the request of {size} bytes")
         try:
             client_id = frame[10:at].decode()
         except UnicodeDecodeError:
@@ -86,7 +86,7 @@ def skip_tags(data: bytes, at: int) -> int:
         return at + 1
     count, at = read_uvarint(data, at)
     if count > MAX_TAGS:
-        raise RemoteProtocolError(f"{count} tagged fields at byte {at}")
+        raise RemoteProtocolError(f"{count} tagged fields at byte {at}, expected at most {MAX_TAGS}")
     for _ in range(count):
         _, at = read_uvarint(data, at)
         size, at = read_uvarint(data, at)

@@ -51,7 +51,7 @@ def _schema(name: str, version: int) -> Schema:
     try:
         table = schema(name)
     except KeyError:
-        raise LocalProtocolError(f"there is no table for {name}") from None
+        raise LocalProtocolError(f"no schema is defined for {name}") from None
     if not table.first <= version <= table.last:
         raise LocalProtocolError(f"{name} has no version {version}")
     return table
@@ -75,7 +75,7 @@ def _decode(name: str, version: int, data: bytes, at: int, items: int) -> tuple[
     except UnicodeDecodeError:
         raise RemoteProtocolError(f"{name} has a string that is not UTF-8") from None
     if at > len(data):
-        raise RemoteProtocolError(f"{name} version {version} is cut short: {len(data)} bytes")
+        raise RemoteProtocolError(f"{name} version {version} is truncated: {len(data)} bytes")
     return message, at
 
 

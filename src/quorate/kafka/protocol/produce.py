@@ -115,7 +115,7 @@ def read_produce_request(header: RequestHeader, frame: bytes, at: int) -> Produc
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
     except (IndexError, struct.error):
-        raise RemoteProtocolError(f"Produce version {header.version} is cut short: {len(frame)} bytes") from None
+        raise RemoteProtocolError(f"Produce version {header.version} is truncated: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("Produce has a string that is not UTF-8") from None
 

@@ -54,7 +54,7 @@ def _read_long(data: Data, at: int, longest: int) -> tuple[int, int]:
             value |= (byte & 127) << shift
     except IndexError:
         pass
-    raise RemoteProtocolError(f"variable-length integer that ends at byte {at} is cut short or too long")
+    raise RemoteProtocolError(f"variable-length integer that ends at byte {at} is truncated or too long")
 
 
 def pack_uvarint(value: int) -> bytes:

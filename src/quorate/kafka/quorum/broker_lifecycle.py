@@ -208,7 +208,7 @@ class BrokerLifecycleManager:
         if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
             self._failed(
                 f"the logs of this broker have seen the metadata up to offset {self._registration.metadata_offset},"
-                " and the controllers have less: their metadata was lost, or restored from an older backup."
+                " and the controllers are behind: their metadata was lost, or restored from an older backup."
                 f" Restore the current metadata. To accept the older one, remove {METADATA_OFFSET} from every log"
                 " directory; its retention settings then apply, and topics that it lacks are set aside"
             )

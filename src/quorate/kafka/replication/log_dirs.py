@@ -139,7 +139,7 @@ class LogDirManager:
         created = directory.create(topic, partition, topic_id)
         if reached or replaced:
             # The controller may still count on the lost records. The other replicas must not truncate to this log.
-            cause = "its folder is gone or set aside" if reached else _REPLACED
+            cause = "its folder is missing or was set aside" if reached else _REPLACED
             created.report_incomplete(cause, reached)
             created.save_manifest()
         return created

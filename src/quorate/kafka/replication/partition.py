@@ -319,7 +319,7 @@ class Partition:
             raise KafkaError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
                 f"the high watermark {high_watermark} has not reached offset {leader_state.epoch_start_offset}, "
-                "where this leader began",
+                "the start of the leader epoch",
             )
         return high_watermark
 

@@ -160,7 +160,7 @@ def test_invalid_setting_is_reported(line: str, text: str) -> None:
 def test_ignored_settings_cause_a_warning_unless_default() -> None:
     config = read(SMALL + "num.io.threads=8\nbackground.threads=3\nssl.keymanager.algorithm=PKIX\n")
     assert config.warnings == [
-        "server.properties:7: background.threads is a setting of Kafka's that has no effect here",
+        "server.properties:7: background.threads is a Kafka setting that has no effect here",
         "server.properties:8: ssl.keymanager.algorithm has no effect here",
     ]
 

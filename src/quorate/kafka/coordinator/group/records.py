@@ -94,7 +94,7 @@ def read_offset_key(key: bytes) -> Key:
     group, at = _text(key, _SHORT.size)
     topic, at = _text(key, at)
     if at + _PARTITION.size > len(key):
-        raise RemoteProtocolError(f"offset's key ends at byte {len(key)}, within its partition")
+        raise RemoteProtocolError(f"offset commit key is truncated at byte {len(key)}, in the partition field")
     return group, topic, _PARTITION.unpack_from(key, at)[0]
 
 

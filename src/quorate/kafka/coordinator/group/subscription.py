@@ -29,7 +29,7 @@ def subscribed_topics(metadata: bytes) -> list[str]:
     for _ in range(count):
         start = at + _LENGTH.size
         if start > len(metadata):
-            raise RemoteProtocolError(f"subscription ends at byte {len(metadata)}, within its topics")
+            raise RemoteProtocolError(f"subscription is truncated at byte {len(metadata)}, in the topic list")
         at = start + _LENGTH.unpack_from(metadata, at)[0]
         if not start <= at <= len(metadata):
             raise RemoteProtocolError(f"topic at byte {start} of a subscription ends at byte {at} of {len(metadata)}")

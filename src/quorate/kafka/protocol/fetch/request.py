@@ -136,7 +136,7 @@ def read_fetch_request(header: RequestHeader, frame: bytes, at: int) -> FetchReq
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
     except (IndexError, struct.error):
-        raise RemoteProtocolError(f"Fetch version {header.version} is cut short: {len(frame)} bytes") from None
+        raise RemoteProtocolError(f"Fetch version {header.version} is truncated: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("Fetch has a string that is not UTF-8") from None
 
@@ -179,7 +179,7 @@ def _read_flexible(version: int, frame: bytes, at: int) -> FetchRequest:
         topic, at = read_topic(version, frame, at)
         count, at = read_uvarint(frame, at)
         if len(forgotten) + count > PARTITIONS_MAX:
-            raise RemoteProtocolError(f"Fetch forgets more than {PARTITIONS_MAX} partitions")
+            raise RemoteProtocolError(f"Fetch has more than {PARTITIONS_MAX} forgotten partitions")
         for _ in range(count - 1):
             forgotten.append((topic, _I32.unpack_from(frame, at)[0]))
             at += 4
@@ -243,7 +243,7 @@ def _read_plain(version: int, frame: bytes, at: int) -> FetchRequest:
             (count,) = _I32.unpack_from(frame, at)
             at += 4
             if len(forgotten) + count > PARTITIONS_MAX:
-                raise RemoteProtocolError(f"Fetch forgets more than {PARTITIONS_MAX} partitions")
+                raise RemoteProtocolError(f"Fetch has more than {PARTITIONS_MAX} forgotten partitions")
             for _ in range(count):
                 forgotten.append((topic, _I32.unpack_from(frame, at)[0]))
                 at += 4
@@ -267,7 +267,7 @@ def _read_plain_string(data: bytes, at: int) -> tuple[str, int]:
     (size,) = _I16.unpack_from(data, at)
     end = at + 2 + size
     if size < 0 or end > len(data):
-        raise RemoteProtocolError(f"Fetch has a name of {size} bytes")
+        raise RemoteProtocolError(f"Fetch has a string with invalid length {size}")
     return data[at + 2 : end].decode(), end
 
 

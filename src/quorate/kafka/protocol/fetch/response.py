@@ -200,7 +200,7 @@ def read_fetch_response(version: int, frame: bytes) -> tuple[int, FetchResponse]
     try:
         return correlation_id, _read_body(version, frame, at)
     except (IndexError, struct.error):
-        raise RemoteProtocolError(f"Fetch response is cut short: {len(frame)} bytes") from None
+        raise RemoteProtocolError(f"Fetch response is truncated: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("Fetch response has a string that is not UTF-8") from None
 

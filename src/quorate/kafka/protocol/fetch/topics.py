@@ -27,7 +27,7 @@ def read_topic(version: int, data: bytes, at: int) -> tuple[str | bytes, int]:
 def read_string(data: bytes, at: int) -> tuple[str, int]:
     size, at = read_uvarint(data, at)
     if not size:
-        raise RemoteProtocolError("Fetch has null for a name")
+        raise RemoteProtocolError("Fetch has a null name, expected a string")
     check_limit(STRING_MAX, size - 1, "bytes in a name of Fetch")
     end = at + size - 1
     return data[at:end].decode(), end
