@@ -343,7 +343,7 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
 
     A move takes many steps, and a broker that was down gets a snapshot of the metadata.
     """
-    monkeypatch.setattr("quorate.kafka.replication.log_dirs._PIECE", 100)
+    monkeypatch.setattr("quorate.kafka.replication.log_dirs._CHUNK_BYTES", 100)
     monkeypatch.setattr("quorate.kafka.controller.metadata_fetch.KEPT_BYTES", 600)
     caplog.set_level(logging.INFO, log.name)
 

@@ -167,7 +167,7 @@ def test_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> None
     compact = {"cleanup.policy": "compact", "delete.retention.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
     create_filled_topic(nodes, [1], configs=compact)
     waiting: list[ReplicaMove] = []
-    monkeypatch.setattr(ReplicaMove, "_harden", lambda self: self._continue() if waiting else waiting.append(self))
+    monkeypatch.setattr(ReplicaMove, "_sync_copy", lambda self: self._continue() if waiting else waiting.append(self))
     move(nodes, 1, "t", "two")
     nodes.until(lambda: bool(waiting))
     client = Client(nodes, 1)

@@ -25,17 +25,17 @@ _CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 class _DelayedCreation:
     """An operation in the purgatory: a client that waits for topics."""
 
-    __slots__ = ("_then", "completed", "names")
+    __slots__ = ("_callback", "completed", "names")
 
-    def __init__(self, names: set[str], then: Callable[[], None]) -> None:
+    def __init__(self, names: set[str], callback: Callable[[], None]) -> None:
         self.names = names
         """The topics to wait for, without those whose creation has failed."""
         self.completed = False
-        self._then = then
+        self._callback = callback
 
     def on_expiration(self) -> None:
         self.completed = True
-        self._then()
+        self._callback()
 
 
 class AutoTopicCreationManager:
@@ -50,9 +50,9 @@ class AutoTopicCreationManager:
         self._waiting: list[_DelayedCreation] = []
         self._in_flight: set[str] = set()
 
-    def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
-        """Create topics. ``then`` is called when all that can be created exist, or after the timeout."""
-        waiting = _DelayedCreation(set(names), then)
+    def create(self, names: Iterable[str], callback: Callable[[], None]) -> None:
+        """Create topics. ``callback`` is called when all that can be created exist, or after the timeout."""
+        waiting = _DelayedCreation(set(names), callback)
         self._waiting.append(waiting)
         self._deadlines.add(TIMEOUT, waiting)
         wanted = sorted(waiting.names - self._in_flight)

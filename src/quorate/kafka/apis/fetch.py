@@ -44,12 +44,12 @@ _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorC
 """The errors for which the list of aborted transactions is empty instead of null."""
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
-_COPIED_MAX: Final = 1 << 15
+_COPY_MAX_BYTES: Final = 1 << 15
 """The maximum bytes of records to copy into a response.
 
 Each file slice takes two more sends, and each send wakes the client.
 """
-_BY_RACK: Final = "RackAwareReplicaSelector"
+_RACK_AWARE_SELECTOR: Final = "RackAwareReplicaSelector"
 
 
 class FetchApi:
@@ -64,7 +64,7 @@ class FetchApi:
         self.deadlines: Purgatory = replicas.deadlines
         self.max_bytes: int = config.get("fetch.max.bytes")
         """The maximum size of a response to a consumer, whatever it requests."""
-        self._by_rack = (config.get("replica.selector.class") or "").endswith(_BY_RACK)
+        self._by_rack = (config.get("replica.selector.class") or "").endswith(_RACK_AWARE_SELECTOR)
         self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
 
@@ -428,7 +428,7 @@ class DelayedFetch:
             if index < len(files):
                 parts.append(files[index])
         self._end()
-        self._request.send(_joined(parts) if 0 < self._size <= _COPIED_MAX else parts)
+        self._request.send(_join_parts(parts) if 0 < self._size <= _COPY_MAX_BYTES else parts)
 
     def _has_changed(self, cached: CachedPartition, found: FetchedPartition) -> bool:
         return (
@@ -449,7 +449,7 @@ class DelayedFetch:
             session.end()
 
 
-def _joined(parts: list[Part]) -> list[Part]:
+def _join_parts(parts: list[Part]) -> list[Part]:
     """Join the response into one part, if all its records are in memory."""
     pieces: list[Piece] = []
     for part in parts:

@@ -14,7 +14,7 @@ match list ""
 metrics list ""
 """
 _INTERVAL_MIN, _INTERVAL_MAX = 100, 3_600_000
-_MATCHED: Final = (
+_MATCH_KEYS: Final = (
     "client_instance_id",
     "client_id",
     "client_software_name",
@@ -88,5 +88,5 @@ def _check_pattern(pattern: str) -> None:
         re.compile(expression)
     except re.error:
         matched = ""
-    if matched.strip() not in _MATCHED or not expression:
+    if matched.strip() not in _MATCH_KEYS or not expression:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Illegal client matching pattern: {pattern}")

@@ -14,7 +14,7 @@ FENCE, UNFENCE = 1, -1
 SHUTTING_DOWN = 1
 """The values of the fields of a BrokerRegistrationChangeRecord."""
 
-_SUPPORTED_WITHOUT = {"metadata.version": (1, 1)}
+_DEFAULT_FEATURE_RANGES = {"metadata.version": (1, 1)}
 """The supported range of a feature that a broker does not list. For any other feature it is (0, 0)."""
 
 
@@ -83,7 +83,7 @@ def _check_features(builder: ResultBuilder, features: list[Message]) -> None:
         feature["name"]: (feature["min_supported_version"], feature["max_supported_version"]) for feature in features
     }
     for name, level in builder.image.features.items():
-        min_level, max_level = supported.get(name, _SUPPORTED_WITHOUT.get(name, (0, 0)))
+        min_level, max_level = supported.get(name, _DEFAULT_FEATURE_RANGES.get(name, (0, 0)))
         if not min_level <= level <= max_level:
             raise KafkaError(
                 ErrorCode.UNSUPPORTED_VERSION,

@@ -130,7 +130,7 @@ class MetadataFetchApis:
         }
         if offset <= image.offset:
             if self._entries and self._entries[0][0] <= offset:
-                partition["records"] = self._since(offset)
+                partition["records"] = self._entries_from(offset)
             else:
                 partition["snapshot_id"] = {"end_offset": image.offset + 1, "epoch": 0}
         request.respond(
@@ -142,7 +142,7 @@ class MetadataFetchApis:
             }
         )
 
-    def _since(self, offset: int) -> bytes:
+    def _entries_from(self, offset: int) -> bytes:
         """Return the encoded entries from ``offset`` on, which must be the start of an entry."""
         found: list[bytes] = []
         size = 0

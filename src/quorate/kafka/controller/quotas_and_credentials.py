@@ -10,7 +10,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 USER, CLIENT, IP = "user", "client-id", "ip"
 _QUOTAS = {"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}
 _IP_QUOTAS = {"connection_creation_rate"}
-_FRACTIONS = {"request_percentage", "controller_mutation_rate"}
+_FRACTIONAL_QUOTAS = {"request_percentage", "controller_mutation_rate"}
 
 MECHANISMS = {1: ("SCRAM-SHA-256", "sha256"), 2: ("SCRAM-SHA-512", "sha512")}
 """The name and the hash function of each SCRAM mechanism, by its number."""
@@ -56,7 +56,7 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
                 reason = f"Quota {key} is {value}, expected a finite number"
             elif value <= 0:
                 reason = f"Quota {key} must be greater than 0"
-            elif key not in _FRACTIONS and (value < 1 or value % 1 > 1e-6):
+            elif key not in _FRACTIONAL_QUOTAS and (value < 1 or value % 1 > 1e-6):
                 reason = f"{key} cannot be a fractional value."
         if not reason and (key in current if remove else current.get(key) != value):
             builder.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})

@@ -37,12 +37,12 @@ SECOND = 1000 * MILLISECOND
 _SNAPSHOT = bytes(4)
 """The prefix of an entry that is a whole snapshot. It is unambiguous, because a record is never empty."""
 _STALL_TIME = 50 * MILLISECOND
-_LARGE = 1 << 16
+_LARGE_ENTRY_BYTES = 1 << 16
 """The size in bytes from which an entry is decoded only once.
 
 Such an entry, for example with thousands of partitions, takes milliseconds to decode.
 """
-_NOTHING: tuple[bytes, list[MetadataRecord]] = b"", []
+_NO_ENTRY: tuple[bytes, list[MetadataRecord]] = b"", []
 PENDING_MAX = 10_000
 """The maximum number of requests that wait for their response. Further requests are rejected."""
 
@@ -99,14 +99,14 @@ class QuorumController:
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """The leader's handlers of requests that do not change the metadata."""
         self._delta = MetadataDelta()
-        self._ahead: MetadataImage | None = None
+        self._pending_image: MetadataImage | None = None
         self._records: list[MetadataRecord] = []
         self._packed: list[bytes] = []
         """The same records, encoded for the log."""
         self._callbacks: list[Callable[[bool], None]] = []
         """The callbacks of requests that are decided but not yet proposed."""
         self._batches: deque[_Batch] = deque()
-        self._checked = _NOTHING
+        self._checked = _NO_ENTRY
         """The last large entry that another member sent, and its decoded records."""
         self._ready: list[Callable[[], None]] = []
         """The callbacks of committed requests. They run after the listeners have seen the change."""
@@ -126,14 +126,14 @@ class QuorumController:
 
     @property
     def leading(self) -> bool:
-        return self._ahead is not None and self.replica.leading
+        return self._pending_image is not None and self.replica.leading
 
     def request(self, api: Api, message: Message, callback: ResponseCallback) -> None:
         """Handle a request. ``callback`` is called once, possibly within this call.
 
         It gets NOT_CONTROLLER if this member does not lead, or loses the leadership before the outcome is certain.
         """
-        if self._ahead is None or not self.replica.leading:
+        if self._pending_image is None or not self.replica.leading:
             callback(KafkaError(ErrorCode.NOT_CONTROLLER))
             return
         if self._pending >= PENDING_MAX:
@@ -172,8 +172,8 @@ class QuorumController:
         self._submit(builder, on_commit)
 
     def _new_builder(self) -> ResultBuilder:
-        assert self._ahead is not None
-        return ResultBuilder(self._ahead, self.env.random, self._get, self._has_session)
+        assert self._pending_image is not None
+        return ResultBuilder(self._pending_image, self.env.random, self._get, self._has_session)
 
     def _has_session(self, broker: int) -> bool:
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)
@@ -186,8 +186,8 @@ class QuorumController:
         if builder.records:
             packed = pack_entry(builder.records)
             records = unpack_entry(packed)
-            assert self._ahead is not None
-            replay(self._ahead, records, MetadataDelta())
+            assert self._pending_image is not None
+            replay(self._pending_image, records, MetadataDelta())
             self._records += records
             self._packed.append(packed)
         if builder.records or self._records:
@@ -268,7 +268,7 @@ class QuorumController:
         if not self.leading:
             return
         now = self.env.now()
-        assert self._ahead is not None
+        assert self._pending_image is not None
         if now - self._timer_at >= _STALL_TIME and not self._deferred:
             # This process has stalled. Heartbeats may have arrived meanwhile, and not been read yet.
             self._deferred = True
@@ -276,10 +276,10 @@ class QuorumController:
             self._timer = self.env.call_at(self._timer_at, self._run_periodic_tasks)
             return
         self._deferred = False
-        while (stale := self._sessions.find_stale(now, self._ahead)) is not None:
+        while (stale := self._sessions.find_stale(now, self._pending_image)) is not None:
             log.warning("fencing broker %d: its session has expired", stale)
             builder = self._new_builder()
-            brokers.fence(builder, self._ahead.brokers[stale])
+            brokers.fence(builder, self._pending_image.brokers[stale])
             self._sessions.fenced(stale)
             self._submit(builder, _ignore)
         if self._balance_at != NEVER and now >= self._balance_at:
@@ -296,8 +296,11 @@ class QuorumController:
 
     def _arm(self) -> None:
         """Set the single timer for the earliest deadline."""
-        assert self._ahead is not None
-        due = min((at for at in (self._sessions.deadline(self._ahead), self._balance_at) if at != NEVER), default=NEVER)
+        assert self._pending_image is not None
+        due = min(
+            (at for at in (self._sessions.deadline(self._pending_image), self._balance_at) if at != NEVER),
+            default=NEVER,
+        )
         if due == NEVER or (self._timer is not None and self._timer_at <= due):
             return
         if self._timer is not None:
@@ -310,7 +313,7 @@ class QuorumController:
     def check(self, payload: bytes) -> None:
         if not payload.startswith(_SNAPSHOT):
             records = unpack_entry(payload)
-            if len(payload) >= _LARGE:
+            if len(payload) >= _LARGE_ENTRY_BYTES:
                 self._checked = payload, records
             return
         try:
@@ -331,7 +334,7 @@ class QuorumController:
             records = batch.records
         elif self._checked[0] is payload:
             records = self._checked[1]
-            self._checked = _NOTHING
+            self._checked = _NO_ENTRY
         else:
             records = unpack_entry(payload)
         replay(self.image, records, self._delta)
@@ -339,7 +342,7 @@ class QuorumController:
 
     def role_changed(self, leader: int, leading: bool) -> None:
         if leading:
-            if self._ahead is None:
+            if self._pending_image is None:
                 self._lead()
         else:
             self._follow()
@@ -353,7 +356,7 @@ class QuorumController:
             self._take_over()
 
     def _take_over(self) -> MetadataImage:
-        self._ahead = ahead = self.image.copy()
+        self._pending_image = ahead = self.image.copy()
         now = self.env.now()
         self._sessions.begin(now, ahead, self._missing)
         self._balance_at = now + self._balance_interval
@@ -362,7 +365,7 @@ class QuorumController:
 
     def _begin(self, initial_state: bytes) -> None:
         """Initialize a new cluster from the snapshot ``initial_state``, or with the bootstrap records if empty."""
-        if not self.replica.leading or self.image.offset >= 0 or self._ahead is not None:
+        if not self.replica.leading or self.image.offset >= 0 or self._pending_image is not None:
             return
         ahead = self._take_over()
         if initial_state:
@@ -378,7 +381,7 @@ class QuorumController:
         self._role_changed()
 
     def _follow(self) -> None:
-        self._ahead = None
+        self._pending_image = None
         self._sessions.end()
         self._balance_at = NEVER
         batches, self._batches = self._batches, deque()
@@ -403,7 +406,7 @@ class QuorumController:
         ready, self._ready = self._ready, []
         for callback in ready:
             callback()
-        if self._ahead is not None and self.leading:
+        if self._pending_image is not None and self.leading:
             self._arm()
 
     def snapshot(self) -> Iterator[bytes]:

@@ -24,7 +24,7 @@ Kafka expires all of them when a broker's clock is set a day ahead, and then acc
 """
 
 _BATCHES_RETAINED: Final = 5
-_HALF: Final = 1 << 30
+_HALF_SEQUENCE_RANGE: Final = 1 << 30
 """Sequence numbers wrap around. One precedes another if it is less than this far behind."""
 _HEAD: Final = Struct(">hIi")
 """Version, CRC of the following bytes, number of entries."""
@@ -169,9 +169,9 @@ class ProducerStateManager:
                 if batch[0] == first and batch[1] == last:
                     return batch
             skipped = (first - state.next_sequence) & 0x7FFFFFFF
-            if skipped and not (outdated and skipped < _HALF):
-                is_duplicate = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF and not (
-                    state.contiguous_from and (state.contiguous_from - 1 - last) & 0x7FFFFFFF < _HALF
+            if skipped and not (outdated and skipped < _HALF_SEQUENCE_RANGE):
+                is_duplicate = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE and not (
+                    state.contiguous_from and (state.contiguous_from - 1 - last) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE
                 )
                 raise KafkaError(
                     ErrorCode.DUPLICATE_SEQUENCE_NUMBER if is_duplicate else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER

@@ -26,7 +26,7 @@ from quorate.kafka.protocol.checksum import crc32c
 logger = getLogger(__name__)
 
 _EMPTY: Final = array("i")
-_FAR: Final = 1 << 14
+_LARGE_GAP_BYTES: Final = 1 << 14
 """If two index entries are more bytes apart than this, it is worth trying the later one first."""
 _ATTEMPTS: Final = 3
 """The number of index entries that are tried before a search starts at the beginning of the segment."""
@@ -175,7 +175,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Ge
     at = bisect_left(offsets, offset - segment.base_offset)
     entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
     entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
-    if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _FAR:
+    if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _LARGE_GAP_BYTES:
         # A large batch has its own index entry.
         near = scan_of(log, segment)
         if (yield from near.begin_at(positions[at], segment.base_offset + offsets[at])) and near.next_offset <= offset:

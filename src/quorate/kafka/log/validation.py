@@ -35,11 +35,11 @@ _COPIED_BELOW: Final = 512
 """Records with a smaller average size in bytes are read from a copy, because bytes are faster to index than a view."""
 _ERRORS_MAX: Final = 1000
 """The response names at most this many invalid records."""
-_SMALLEST: Final = 14
+_MIN_BATCH_LENGTH: Final = 14
 """The number of bytes after the length field in the smallest batch of any format."""
 _ATTRIBUTES_AT: Final = 21
 _MAX_TIMESTAMP_AT: Final = 35
-_LOW: Final = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
+_VARINT_FIRST_BYTE: Final = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
 """The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
 _TIMESTAMP_TYPE: Final = "Invalid timestamp type in message. Producer should not set timestamp type to LogAppendTime."
 
@@ -169,7 +169,7 @@ class ClientBatch:
             largest, room = settings.max_decompressed_message_bytes, ITEMS_MAX - count
             if room < 0 and count <= len(data):
                 raise _too_many_items()
-        low, compact, uses_create_time = _LOW, settings.compact, not settings.log_append_time
+        low, compact, uses_create_time = _VARINT_FIRST_BYTE, settings.compact, not settings.log_append_time
         errors: RecordErrors = []
         timestamp_error = "" if uses_create_time or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
         invalid_timestamp = misnumbered = False
@@ -316,12 +316,12 @@ def _skip_headers(data: Data, at: int, count: int) -> int:
     """Return the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
     for _ in range(count):
         byte = data[at]
-        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint32(data, at)
+        size, at = (_VARINT_FIRST_BYTE[byte], at + 1) if byte < 128 else read_varint32(data, at)
         if size < 0:
             raise KafkaError(ErrorCode.INVALID_RECORD)
         at += size
         byte = data[at]
-        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint32(data, at)
+        size, at = (_VARINT_FIRST_BYTE[byte], at + 1) if byte < 128 else read_varint32(data, at)
         if size > 0:
             at += size
     return at
@@ -359,7 +359,7 @@ def _size_of_batch(data: memoryview) -> int:
     if len(data) <= MAGIC_AT:
         return -1
     length: int = LOG_FIELDS.unpack_from(data)[1]
-    if length < _SMALLEST:
+    if length < _MIN_BATCH_LENGTH:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
     if data[MAGIC_AT] > 2:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"Invalid magic found in record: {data[MAGIC_AT]}")

@@ -120,7 +120,7 @@ class _Row(NamedTuple):
     led: _LeaderStats | None
 
 
-def _led(partition: "Partition") -> _LeaderStats | None:
+def _leader_stats(partition: "Partition") -> _LeaderStats | None:
     state = partition.state
     if state is None or not partition.leading:
         return None
@@ -136,7 +136,7 @@ def _replicas(broker: "Broker") -> Iterator[Family | None]:
     rows = []
     for replica in [*replicas.all.values()]:
         log = replica.log
-        rows.append(_Row(labels(partition=log.partition, topic=log.topic), log, _led(replica.partition)))
+        rows.append(_Row(labels(partition=log.partition, topic=log.topic), log, _leader_stats(replica.partition)))
         yield None
     led = [(row, row.led) for row in rows if row.led is not None]
     offline = [directory for directory in broker.directories if directory.offline]

@@ -15,14 +15,14 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
 
-_NEWEST: Final = {Api.FETCH: 17}
+_VERSION_CAPS: Final = {Api.FETCH: 17}
 """Caps on the advertised versions. Later versions imply support for tiered storage."""
 _ADVERTISED_FROM: Final = {Api.PRODUCE: 0}
 """Produce versions 0 to 2 are advertised but rejected, as in Kafka 4.
 
 Without them, older versions of librdkafka assume that the broker does not support compression (KAFKA-18659).
 """
-_SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
+_SOFTWARE_PATTERN: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _SELF_DECODING: Final = frozenset((Api.PRODUCE, Api.FETCH))
 """The APIs whose handlers decode the request themselves."""
 
@@ -87,7 +87,7 @@ class Dispatcher:
             assert api not in self._handlers, f"{api.name} has two handlers"
             oldest, newest, _ = VERSIONS[api]
             self._handlers[api] = handler
-            self._versions[api] = (oldest, min(newest, _NEWEST.get(api, newest)))
+            self._versions[api] = (oldest, min(newest, _VERSION_CAPS.get(api, newest)))
 
     def run(self, request: Request) -> None:
         """Decode the request and call its handler. Raises RemoteProtocolError if the connection must be closed."""
@@ -129,7 +129,7 @@ class Dispatcher:
         message, version = request.message, request.header.version
         if version >= 3:
             name, software_version = message["client_software_name"], message["client_software_version"]
-            if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(software_version)):
+            if not (_SOFTWARE_PATTERN.fullmatch(name) and _SOFTWARE_PATTERN.fullmatch(software_version)):
                 request.respond({"error_code": ErrorCode.INVALID_REQUEST})
                 return
             request.connection.client_software = (name, software_version)

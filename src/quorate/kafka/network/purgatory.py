@@ -13,7 +13,7 @@ from quorate.common.environment import Environment, Timer
 
 log = getLogger(__name__)
 
-_SWEEP = 256
+_PURGE_INTERVAL = 256
 """The minimum number of additions between two sweeps."""
 
 
@@ -38,7 +38,7 @@ class Purgatory:
         """The queues of (deadline, operation), by timeout in nanoseconds."""
         self._timer: Timer | None = None
         self._armed_at = 0
-        self._until_sweep = _SWEEP
+        self._until_sweep = _PURGE_INTERVAL
 
     def add(self, timeout: int, operation: DelayedOperation) -> None:
         """Call ``operation.on_expiration()`` in ``timeout`` nanoseconds, unless it has completed by then."""
@@ -62,7 +62,7 @@ class Purgatory:
             for timeout, queue in self._queues.items()
             if (remaining := deque(entry for entry in queue if not entry[1].completed))
         }
-        self._until_sweep = _SWEEP + sum(map(len, self._queues.values()))
+        self._until_sweep = _PURGE_INTERVAL + sum(map(len, self._queues.values()))
 
     def _arm(self, at: int) -> None:
         """Make sure that the timer fires no later than ``at``."""

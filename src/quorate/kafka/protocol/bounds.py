@@ -10,8 +10,8 @@ from typing import Final
 
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
-_LEAST: Final = 1 << 62
-_PER_MILLISECOND: Final = 1 << 16
+_BASE_BOUND: Final = 1 << 62
+_GROWTH_PER_MS: Final = 1 << 16
 
 
 def check_offset(what: str, offset: int, lowest: int, wall_ms: Callable[[], int]) -> None:
@@ -19,8 +19,8 @@ def check_offset(what: str, offset: int, lowest: int, wall_ms: Callable[[], int]
 
     ``what`` names the offset in the error message.
     """
-    if lowest <= offset <= _LEAST:
+    if lowest <= offset <= _BASE_BOUND:
         return
-    highest = _LEAST + max(wall_ms(), 0) * _PER_MILLISECOND
+    highest = _BASE_BOUND + max(wall_ms(), 0) * _GROWTH_PER_MS
     if not lowest <= offset <= highest:
         raise KafkaError(ErrorCode.INVALID_RECORD, f"invalid {what} {offset}, expected {lowest} to {highest}")

@@ -64,7 +64,7 @@ def decompress(codec: int, data: Data, limit: int) -> bytes:
         if codec == GZIP:
             return bytes(cramjam.gzip.decompress(data, max_output_size=limit))
         if codec == SNAPPY:
-            return _unsnappy(bytes(data), limit)
+            return _decompress_snappy(bytes(data), limit)
         if codec == LZ4:
             return bytes(cramjam.lz4.decompress(data, max_output_size=limit))
         if codec == ZSTD:
@@ -76,7 +76,7 @@ def decompress(codec: int, data: Data, limit: int) -> bytes:
     raise _unknown(codec)
 
 
-def _unsnappy(data: bytes, limit: int) -> bytes:
+def _decompress_snappy(data: bytes, limit: int) -> bytes:
     import cramjam
 
     if not data.startswith(_SNAPPY_MAGIC):

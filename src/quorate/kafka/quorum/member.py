@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 FOLDER = f"{kraft_import.FOLDER}/quorate"
 """The directory of the metadata log, below ``metadata.log.dir``. Apache Kafka ignores it."""
-_SUSPICION = 1_000 * MILLISECOND
-_SEGMENT = 8 << 20
+_SUSPICION_TIME = 1_000 * MILLISECOND
+_SEGMENT_BYTES = 8 << 20
 _PREALLOCATE = 1 << 20
 _SNAPSHOT_BYTES = 8 << 20
 _SNAPSHOT_ENTRIES = 50_000
@@ -150,7 +150,7 @@ class ControllerMember:
     def suspects(self, broker: int) -> bool:
         """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
         lost_at = self._lost.get(broker)
-        return lost_at is not None and self._host.env.now() - lost_at < _SUSPICION
+        return lost_at is not None and self._host.env.now() - lost_at < _SUSPICION_TIME
 
     def _link_up(self, sid: int) -> None:
         self._lost.pop(node_of(sid), None)
@@ -212,7 +212,7 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
     members = [PaxosMember(sid_of(node), {PEER: f"{host}:{port}"}) for node, (host, port) in voters.items()]
     listener = config.controller_listeners[0]
     get = config.values.get
-    segment = get("internal.metadata.log.segment.bytes") or get("metadata.log.segment.bytes", _SEGMENT)
+    segment = get("internal.metadata.log.segment.bytes") or get("metadata.log.segment.bytes", _SEGMENT_BYTES)
     snapshot_bytes = get("metadata.log.max.record.bytes.between.snapshots", _SNAPSHOT_BYTES)
     return HostSettings(
         sid_of(config.node_id),

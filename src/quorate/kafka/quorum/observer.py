@@ -44,7 +44,7 @@ class MetadataObserver:
         self._listeners: list[MetadataListener] = []
         self._restorer: SnapshotLoader | None = None
         self._timer: Timer | None = None
-        self._led_at = 0
+        self._leader_seen_at = 0
         """The last time at which the current controller knew a leader."""
         self._stopped = False
 
@@ -79,7 +79,7 @@ class MetadataObserver:
         self._next_server += 1
         server = self._servers[self._next_server % len(self._servers)]
         self._link = NodeConnection(self._env, server, f"node-{self._node}", self._connection_closed, _RESPONSE_TIMEOUT)
-        self._led_at = self._env.now()
+        self._leader_seen_at = self._env.now()
         self._fetch()
 
     def _connection_closed(self, link: NodeConnection) -> None:
@@ -110,8 +110,8 @@ class MetadataObserver:
         leader = partition["current_leader"]["leader_id"]
         now = self._env.now()
         if leader != NO_LEADER:
-            self._led_at = now
-        elif now - self._led_at >= _LEADERLESS_MAX and len(self._servers) > 1:
+            self._leader_seen_at = now
+        elif now - self._leader_seen_at >= _LEADERLESS_MAX and len(self._servers) > 1:
             assert self._link is not None
             self._link.abort()
             return

@@ -32,9 +32,9 @@ log = getLogger(__name__)
 Key = tuple[str, int]
 
 _TIMEOUT: Final = 30_000 * MILLISECOND
-_RETRY: Final = 1_000 * MILLISECOND
+_RETRY_BACKOFF: Final = 1_000 * MILLISECOND
 _REPLACED: Final = "its log directory was replaced or removed"
-_PIECE: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _POLL_INTERVAL: Final = MILLISECOND
 """The interval at which a copy that has caught up polls for more, until the last writes are in the file."""
 
@@ -228,7 +228,7 @@ class LogDirManager:
             if isinstance(response, KafkaError) or response["error_code"]:
                 self._unreported = {**unreported, **self._unreported}
                 env = self._replicas.env
-                env.call_at(env.now() + _RETRY, self._schedule_report)
+                env.call_at(env.now() + _RETRY_BACKOFF, self._schedule_report)
             elif self._unreported:
                 self._schedule_report()
 
@@ -273,9 +273,9 @@ class ReplicaMove:
         source.moving = True
         self._detached = False
         self._finished = False
-        self._steps = iter((self._harden, self._detach, self._harden, self._switch))
+        self._steps = iter((self._sync_copy, self._detach, self._sync_copy, self._switch))
         """The remaining steps. The next one runs each time the copy has caught up."""
-        self._goal: int | None = None
+        self._target_offset: int | None = None
         """The source's end at the last read. Producers may never pause, so reaching it counts as catching up."""
         self._later(self._continue, 0)
 
@@ -316,21 +316,21 @@ class ReplicaMove:
             self._failed(KafkaError(ErrorCode.CORRUPT_MESSAGE, "its log is damaged"))
         elif copy.truncating:
             self._later(self._continue, _POLL_INTERVAL)
-        elif self._goal is not None and self._goal <= copy.end_offset and not self._detached:
+        elif self._target_offset is not None and self._target_offset <= copy.end_offset and not self._detached:
             self._step()
         elif copy.end_offset < source.written_offset:
-            self._goal = source.written_offset
-            source.read(copy.end_offset, _PIECE, source.written_offset, self._found)
+            self._target_offset = source.written_offset
+            source.read(copy.end_offset, _CHUNK_BYTES, source.written_offset, self._found)
         elif copy.written_offset < (source.end_offset if self._detached else source.written_offset):
             self._later(self._continue, _POLL_INTERVAL)
         else:
             self._step()
 
     def _step(self) -> None:
-        self._goal = None
+        self._target_offset = None
         next(self._steps)()
 
-    def _harden(self) -> None:
+    def _sync_copy(self) -> None:
         """Sync the copy. Records that were safe from a power failure must be so again before the source is deleted."""
 
         def work() -> Steps:

@@ -23,7 +23,7 @@ from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
 
 log = getLogger(__name__)
 
-_POLL = 100 * MILLISECOND
+_POLL_INTERVAL = 100 * MILLISECOND
 
 AppendCallback = Callable[[LogAppendInfo | KafkaError], None]
 
@@ -258,7 +258,7 @@ class PartitionReplica:
 
         if not self._polling:
             self._polling = True
-            self._manager.env.call_at(self._manager.env.now() + _POLL, poll)
+            self._manager.env.call_at(self._manager.env.now() + _POLL_INTERVAL, poll)
 
     def _deleted(self) -> None:
         low = self.partition.low_watermark()

@@ -90,17 +90,17 @@ def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int)
 class _TimeSlice:
     """A timer that makes the cleaner yield to the event loop after each time slice."""
 
-    __slots__ = ("_began", "_partition")
+    __slots__ = ("_partition", "_started_at")
 
     def __init__(self, partition: PartitionLog) -> None:
         self._partition = partition
-        self._began = partition.volume.env.now()
+        self._started_at = partition.volume.env.now()
 
     def maybe_yield(self) -> Steps:
         env = self._partition.volume.env
-        if env.now() - self._began > _TIME_SLICE:
+        if env.now() - self._started_at > _TIME_SLICE:
             yield self._partition.volume.pause
-            self._began = env.now()
+            self._started_at = env.now()
 
 
 def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:

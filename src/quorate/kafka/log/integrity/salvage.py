@@ -55,7 +55,9 @@ def _rewrite(log: PartitionLog, segment: LogSegment) -> Steps:
             if scan.position >= scan.end:
                 end = scan.next_offset = scan.limit
             if first < end:
-                logger.warning("%s: the records at offsets %d to %d are lost and will be skipped", log.folder, first, end - 1)
+                logger.warning(
+                    "%s: the records at offsets %d to %d are lost and will be skipped", log.folder, first, end - 1
+                )
             for batch in _replacement(log, first, end, aborted, epochs):
                 yield from copy.add(batch)
     if damaged:

@@ -80,7 +80,7 @@ def numbered(number: int) -> bytes:
 
 def test_replica_moves_during_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """As in a leader change, a write that fails with NOT_LEADER_OR_FOLLOWER may still have been appended."""
-    monkeypatch.setattr(log_dirs, "_PIECE", 1)
+    monkeypatch.setattr(log_dirs, "_CHUNK_BYTES", 1)
     nodes, client = start_node(synced=True)
     acknowledged: dict[int, str] = {}
     tried = 0
@@ -118,7 +118,7 @@ def test_replica_moves_during_writes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_dirs, "_PIECE", 1)
+    monkeypatch.setattr(log_dirs, "_CHUNK_BYTES", 1)
     nodes, client = start_node(seed, synced=True)
     for number in range(30):
         assert produce(client, "t", numbered(number))["base_offset"] == number

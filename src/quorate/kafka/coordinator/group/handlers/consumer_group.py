@@ -19,7 +19,7 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 FEATURE = "group.version"
 """The feature that enables consumer groups, from level 1 on."""
 GROUP_OPERATIONS = 3400
-_OWN_ID = 1
+_CLIENT_MEMBER_ID_FROM = 1
 """From this version of ConsumerGroupHeartbeat on, members generate their own ids (KIP-1082)."""
 
 
@@ -143,12 +143,12 @@ class ConsumerGroupApis:
             "client_host": member.host,
             "subscribed_topic_names": sorted(member.topics),
             "subscribed_topic_regex": member.regex or "",
-            "assignment": self._named(member.assigned),
-            "target_assignment": self._named(group.targets.get(member.id, frozenset())),
+            "assignment": self._with_topic_names(member.assigned),
+            "target_assignment": self._with_topic_names(group.targets.get(member.id, frozenset())),
             "member_type": int(member.classic is None),
         }
 
-    def _named(self, partitions: PartitionSet) -> Message:
+    def _with_topic_names(self, partitions: PartitionSet) -> Message:
         """Return the partitions with their topic names, omitting deleted topics."""
         topics = self._image.topics
         return {
@@ -167,7 +167,7 @@ def _parse_heartbeat(request: Request) -> MemberHeartbeat:
         value = message[name]
         if value is not None and not value.strip():
             _invalid("".join(part.capitalize() for part in name.split("_")) + " can't be empty.")
-    if not member_id.strip() and (request.header.version >= _OWN_ID or epoch):
+    if not member_id.strip() and (request.header.version >= _CLIENT_MEMBER_ID_FROM or epoch):
         _invalid("MemberId can't be empty.")
     topics, regex, owned = (
         message["subscribed_topic_names"],

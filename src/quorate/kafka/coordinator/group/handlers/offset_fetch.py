@@ -14,7 +14,7 @@ BY_ID = 10
 """From this version of OffsetFetch on, requests identify topics by id."""
 _BATCHED_FROM = 8
 """From this version of OffsetFetch on, a request has several groups."""
-_MEMBERS = 9
+_MEMBER_EPOCH_FROM = 9
 """From this version of OffsetFetch on, members of the consumer protocol send their id and epoch."""
 _GROUP_ERRORS = 2
 """From this version of OffsetFetch on, the response has an error code for the whole group."""
@@ -57,7 +57,7 @@ class OffsetFetchApis:
         try:
             shard = self._shards.for_key(group_id)
             group = shard.groups.get(group_id)
-            if version >= _MEMBERS and isinstance(group, ConsumerGroup):
+            if version >= _MEMBER_EPOCH_FROM and isinstance(group, ConsumerGroup):
                 group.check_fetch(message["member_id"], message["member_epoch"])
         except KafkaError as error:
             return {"group_id": group_id, "topics": [], "error_code": error.code}
