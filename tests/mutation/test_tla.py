@@ -69,7 +69,6 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
             id="a minority is enough",
         ),
         pytest.param(
-            "(* A server accepts another's epoch, if it has not accepted that epoch or a newer one before. *)\n"
             "AcceptEpoch(s, leader, e) ==\n    /\\ e > acceptedEpoch[s]",
             "AcceptEpoch(s, leader, e) ==\n    /\\ e >= acceptedEpoch[s]",
             {"Leadership"},
