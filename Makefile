@@ -23,8 +23,12 @@ ifdef COMPILED
 # The contents of the compiled wheel precede the clone's sources on the path.
 PACKAGE := build/compiled
 PYTEST := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=.
+# Some other tests patch or trace functions, which compiled modules do not allow.
+TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/test_seeds.py \
+	tests/integration/kv/test_client.py tests/unit/zookeeper tests/unit/consensus tests/unit/kv
 else
 PYTEST := $(BIN)/python -m pytest
+TESTS := tests/integration tests/simulation tests/unit
 endif
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $$(nproc)))) --dist loadfile --no-loadscope-reorder
@@ -51,7 +55,7 @@ test-unit:
 	$(PYTEST) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
 test:
-	$(PYTEST) $(BY_FILE) $(or $(ARGS),tests/integration tests/simulation tests/unit)
+	$(PYTEST) $(BY_FILE) $(or $(ARGS),$(TESTS))
 
 test-compat test-faults:
 	$(PYTEST) $(BY_FILE) $(or $(ARGS),tests/$(@:test-%=%))
