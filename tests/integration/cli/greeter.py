@@ -50,7 +50,7 @@ def files(layout: MemberLayout) -> dict[str, str]:
     return {"port": str(layout.ports["hello"])}
 
 
-SERVICES["greeter"] = Service(
+GREETER = Service(
     name="greeter",
     command=(__file__, "member"),
     file="port",
@@ -64,6 +64,8 @@ SERVICES["greeter"] = Service(
 )
 
 if __name__ == "__main__":
+    # Tests that only import this module must not see an additional service.
+    SERVICES["greeter"] = GREETER
     if sys.argv[1] == "member":
         sys.exit(member(sys.argv[2]))
     from quorate.cli.main import main
