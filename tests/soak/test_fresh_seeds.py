@@ -2,7 +2,7 @@
 
 import pytest
 from tests.support import soaking
-from tests.support.simulating import fresh
+from tests.support.simulation_seeds import fresh
 
 from quorate.simulation.protocols import PROTOCOLS
 

@@ -5,7 +5,7 @@ import ssl
 import subprocess
 from pathlib import Path
 
-from tests.support.stores import Holder
+from tests.support.key_stores import Holder
 
 TIMEOUT_S = 60.0
 

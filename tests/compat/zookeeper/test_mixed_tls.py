@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import trustme
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import wait_until
-from tests.support.stores import PASSWORD, Holder, trust_store
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 

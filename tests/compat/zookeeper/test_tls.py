@@ -16,8 +16,8 @@ from kazoo.exceptions import NoAuthError, SessionClosedRequireSaslError
 from kazoo.security import ACL, Id, make_acl
 from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.key_stores import PASSWORD, Holder, replaced, trust_store
 from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
-from tests.support.stores import PASSWORD, Holder, replaced, trust_store
 
 TIMEOUT = 60.0
 SESSION_SECONDS = 40.0

@@ -12,7 +12,7 @@ import dns.message
 import dns.query
 import trustme
 from tests.faults.fuzz.recording import TIMEOUT
-from tests.support.authority import issue
+from tests.support.certificates import issue
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 

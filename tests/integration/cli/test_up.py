@@ -19,7 +19,7 @@ import pytest
 import redis
 import trustme
 from kazoo.client import KazooClient
-from tests.support.authority import issue
+from tests.support.certificates import issue
 from tests.support.processes import wait_until
 from tests.support.up import Up
 

@@ -27,9 +27,9 @@ from tests.integration.kafka.raw_requests import (
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_tokens import PACKAGE
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.key_stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
-from tests.support.stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 
 from quorate.kafka.metadata.image import GROUP
 from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 import trustme
-from tests.support.authority import issue
+from tests.support.certificates import issue
 from tests.support.kv_cluster import TIMEOUT_S, KvCluster
 from tests.support.processes import wait_until
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 import trustme
-from tests.support.authority import issue
+from tests.support.certificates import issue
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 TIMEOUT_S = 30.0

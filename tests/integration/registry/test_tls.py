@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import trustme
-from tests.support.authority import issue
+from tests.support.certificates import issue
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, rejected_request_lines

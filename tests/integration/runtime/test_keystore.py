@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 import trustme
+from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import ROOT
-from tests.support.stores import PASSWORD, Holder, trust_store
 
 from quorate.errors import UsageError
 from quorate.runtime.tls.builder import restricted

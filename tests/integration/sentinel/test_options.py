@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import redis
 import trustme
+from tests.support.key_stores import Holder, encrypted_key
 from tests.support.processes import free_ports, wait_until, why_no_namespaces
 from tests.support.redis import MASTER_NAME, OURS, Fleet, SentinelNode
 from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
-from tests.support.stores import Holder, encrypted_key
 
 LOCAL3_WARNING = b"<156>"
 """The syslog priority: facility 19, severity 4."""

@@ -1,6 +1,6 @@
 """Runs the Kafka simulation, with whole nodes under faults, on fixed seeds."""
 
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.kafka.run import SIMULATION
 

@@ -1,10 +1,10 @@
-"""The key-value store on Paxos groups under faults. See ``support.simulating``."""
+"""The key-value store on Paxos groups under faults. See ``support.simulation_seeds``."""
 
 import os
 import subprocess
 import sys
 
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.paxos.run import SIMULATION
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 import pytest
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.registry.catalog.tree_cache import TreeCache
 from quorate.registry.catalog.writer import _Change

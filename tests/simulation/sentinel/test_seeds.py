@@ -1,7 +1,7 @@
 """Real sentinels that monitor simulated Redis servers under injected faults, with fixed seeds."""
 
 import pytest
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.sentinel.run import SIMULATION
 

@@ -1,6 +1,6 @@
-"""Simulates cross-shard transactions with full members and coordinators under faults. See ``support.simulating``."""
+"""Cross-shard transactions with full members and coordinators under faults. See ``support.simulation_seeds``."""
 
-from tests.support.simulating import passed
+from tests.support.simulation_seeds import passed
 
 from quorate.simulation.shards.run import SIMULATION
 

@@ -1,8 +1,8 @@
-"""Simulates two-phase commit under faults. See ``support.simulating``."""
+"""Simulates two-phase commit under faults. See ``support.simulation_seeds``."""
 
 import pytest
 from tests.mutation.bugs import bugs
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.transactions.run import SIMULATION
 

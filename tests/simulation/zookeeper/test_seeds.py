@@ -1,10 +1,10 @@
-"""ZooKeeper ensembles and their clients under faults. See ``support.simulating``."""
+"""ZooKeeper ensembles and their clients under faults. See ``support.simulation_seeds``."""
 
 import os
 import subprocess
 import sys
 
-from tests.support.simulating import found_again, passed
+from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.zookeeper.run import SIMULATION
 

@@ -1,7 +1,7 @@
 """The DNS server over TCP, with clients that send many queries and read slowly."""
 
 from tests.support.clock import Clock
-from tests.support.line import Line
+from tests.support.fake_connection import Line
 
 from quorate.common.environment import MILLISECOND
 from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer

@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 from tests.support.clock import Clock
-from tests.support.line import Line
+from tests.support.fake_connection import Line
 
 from quorate.kv.protocol import wire
 from quorate.kv.server.connections import STALLED_SECONDS

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from tests.support.clock import Clock
-from tests.support.line import Line
+from tests.support.fake_connection import Line
 
 from quorate.consensus.zab.messages import REQUEST, FollowerInfo, Packet, Service
 from quorate.consensus.zab.quorum_links import PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import cast
 
 from tests.support.clock import Clock
-from tests.support.line import Line
+from tests.support.fake_connection import Line
 from tests.support.zookeeper_wire import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
