@@ -3,7 +3,8 @@
     with Cluster(OURS, tmp_path, size=3) as cluster:
         Producer({"bootstrap.servers": cluster.bootstrap})
 
-Every node is both a broker and a controller. Both kinds have the same interface and the same server.properties.
+Every node is both a broker and a controller, unless ``controllers`` is given. Both kinds have the same interface and
+the same server.properties.
 """
 
 import contextlib
@@ -57,7 +58,7 @@ def java(main: str, *arguments: str, options: Sequence[str] = TOOL_JAVA) -> list
 
 
 class Node:
-    """A combined broker and controller. ``number`` is its node.id."""
+    """A broker, a controller, or both. ``number`` is its node.id."""
 
     def __init__(self, folder: Path, number: int, kind: str, host: str, prefix: Sequence[str]) -> None:
         self.number = number
@@ -124,12 +125,13 @@ class Node:
 
 
 class Cluster:
-    """A cluster of combined brokers and controllers.
+    """A cluster. ``nodes`` are its brokers, and ``controllers`` are the nodes that are only controllers.
 
     Args:
         settings: Entries for every node's server.properties.
         hosts: The address and command prefix of each node, for network namespaces.
         first: The node.id of the first node.
+        controllers: The number of separate controllers, with IDs from 100 on. With 0, each broker is a controller.
     """
 
     def __init__(
@@ -141,20 +143,27 @@ class Cluster:
         hosts: Sequence[tuple[str, Sequence[str]]] = (),
         options: Sequence[str] = SMALL_JAVA,
         first: int = 1,
+        controllers: int = 0,
     ) -> None:
         self.kind = kind
         self._first = first
         locations = hosts or [("127.0.0.1", ())] * size
         self.nodes = [Node(folder, number, kind, *place) for number, place in enumerate(locations, first)]
-        voters = ",".join(f"{node.number}@{node.host}:{node.controller_port}" for node in self.nodes)
+        self.controllers = [Node(folder, 100 + index, kind, *locations[0]) for index in range(controllers)]
+        voters = self.controllers or self.nodes
+        quorum = ",".join(f"{node.number}@{node.host}:{node.controller_port}" for node in voters)
         replication_factor = str(min(3, len(self.nodes)))
-        for node in self.nodes:
+        for node in (*self.controllers, *self.nodes):
+            listeners = {"broker": f"PLAINTEXT://{node.address}"} if node in self.nodes else {}
+            advertised = {"advertised.listeners": listeners["broker"]} if listeners else {}
+            if node in voters:
+                listeners["controller"] = f"CONTROLLER://{node.host}:{node.controller_port}"
             own = {
-                "process.roles": "broker,controller",
+                "process.roles": ",".join(listeners),
                 "node.id": str(node.number),
-                "controller.quorum.voters": voters,
-                "listeners": f"PLAINTEXT://{node.address},CONTROLLER://{node.host}:{node.controller_port}",
-                "advertised.listeners": f"PLAINTEXT://{node.address}",
+                "controller.quorum.voters": quorum,
+                "listeners": ",".join(listeners.values()),
+                **advertised,
                 "controller.listener.names": "CONTROLLER",
                 "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
                 "log.dirs": str(node.folder / "data"),
@@ -174,7 +183,7 @@ class Cluster:
         return self.nodes[number - self._first]
 
     def start(self) -> None:
-        for node in self.nodes:
+        for node in (*self.controllers, *self.nodes):
             node.start()
 
     def serving(self) -> None:
@@ -228,7 +237,7 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        for node in self.nodes:
+        for node in (*self.controllers, *self.nodes):
             # A clean shutdown is unnecessary: the data is discarded, and no client is connected.
             node.kill()
 
