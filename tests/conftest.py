@@ -49,6 +49,12 @@ def usual_umask() -> Iterator[None]:
     os.umask(UMASK)
 
 
+@pytest.fixture(scope="module", params=[0, 1], ids=["combined", "separate"])
+def controllers(request: pytest.FixtureRequest) -> int:
+    """Run a test on both Kafka topologies. The value is the ``controllers`` argument of ``kafka.Cluster``."""
+    return int(request.param)
+
+
 GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection", "quorate.zookeeper.server.connection")
 """Loggers of the code that turns an exception into an error response."""
 

@@ -222,6 +222,7 @@ def test_setting_takes_effect(nodes: list[Node], setting: str, rank: int) -> Non
     case.check(Topic(nodes[rank], setting).create({**(defaults if rank else {}), **case.others, **own}))
 
 
+@pytest.mark.setting("log.cleaner.enable")
 def test_cleaner_can_be_disabled(tmp_path_factory: pytest.TempPathFactory) -> None:
     settings = {**FREQUENT_JOBS, "log.cleaner.enable": "false"}
     with Cluster(OURS, tmp_path_factory.mktemp("logs"), settings=settings) as cluster:
