@@ -66,6 +66,12 @@ _TOPICS = {
     "stream": {"retention.ms": str(_RETENTION_MS)},
 }
 _COMPACTED = ("table", "__consumer_offsets", "__transaction_state")
+_COORDINATOR_ERRORS = (
+    KafkaError.NOT_COORDINATOR,
+    KafkaError.COORDINATOR_NOT_AVAILABLE,
+    KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
+    KafkaError._TRANSPORT,
+)
 _KEYS = 12
 _VALUE_BYTES = 1000
 
@@ -324,8 +330,25 @@ class Kafka(Workload):
             self._verify_retention(topic, found[topic])
         for topic in _COMPACTED:
             self._observe_compaction(topic, found[topic])
-        (committed,) = self.reader.committed([TopicPartition("stream", 0)], TIMEOUT)
-        assert committed.offset == self.position
+        assert self._committed_offset() == self.position
+
+    def _committed_offset(self) -> int:
+        """Return the offset of the group "pipeline".
+
+        After a restart, librdkafka may send the request to the former coordinator, and it reports that broker's error.
+        """
+        found: list[TopicPartition] = []
+
+        def fetched() -> bool:
+            try:
+                found.extend(self.reader.committed([TopicPartition("stream", 0)], TIMEOUT))
+            except KafkaException as error:
+                if error.args[0].code() not in _COORDINATOR_ERRORS:
+                    raise
+            return bool(found)
+
+        wait_until(fetched, TIMEOUT, "the group's coordinator responds")
+        return found[0].offset
 
     def _verify_retention(self, topic: str, found: dict[int, Record]) -> None:
         log = self.logs[topic]
