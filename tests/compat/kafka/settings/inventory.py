@@ -34,7 +34,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         for marker in item.iter_markers("setting"):
             separate = bool(marker.kwargs.get("controllers", parameters.get("controllers")))
             for name in marker.args:
-                print(_PREFIX, name, TOPOLOGIES[separate])
+                sys.stdout.write(f"{_PREFIX} {name} {TOPOLOGIES[separate]}\n")
 
 
 def tested() -> dict[str, set[str]]:
@@ -66,4 +66,4 @@ def untested() -> list[str]:
 
 
 if __name__ == "__main__":
-    print(*untested(), sep="\n")
+    sys.stdout.writelines(f"{line}\n" for line in untested())
