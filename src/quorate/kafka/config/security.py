@@ -39,6 +39,7 @@ TLS = frozenset(
 )
 SASL = frozenset(
     (
+        "connections.max.reauth.ms",
         "sasl.enabled.mechanisms",
         "sasl.jaas.config",
         "sasl.mechanism.controller.protocol",
@@ -125,6 +126,14 @@ class SecurityConfig:
         text = self.get(listener, name, "524288")
         if not text.isdecimal():
             raise ConfigError(f"{name}: invalid value {text!r}, expected a number of bytes", self._file)
+        return int(text)
+
+    def max_reauth_ms(self, listener: str, mechanism: str, default: int) -> int:
+        """Return the longest session of a mechanism in milliseconds, or 0 for no limit. Raises ConfigError."""
+        name = "connections.max.reauth.ms"
+        text = self.get(listener, f"{mechanism.lower()}.{name}") or self.get(listener, name, str(default))
+        if not text.removeprefix("-").isdecimal():
+            raise ConfigError(f"{name}: invalid value {text!r}, expected milliseconds", self._file)
         return int(text)
 
     def unsecured(self, listener: str) -> bool:

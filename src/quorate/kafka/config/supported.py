@@ -19,6 +19,7 @@ SUPPORTED_SETTINGS = frozenset(
         "broker.rack",
         "broker.session.timeout.ms",
         "connections.max.idle.ms",
+        "connections.max.reauth.ms",
         "controller.listener.names",
         "controller.quorum.auto.join.enable",
         "controller.quorum.bootstrap.servers",

@@ -19,6 +19,8 @@ log = getLogger(__name__)
 RESPONSE_MAX_BYTES: Final = 256 << 20
 """The maximum size of a response."""
 _CORRELATION_MAX: Final = 0x7FFFFFFF
+SASL_CORRELATION_ID: Final = 0
+"""The correlation id of SASL requests. No other request uses it."""
 
 ResponseHandler = Callable[[Message | None], None]
 """A callback that is called once with the response.
@@ -44,6 +46,9 @@ class NodeConnection(BaseHandler):
         "_in_flight",
         "_last_received_at",
         "_on_close",
+        "_reauthenticate",
+        "_reauthenticate_at",
+        "_reauthenticating",
         "_timeout",
         "_timer",
         "_unsent",
@@ -72,6 +77,9 @@ class NodeConnection(BaseHandler):
         self._in_flight: dict[int, Callable[[bytes | None], None]] = {}
         self._last_received_at = 0
         self._timer: Timer | None = None
+        self._reauthenticate: Callable[[], None] | None = None
+        self._reauthenticate_at = 0
+        self._reauthenticating = False
         env.connect(*address, self, timeout // MILLISECOND)
 
     def send_request(self, api: Api, version: int, message: Message, callback: ResponseHandler) -> None:
@@ -99,15 +107,27 @@ class NodeConnection(BaseHandler):
                 self._env.call_soon(lambda: on_frame(None))
             return
         if on_frame is not None:
-            if not self._in_flight:
-                self._last_received_at = self._env.now()
-                if self._timer is None and self._connection is not None:
-                    self._arm()
-            self._in_flight[correlation_id] = on_frame
-        if self._connection is None:
+            self._expect(correlation_id, on_frame)
+        if self._reauthenticate is not None and self._env.now() >= self._reauthenticate_at:
+            reauthenticate, self._reauthenticate = self._reauthenticate, None
+            self._reauthenticating = True
+            reauthenticate()
+        if self._connection is None or self._reauthenticating:
             self._unsent.append(frame)
         else:
             self._connection.write(frame)
+
+    def _expect(self, correlation_id: int, on_frame: Callable[[bytes | None], None]) -> None:
+        if not self._in_flight:
+            self._last_received_at = self._env.now()
+            if self._timer is None and self._connection is not None:
+                self._arm()
+        self._in_flight[correlation_id] = on_frame
+
+    def _flush(self, connection: Connection) -> None:
+        unsent, self._unsent = self._unsent, []
+        for frame in unsent:
+            connection.write(frame)
 
     def abort(self) -> None:
         """Close the connection at once. The callbacks of the requests in flight get None."""
@@ -115,6 +135,23 @@ class NodeConnection(BaseHandler):
             self._connection.abort()
         elif not self._closed:
             self._close()
+
+    # ---- SASL re-authentication (KIP-368)
+
+    def set_authenticated(self, reauthenticate: Callable[[], None] | None, at: int) -> None:
+        """Send the requests that waited for a re-authentication.
+
+        The first request from the time ``at`` on (nanoseconds) calls ``reauthenticate``, if there is one. Requests then
+        wait until this method is called again.
+        """
+        self._reauthenticate, self._reauthenticate_at = reauthenticate, at
+        self._reauthenticating = False
+        if self._connection is not None:
+            self._flush(self._connection)
+
+    def expect_sasl_response(self, on_frame: Callable[[bytes], None]) -> None:
+        """Pass the next response with ``SASL_CORRELATION_ID`` to ``on_frame``, unless the connection closes first."""
+        self._expect(SASL_CORRELATION_ID, lambda frame: None if frame is None else on_frame(frame))
 
     # ---- request timeout
 
@@ -137,9 +174,7 @@ class NodeConnection(BaseHandler):
             connection.abort()
             return
         self._connection = connection
-        unsent, self._unsent = self._unsent, []
-        for frame in unsent:
-            connection.write(frame)
+        self._flush(connection)
         if self._in_flight:
             self._last_received_at = self._env.now()
             self._arm()
@@ -163,7 +198,7 @@ class NodeConnection(BaseHandler):
 
     def _close(self) -> None:
         self._closed = True
-        self._connection = None
+        self._connection = self._reauthenticate = None
         self._unsent.clear()
         self._frames.clear()
         if self._timer is not None:

@@ -37,6 +37,7 @@ class RequestChannel(Protocol):
     client_software: tuple[str, str]
     last_active_at: int
     close_callbacks: dict[Callable[[], None], None]
+    token_handler: Callable[[bytes], bytes | None] | None
 
     @property
     def authorizer(self) -> Authorizer | None: ...

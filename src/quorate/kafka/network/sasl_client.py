@@ -1,7 +1,7 @@
 """The client side of SaslHandshake and SaslAuthenticate, with PLAIN and SCRAM (Kafka's ``SaslClientAuthenticator``).
 
 Nodes use it to connect to each other's SASL listeners. After authentication, the connection may carry Kafka requests or
-any other protocol.
+any other protocol. A ``NodeConnection`` re-authenticates before its session expires (KIP-368).
 """
 
 import hmac
@@ -13,9 +13,10 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Timer
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.network.network_client import SASL_CORRELATION_ID, NodeConnection
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
-from quorate.kafka.security.login import SCRAM_HASHES, Login
+from quorate.kafka.security.login import REAUTHENTICATION_INTERVAL_MIN, SCRAM_HASHES, Login
 
 log = getLogger(__name__)
 
@@ -25,6 +26,8 @@ _MIN_TIMEOUT: Final = 3_000 * MILLISECOND
 compute.
 """
 _VERSIONS: Final = {Api.SASL_HANDSHAKE: 1, Api.SASL_AUTHENTICATE: 2}
+_RENEWAL_PERCENT: Final = 80
+"""The part of a session's lifetime after which it is renewed. The rest is for requests that are already on the way."""
 
 
 ClientExchange = Generator[bytes, bytes, None]
@@ -82,41 +85,40 @@ class SaslClientEnvironment:
         self._login = login
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        nonce = b64encode(self.secret(18)).decode()
-        self._env.connect(
-            host,
-            port,
-            _SaslClientAuthenticator(self._env, handler, self._login, client_exchange(self._login, nonce), timeout_ms),
-            timeout_ms,
-        )
+        self._env.connect(host, port, _SaslClientAuthenticator(self._env, handler, self._login, timeout_ms), timeout_ms)
 
 
 class _SaslClientAuthenticator:
     """A ``Handler`` that authenticates one connection, and then passes its events to ``handler``."""
 
-    def __init__(
-        self, env: Environment, handler: Handler, login: Login, exchange: ClientExchange, timeout_ms: int
-    ) -> None:
+    def __init__(self, env: Environment, handler: Handler, login: Login, timeout_ms: int) -> None:
         self._env = env
         self._handler = handler
         self._login = login
-        self._exchange = exchange
+        self._exchange: ClientExchange
         self._timeout = max(timeout_ms * MILLISECOND, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)
         self._pending_api = Api.SASL_HANDSHAKE
         self._connection: Connection | None = None
         self._timer: Timer | None = None
         self._authenticated = False
+        """True from the end of the first authentication on."""
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
         self._timer = self._env.call_at(self._env.now() + self._timeout, connection.abort)
+        self._begin()
+
+    def _begin(self) -> None:
+        self._exchange = client_exchange(self._login, b64encode(self._env.secret(18)).decode())
         self._send(Api.SASL_HANDSHAKE, {"mechanism": self._login.mechanism})
 
     def _send(self, api: Api, message: Message) -> None:
         assert self._connection is not None
         self._pending_api = api
-        self._connection.write(encode_request(api, _VERSIONS[api], 0, "", message))
+        if self._authenticated and isinstance(self._handler, NodeConnection):
+            self._handler.expect_sasl_response(self._handle_frame)
+        self._connection.write(encode_request(api, _VERSIONS[api], SASL_CORRELATION_ID, "", message))
 
     def received(self, data: bytes) -> None:
         """Advance the authentication, or pass the data on once it has succeeded. Raises RemoteProtocolError."""
@@ -124,9 +126,11 @@ class _SaslClientAuthenticator:
             self._handler.received(data)
             return
         self._frames.add(data)
-        if not self._frames.complete:
-            return
-        _, response = decode_response(self._pending_api, _VERSIONS[self._pending_api], self._frames.complete.popleft())
+        if self._frames.complete:
+            self._handle_frame(self._frames.complete.popleft())
+
+    def _handle_frame(self, frame: bytes) -> None:
+        _, response = decode_response(self._pending_api, _VERSIONS[self._pending_api], frame)
         try:
             self._handle_response(response)
         except PermissionError as error:
@@ -145,16 +149,20 @@ class _SaslClientAuthenticator:
             else:
                 token = self._exchange.send(bytes(response["auth_bytes"]))
         except StopIteration:
-            self._complete()
+            self._complete(response["session_lifetime_ms"] * MILLISECOND)
         else:
             self._send(Api.SASL_AUTHENTICATE, {"auth_bytes": token})
 
-    def _complete(self) -> None:
+    def _complete(self, lifetime: int) -> None:
         assert self._connection is not None
         assert self._timer is not None
         self._timer.cancel()
-        self._authenticated = True
-        self._handler.connected(self._connection)
+        if isinstance(self._handler, NodeConnection):
+            delay = max(lifetime * _RENEWAL_PERCENT // 100, REAUTHENTICATION_INTERVAL_MIN)
+            self._handler.set_authenticated(self._begin if lifetime > 0 else None, self._env.now() + delay)
+        if not self._authenticated:
+            self._authenticated = True
+            self._handler.connected(self._connection)
 
     def writing_paused(self) -> None:
         if self._authenticated:

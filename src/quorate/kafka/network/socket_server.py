@@ -61,6 +61,7 @@ class ClientConnection:
         "last_active_at",
         "listener",
         "principal",
+        "token_handler",
         "unsent",
     )
 
@@ -76,6 +77,8 @@ class ClientConnection:
         """The time at which bytes last arrived or a response was last sent, in nanoseconds."""
         self.close_callbacks: dict[Callable[[], None], None] = {}
         """The callbacks to call when the connection closes."""
+        self.token_handler: Callable[[bytes], bytes | None] | None = None
+        """While it is set, frames are SASL tokens without a header. It returns the response to each, if any."""
         self.unsent = 0
         """The bytes that were queued for sending at the last idle check."""
         self._connection: Connection | None = None
@@ -153,6 +156,7 @@ class ClientConnection:
     def set_authenticated(self, principal: str) -> None:
         """Record the client's principal after SASL, and raise the request size limit to its normal value."""
         self.principal = principal
+        self.token_handler = None
         self._frames.max_bytes = self._server.request_max_bytes
 
     @property
@@ -250,6 +254,10 @@ class ClientConnection:
                     break
                 first = False
                 frames.popleft()
+                if self.token_handler is not None:
+                    if (token := self.token_handler(frame)) is not None:
+                        self._connection.write(len(token).to_bytes(4) + token)
+                    continue
                 self._producing = is_produce
                 try:
                     header, body = read_header(frame)

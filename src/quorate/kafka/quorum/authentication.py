@@ -2,6 +2,9 @@
 
 If the listener uses SASL, both quorum members and Kafka clients must log in first. If there is an authorizer, only
 principals with CLUSTER_ACTION on the cluster are admitted. An admitted connection may send any request.
+
+An admitted connection may carry the quorum's own protocol, so it cannot re-authenticate. It is closed when its SCRAM or
+OAUTHBEARER session expires, and the client connects again. Nodes log in with PLAIN, and are never interrupted.
 """
 
 from collections.abc import Callable
@@ -9,7 +12,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.common.environment import Connection, Environment, Handler, Listener
+from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
 from quorate.kafka.metadata.image import MetadataImage
@@ -47,7 +50,7 @@ class AuthenticatingEnvironment:
         """Set up SASL and the authorizer with the SCRAM credentials and ACLs of ``image``. Raises ConfigError."""
         config = self._config
         self.authorizer = Authorizer(image, *config.security.authorizer_settings())
-        self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image)
+        self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image, renewable=False)
         dispatcher = Dispatcher(config.node_id, image, SUPPORTED)
         dispatcher.add(self._sasl.handlers())
         dispatcher.check = self._sasl.check
@@ -59,6 +62,10 @@ class AuthenticatingEnvironment:
     def is_authenticated(self, login: ClientConnection) -> bool:
         """Return whether the connection has authenticated, or does not need to."""
         return not self._requires_sasl or self._sasl.is_authenticated(login)
+
+    def expires_at(self, login: ClientConnection) -> int | None:
+        """Return when an authenticated connection must be closed, in nanoseconds, or None for never."""
+        return self._sasl.credential_expires_at(login)
 
     def is_authorized(self, login: ClientConnection) -> bool:
         """Return whether the principal has CLUSTER_ACTION on the cluster, or there is no authorizer."""
@@ -84,6 +91,7 @@ class _GuardedConnection:
         self._login: ClientConnection = guard.accept_login()
         self._handler: Handler = self._login
         self._connection: Connection | None = None
+        self._expiry: Timer | None = None
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -102,6 +110,11 @@ class _GuardedConnection:
                 )
                 self._connection.abort()
                 return
+            if (expires_at := self._guard.expires_at(self._login)) is not None:
+                if expires_at <= self._guard.now():
+                    self._connection.abort()
+                    return
+                self._expiry = self._guard.call_at(expires_at, self._connection.abort)
             self._login.closed("passed to the controller listener")
             self._handler = self._accept()
             self._handler.connected(self._connection)
@@ -114,4 +127,6 @@ class _GuardedConnection:
         self._handler.writing_resumed()
 
     def closed(self, reason: str) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
         self._handler.closed(reason)

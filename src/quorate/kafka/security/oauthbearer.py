@@ -21,6 +21,8 @@ ALGORITHMS: Final = {
 }
 """The accepted signature algorithms by key type. None of them uses a shared secret."""
 _INVALID: Final = "invalid_token"
+_EXPIRY_MAX: Final = 1 << 33
+"""Later expiry times (seconds, after the year 2242) are capped. Clients count the lifetime in 64-bit nanoseconds."""
 
 
 class TokenError(Exception):
@@ -32,11 +34,18 @@ class TokenError(Exception):
         self.scope = scope
 
 
+class Identity(NamedTuple):
+    """The user of a valid token, and the wall clock time at which the token expires."""
+
+    user: str
+    expires_ms: int
+
+
 class TokenValidator(Protocol):
     """A validator of tokens."""
 
-    def validate(self, token: str, wall_ms: int) -> str:
-        """Validate the token and return its user name. Raises TokenError."""
+    def validate(self, token: str, wall_ms: int) -> Identity:
+        """Validate the token. Raises TokenError."""
 
 
 class KeySource(Protocol):
@@ -63,7 +72,7 @@ class UnsecuredValidator:
             raise UsageError(f"{prefix}AllowableClockSkewMs: invalid value {skew!r}, expected milliseconds")
         self._skew = int(skew) / 1000
 
-    def validate(self, token: str, wall_ms: int) -> str:
+    def validate(self, token: str, wall_ms: int) -> Identity:
         parts = token.split(".")
         if len(parts) != 3 or parts[2]:
             raise TokenError("not an unsecured token, which has a header, claims, and no signature")
@@ -82,7 +91,7 @@ class UnsecuredValidator:
         if not set(self._required) <= {scope.strip() for scope in scopes if isinstance(scope, str)}:
             required = f"[{', '.join(self._required)}]"
             raise TokenError(f"the token's scope lacks some of {required}", "insufficient_scope", required)
-        return user
+        return _identity(user, expires)
 
 
 class ExpectedClaims(NamedTuple):
@@ -110,7 +119,7 @@ class JwksValidator:
         self._data = b""
         self._keys: list[Any] = []
 
-    def validate(self, token: str, wall_ms: int) -> str:
+    def validate(self, token: str, wall_ms: int) -> Identity:
         expected = self._expected
         try:
             claims = self._verified(token)
@@ -124,7 +133,7 @@ class JwksValidator:
             raise TokenError("the token is not valid yet")
         if max(issued, begins) > expires:
             raise TokenError("the token expires before it was issued or becomes valid")
-        return _name(claims, expected.user_claim)
+        return _identity(_name(claims, expected.user_claim), expires)
 
     def _verified(self, token: str) -> dict[str, Any]:
         """Verify the signature, audience and issuer, and return the claims. Raises TokenError or PyJWTError."""
@@ -170,6 +179,10 @@ class JwksValidator:
                     key for key in found if key.key_type in ALGORITHMS and key.public_key_use in (None, "sig")
                 ]
         return self._keys
+
+
+def _identity(user: str, expires: float) -> Identity:
+    return Identity(user, int(min(expires, _EXPIRY_MAX) * 1000))
 
 
 def _decoded(part: str) -> dict[str, Any]:

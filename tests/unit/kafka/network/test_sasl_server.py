@@ -63,12 +63,16 @@ def test_plain_authenticates_a_client() -> None:
     response = client.request(Api.SASL_HANDSHAKE, 1, mechanism="GSSAPI")
     assert response["error_code"] == ErrorCode.UNSUPPORTED_SASL_MECHANISM
     assert response["mechanisms"] == ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
+    client.nodes.until(lambda: bool(client.close_reason))
+    client = Client(client.nodes, 1)
     assert client.request(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")["error_code"] == 0
     assert authenticate(client, b'\0alice\0se"cret')["error_code"] == 0
     assert client.request(Api.METADATA, 9, topics=None)["error_code"] == 0
 
 
-@pytest.mark.parametrize("credentials", [b"\0alice\0", b"\0alice\0b", b"\0carol\0", b"alice", b"\0\0\0\0", b"\xff"])
+@pytest.mark.parametrize(
+    "credentials", [b"\0alice\0", b"\0alice\0b", b"\0carol\0", b"alice", b"alice\0bob\0b", b"\0\0\0\0", b"\xff"]
+)
 def test_plain_rejects_invalid_credentials(credentials: bytes) -> None:
     client = connect()
     client.request(Api.SASL_HANDSHAKE, 1, mechanism="PLAIN")
@@ -131,3 +135,40 @@ def test_pipelined_requests_do_not_run_after_a_wrong_password(
     (created,) = Client(client.nodes, 1, INTERNAL_PORT).request(Api.CREATE_TOPICS, 4, **topic)["topics"]
     assert created["error_code"] == ErrorCode.NONE
     assert "Traceback" not in caplog.text
+
+
+class BareClient(Client):
+    """A client that has sent SaslHandshake version 0, and keeps the bytes that arrive afterwards."""
+
+    data: bytes | None = None
+
+    def __init__(self) -> None:
+        super().__init__(connect().nodes, 1)
+        assert self.request(Api.SASL_HANDSHAKE, 0, mechanism="PLAIN")["error_code"] == 0
+        self.data = b""
+
+    def received(self, data: bytes) -> None:
+        if self.data is None:
+            super().received(data)
+        else:
+            self.data += data
+
+
+def test_tokens_have_no_header_after_handshake_version_0() -> None:
+    client = BareClient()
+    client.send(b"\0\0\0\6\0bob\0b" + encode_request(Api.METADATA, 1, 7, "test", {"topics": None}))
+    client.nodes.advance(1)
+    assert client.data is not None
+    assert (client.data[:4], client.data[8:12], client.close_reason) == (bytes(4), (7).to_bytes(4), "")
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"\0\0\0\6\0bob\0x", (524_289).to_bytes(4), encode_request(Api.METADATA, 1, 7, "test", {"topics": None})],
+    ids=["wrong password", "too large", "request"],
+)
+def test_invalid_bare_token_closes_the_connection(data: bytes) -> None:
+    client = BareClient()
+    client.send(data + b"\0\0\0\6\0bob\0b")
+    client.nodes.until(lambda: bool(client.close_reason), seconds=1)
+    assert client.data == b""

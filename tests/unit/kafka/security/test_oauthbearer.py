@@ -54,9 +54,9 @@ def test_invalid_unsecured_token_is_rejected(token: str, reason: str) -> None:
 
 def test_valid_unsecured_token_is_accepted() -> None:
     options = {"unsecuredValidatorPrincipalClaimName": "name", "unsecuredValidatorAllowableClockSkewMs": "2000"}
-    assert UnsecuredValidator(options).validate(unsecured(name="bob", exp=NOW - 1), NOW * 1000) == "bob"
+    assert UnsecuredValidator(options).validate(unsecured(name="bob", exp=NOW - 1), NOW * 1000).user == "bob"
     required = UnsecuredValidator({"unsecuredValidatorRequiredScope": "read write"})
-    assert required.validate(unsecured(scope=["write", "read", 1]), NOW * 1000) == "alice"
+    assert required.validate(unsecured(scope=["write", "read", 1]), NOW * 1000).user == "alice"
 
 
 class Keys:
@@ -96,9 +96,9 @@ def test_valid_signed_token_is_accepted() -> None:
         signed(EC_KEY, None, "ES256"),
         signed(exp=NOW + 29, aud=["x", "other"], nbf=NOW + 29),
     ):
-        assert tokens.validate(token, NOW * 1000) == "alice"
+        assert tokens.validate(token, NOW * 1000).user == "alice"
     assert (
-        JwksValidator(keys, ExpectedClaims([], "", "mail", 0)).validate(signed(mail="a@b", iss=None), NOW * 1000)
+        JwksValidator(keys, ExpectedClaims([], "", "mail", 0)).validate(signed(mail="a@b", iss=None), NOW * 1000).user
         == "a@b"
     )
 
@@ -136,17 +136,17 @@ def test_unknown_key_id_refreshes_the_key_set() -> None:
         tokens.validate(signed(OTHER, "c"), NOW * 1000)
     assert keys.refreshes == 1
     keys.publish(c=OTHER)
-    assert tokens.validate(signed(OTHER, "c"), NOW * 1000) == "alice"
+    assert tokens.validate(signed(OTHER, "c"), NOW * 1000).user == "alice"
     keys.data = b"<html>"
-    assert tokens.validate(signed(OTHER, "c"), NOW * 1000) == "alice"
+    assert tokens.validate(signed(OTHER, "c"), NOW * 1000).user == "alice"
 
 
 def test_last_key_can_be_withdrawn() -> None:
     keys = Keys(a=RSA_KEY)
     tokens = JwksValidator(keys, EXPECTED)
-    assert tokens.validate(signed(), NOW * 1000) == "alice"
+    assert tokens.validate(signed(), NOW * 1000).user == "alice"
     keys.data = b'{"error": "try again"}'
-    assert tokens.validate(signed(), NOW * 1000) == "alice"
+    assert tokens.validate(signed(), NOW * 1000).user == "alice"
     keys.data = b'{"keys": []}'
     with pytest.raises(TokenError, match="no key 'a'"):
         tokens.validate(signed(), NOW * 1000)
