@@ -22,6 +22,7 @@ from quorate.kafka.apis.forwarding import ForwardingManager
 from quorate.kafka.apis.list_offsets import ListOffsetsApis
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.apis.produce import ProduceApi
+from quorate.kafka.config.dynamic import DynamicBrokerConfig
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.result_builder import MIN_ISR
@@ -90,6 +91,7 @@ class KafkaNode:
         self._ready = ready
         self.folders = StorageDirectories(env, disks, config, unusable or {})
         cluster_id = self.folders.cluster_id
+        self.dynamic = DynamicBrokerConfig(config)
         self.broker: Broker | None = None
         self.metadata: ControllerMember | MetadataObserver
         if self.folders.metadata is not None:
@@ -102,8 +104,10 @@ class KafkaNode:
                 failed,
                 self._role_changed,
             )
+            self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:
             self.metadata = MetadataObserver(self.transports.controllers, config, cluster_id)
+        self.metadata.listen(self.dynamic)
         if config.broker:
             self.broker = Broker(self)
 
@@ -168,7 +172,7 @@ class Broker:
             config.get("replica.lag.time.max.ms") * MILLISECOND,
         )
         self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
-        creator = AutoTopicCreationManager(metadata, self.replicas.deadlines)
+        creator = AutoTopicCreationManager(config, metadata, self.replicas.deadlines)
         self.coordinators = CoordinatorService(
             node.transports.brokers, config, metadata, self.replicas, self.epoch, creator
         )
@@ -188,7 +192,7 @@ class Broker:
             AclApis(metadata.image, forwarding, authorizing).handlers(),
             self.coordinators.handlers(),
             DescribeConfigsApis(config, metadata.image).handlers(),
-            AlterConfigsApis(config.node_id, metadata.image, metadata.controllers).handlers(),
+            AlterConfigsApis(config, metadata.image, metadata.controllers).handlers(),
             LogDirApis(
                 self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.free_bytes()
             ).handlers(),
@@ -213,6 +217,15 @@ class Broker:
         self.replicas.broker_epoch = self.epoch
         for listener in (topics, self.replicas, self.coordinators, quotas, creator):
             metadata.listen(listener)
+        node.dynamic.on_change(self._reconfigure)
+
+    def _reconfigure(self) -> None:
+        """Apply the dynamic broker settings, except for the topic defaults, which ``TopicConfigs`` follows."""
+        get = self._node.dynamic.get
+        self.connections.quotas.configure(get)
+        self.coordinators.verifier.verify = get("transaction.partition.verification.enable")
+        for directory in self.directories:
+            directory.reconfigure(schedule_of(get))
 
     def epoch(self) -> int:
         """Return the broker epoch of this process's registration, or -1 before it has registered."""
@@ -302,8 +315,8 @@ class Broker:
             self.env.call_soon(self.replicas.drop_offline)
 
     def stop(self, stopped: Callable[[], None]) -> None:
-        """Run a controlled shutdown, close the logs, and then call ``stopped``."""
-        if self.lifecycle is None:
+        """Run a controlled shutdown unless it is disabled, close the logs, and then call ``stopped``."""
+        if self.lifecycle is None or not self.config.get("controlled.shutdown.enable"):
             self._close(stopped)
         else:
             self.lifecycle.shut_down(lambda: self._close(stopped))

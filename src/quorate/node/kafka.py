@@ -1,12 +1,13 @@
 """A Kafka node as a process: it locks the log directories and runs a ``KafkaNode`` on them."""
 
+import asyncio
 import errno
 import fcntl
 import logging
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from quorate.common.environment import Listener
@@ -21,7 +22,8 @@ from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net import resolver
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, SocketOptions
 from quorate.runtime.process import allocator
 from quorate.runtime.process.sd_notify import ELECTING
 
@@ -58,6 +60,9 @@ class KafkaProcess:
         self._metrics: Listener | None = None
         self._transports = Transports(env)
         config.security.key_source = self._keys
+        config.resolve = self._resolve
+        self._lookups: set[asyncio.Task[resolver.Resolved]] = set()
+        env.socket_options = _socket_options(config)
         try:
             self._transports = _transports(env, config)
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
@@ -108,6 +113,16 @@ class KafkaProcess:
 
         return UrlCache(self._env, url, refresh_ms)
 
+    def _resolve(self, host: str, done: Callable[[Sequence[str]], None]) -> None:
+        def finished(lookup: asyncio.Task[resolver.Resolved]) -> None:
+            self._lookups.remove(lookup)
+            if not lookup.cancelled():
+                done(lookup.result().addresses)
+
+        lookup = self._env.loop.create_task(resolver.resolve(host))
+        self._lookups.add(lookup)
+        lookup.add_done_callback(finished)
+
     def _serve_metrics(self, host: str, port: int) -> None:
         """Open the metrics port. Raises UsageError if it is unavailable."""
         # Imported on demand, to keep start-up fast.
@@ -145,6 +160,8 @@ class KafkaProcess:
         self.node.stop(end)
 
     def _close(self) -> None:
+        for lookup in self._lookups:
+            lookup.cancel()
         if self._metrics is not None:
             self._metrics.close()
         self._transports.close()
@@ -169,6 +186,23 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
             yield OpenPort(listener.host, listener.port, may, "signed tokens: sasl.oauthbearer.jwks.endpoint.url")
     if config.metrics is not None:
         yield OpenPort(*config.metrics, "read metrics", "quorate.metrics.address on 127.0.0.1")
+
+
+def _socket_options(config: ServerConfig) -> SocketOptions:
+    """Return the sizes that differ from Kafka's defaults.
+
+    Kafka's sample file spells its defaults out, and they are smaller than the buffers that the kernel would choose.
+    """
+
+    def size(name: str) -> int:
+        return max(config.changed(name) or 0, 0)
+
+    return SocketOptions(
+        size("socket.listen.backlog.size"),
+        size("socket.send.buffer.bytes"),
+        size("socket.receive.buffer.bytes"),
+        size("replica.socket.receive.buffer.bytes"),
+    )
 
 
 def _transports(env: AsyncioEnvironment, config: ServerConfig) -> Transports:

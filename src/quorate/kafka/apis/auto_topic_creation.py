@@ -9,6 +9,7 @@ from logging import getLogger
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.network.purgatory import Purgatory
@@ -18,6 +19,7 @@ log = getLogger(__name__)
 
 TIMEOUT: Final = 3_000 * MILLISECOND
 """The longest time that a client waits for its topics."""
+_REPLICAS_MAX: Final = 0x7FFF
 _CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 """The results that count as success. Another client may have created the topic in the meantime."""
 
@@ -41,7 +43,14 @@ class _DelayedCreation:
 class AutoTopicCreationManager:
     """Sends CreateTopics, and waits for the topics. It must get metadata changes after the users of a new topic."""
 
-    def __init__(self, metadata: MetadataSource, deadlines: Purgatory) -> None:
+    def __init__(self, config: ServerConfig, metadata: MetadataSource, deadlines: Purgatory) -> None:
+        self._default: Message = {
+            "num_partitions": config.values.get("num.partitions", -1),
+            "replication_factor": min(config.values.get("default.replication.factor", -1), _REPLICAS_MAX),
+            "assignments": [],
+            "configs": [],
+        }
+        """The entry of other topics. As in Kafka, the controller's defaults apply unless this broker sets its own."""
         self.custom_topics: dict[str, Message] = {}
         """CreateTopics entries, by name, for topics that do not get the default settings."""
         self._image = metadata.image
@@ -74,8 +83,7 @@ class AutoTopicCreationManager:
                 each.names -= failed
             self._complete_ready()
 
-        default: Message = {"num_partitions": -1, "replication_factor": -1, "assignments": [], "configs": []}
-        topics = [self.custom_topics.get(name) or {"name": name, **default} for name in wanted]
+        topics = [self.custom_topics.get(name) or {"name": name, **self._default} for name in wanted]
         message = {"topics": topics, "timeout_ms": TIMEOUT // MILLISECOND, "validate_only": False}
         self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT)
 

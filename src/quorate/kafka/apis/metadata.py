@@ -39,6 +39,7 @@ class MetadataApis:
         self._image = metadata.image
         self._creator = creator
         self._auto_create: bool = config.get("auto.create.topics.enable")
+        self._page_size: int = config.get("max.request.partition.size.limit")
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -183,7 +184,7 @@ class MetadataApis:
         message, image = request.message, self._image
         cursor = message.get("cursor")
         named = sorted({row["name"] for row in message["topics"]}) or sorted(image.topics)
-        left = min(max(message.get("response_partition_limit", 2000), 1), 2000)
+        left = min(max(message.get("response_partition_limit", 2000), 1), self._page_size)
         rows: list[Message] = []
         next_cursor: Message | None = None
         for name in named:

@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
+from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -25,6 +26,18 @@ TYPES: Final = {
     "password": PASSWORD,
 }
 _REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
+LISTENER_LIMIT: Final = re.compile(r"listener\.name\.[^.]+\.max\.connections")
+"""The name of one listener's ``max.connections``."""
+OVERRIDES: Final = "max.connections.per.ip.overrides"
+_OVERRIDE: Final = re.compile(r"\s*(\S+?)\s*:\s*([0-9]{1,10})\s*")
+_ASSIGNORS: Final = {
+    "uniform": "uniform",
+    "range": "range",
+    "org.apache.kafka.coordinator.group.assignor.UniformAssignor": "uniform",
+    "org.apache.kafka.coordinator.group.assignor.RangeAssignor": "range",
+}
+"""The short name of each built-in assignor, by the names that ``group.consumer.assignors`` accepts."""
+_MIGRATION_POLICIES: Final = ("bidirectional", "upgrade", "downgrade", "disabled")
 _BITS: Final = {SHORT: 16, INT: 32, LONG: 64}
 
 TOPIC_SOURCE, BROKER_SOURCE, CLUSTER_SOURCE, FILE_SOURCE, DEFAULT_SOURCE = range(1, 6)
@@ -245,12 +258,46 @@ def check_topic(settings: Mapping[str, str]) -> None:
 
 def parse_broker(name: str, value: str) -> Any:
     """Parse a broker setting. A topic default must be valid for topics too. Raises KafkaError (INVALID_CONFIG)."""
-    parsed = broker()[name].parse(value)
+    parsed = broker()["max.connections" if LISTENER_LIMIT.fullmatch(name) else name].parse(value)
+    if name == OVERRIDES:
+        parse_overrides(parsed)
+    elif name == "group.consumer.assignors":
+        assignor_names(parsed)
+    elif name == "group.consumer.migration.policy" and parsed.lower() not in _MIGRATION_POLICIES:
+        expected = ", ".join(_MIGRATION_POLICIES)
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"invalid policy {parsed!r}, expected one of {expected}")
     for definition in topic().values():
         for synonym, factor in definition.synonyms:
             if synonym == name:
                 definition.parse(_inherited(definition, value, factor))
     return parsed
+
+
+def parse_overrides(value: str) -> dict[str, int]:
+    """Return the limits of ``max.connections.per.ip.overrides`` by normalized IP address or by host name.
+
+    Raises KafkaError (INVALID_CONFIG).
+    """
+    limits = {}
+    for entry in filter(str.strip, value.split(",")):
+        match = _OVERRIDE.fullmatch(entry)
+        if match is None:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, f"invalid override {entry!r}, expected HOST:COUNT")
+        try:
+            host = str(ip_address(match[1].strip("[]")))
+        except ValueError:
+            host = match[1]
+        limits[host] = int(match[2])
+    return limits
+
+
+def assignor_names(value: list[str]) -> tuple[str, ...]:
+    """Return the short names of ``group.consumer.assignors``. Raises KafkaError (INVALID_CONFIG) for a custom class."""
+    if not value or not _ASSIGNORS.keys() >= set(value):
+        raise KafkaError(
+            ErrorCode.INVALID_CONFIG, f"invalid assignors {text(value)!r}, expected uniform, range or both"
+        )
+    return tuple(_ASSIGNORS[name] for name in value)
 
 
 def _inherited(definition: ConfigKey, value: str, factor: int) -> str:

@@ -53,6 +53,23 @@ def check_group(settings: Mapping[str, str], get: Callable[[str], Any]) -> None:
             else:
                 why = f"in the range {minimum} to {maximum} inclusive."
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"{name} must be {why}")
+    session, heartbeat = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+    if {session, heartbeat} & settings.keys() and effective(settings, session, get) <= effective(
+        settings, heartbeat, get
+    ):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{session} must be greater than {heartbeat}")
+
+
+def effective(settings: Mapping[str, str], name: str, get: Callable[[str], Any]) -> int:
+    """Return a group's numeric setting, such as ``consumer.session.timeout.ms``, or else the node's default.
+
+    As in Kafka, the group's value is capped to this node's limits, which may differ from the controller's.
+    """
+    if name not in settings:
+        return int(get(f"group.{name}"))
+    value = int(settings[name])
+    minimum, maximum = (value if limit is None else get(limit) for limit in _limits(group()[name]))
+    return min(max(value, minimum), maximum)
 
 
 def _limits(definition: ConfigKey) -> tuple[str | None, str | None]:

@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from quorate.common import properties
 from quorate.common.properties import Property
 from quorate.errors import ConfigError
-from quorate.kafka.config import definitions, security
+from quorate.kafka.config import constraints, definitions, security
 from quorate.kafka.config.server import PLAINTEXT, QUORATE_NUMERIC_SETTINGS, Listener, ServerConfig
 from quorate.kafka.config.supported import IGNORED_PREFIXES, REJECTED_SETTINGS, SUPPORTED_SETTINGS
 from quorate.kafka.protocol import KafkaError
@@ -82,10 +82,10 @@ class _File:
                 values[name] = self._quorate_number(name)
             if name in _QUORATE_SETTINGS:
                 continue
-            definition = known.get(name)
+            definition = known.get("max.connections" if definitions.LISTENER_LIMIT.fullmatch(name) else name)
             if name in REJECTED_SETTINGS:
                 raise self._error(name, REJECTED_SETTINGS[name])
-            if name.startswith(security.PREFIXES):
+            if name.startswith(security.PREFIXES) and not definitions.LISTENER_LIMIT.fullmatch(name):
                 secrets[name] = found.value
                 if not security.is_supported(name):
                     warnings.append(f"{self._file}:{found.line}: {name} has no effect here")
@@ -101,7 +101,7 @@ class _File:
                 values[name] = definitions.parse_broker(name, found.value)
             except KafkaError as error:
                 raise self._error(name, str(error)) from None
-            if name not in SUPPORTED_SETTINGS and values[name] != definition.default:
+            if definition.name not in SUPPORTED_SETTINGS and values[name] != definition.default:
                 warnings.append(f"{self._file}:{found.line}: {name} is a Kafka setting that has no effect here")
         roles = self._roles()
         names = [name.upper() for name in self._list("controller.listener.names")]
@@ -142,6 +142,8 @@ class _File:
         if authorizer not in ("", security.AUTHORIZER):
             # A node that ignored this setting would allow every request.
             raise self._error("authorizer.class.name", f"{authorizer} is not supported, expected {security.AUTHORIZER}")
+        for (first, second), message in constraints.violations(config.get):
+            raise self._error(first if first in values else second, message)
         config.logins()
         return config
 

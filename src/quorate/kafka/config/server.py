@@ -1,6 +1,6 @@
 """A node's configuration (Kafka's ``KafkaConfig``), as ``parser`` reads it from ``server.properties``."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.errors import ConfigError
@@ -64,6 +64,7 @@ class ServerConfig:
         "metrics",
         "node_id",
         "rack",
+        "resolve",
         "salvage",
         "security",
         "trust_batch_headers",
@@ -109,6 +110,8 @@ class ServerConfig:
         self.file = file
         self.cluster_id = ""
         """The id of the cluster that the node must belong to, or an empty string to accept any."""
+        self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())
+        """Looks up a host name and passes its IP addresses to a callback. The process sets it."""
         self.salvage: Sequence[str] = ()
         """The partitions (such as ``orders-0``) whose damaged records are discarded at this start."""
         self.security = security or SecurityConfig()
@@ -123,15 +126,22 @@ class ServerConfig:
     def get(self, name: str) -> Any:
         """Return the value of a broker setting such as ``num.partitions``, from the file or else its default.
 
-        Raises KeyError for an unknown name.
+        One listener's ``max.connections`` is None unless it is set. Raises KeyError for an unknown name.
         """
         if name in self.values:
             return self.values[name]
+        if definitions.LISTENER_LIMIT.fullmatch(name):
+            return None
         return (
             QUORATE_NUMERIC_SETTINGS[name][0]
             if name in QUORATE_NUMERIC_SETTINGS
             else definitions.broker()[name].default
         )
+
+    def changed(self, name: str) -> Any:
+        """Return the value of a broker setting if it differs from Kafka's default, or else None."""
+        value = self.get(name)
+        return None if value == definitions.broker()[name].default else value
 
     def logins(self) -> tuple[Login | None, Login | None]:
         """Return this node's SASL credentials for brokers and for controllers, each None if it is not needed.

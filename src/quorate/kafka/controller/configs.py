@@ -136,8 +136,14 @@ def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes)
         left = {key: value for key, value in after.items() if value is not None}
         if type_ == GROUP:
             groups.check_group(left, builder.get)
+            for key in changes.keys() & left.keys():
+                definition = groups.group()[key]
+                if not any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms):
+                    log.warning("group %s: %s is a Kafka setting that has no effect here", name, key)
         else:
             groups.check_client_metrics(left)
+            if left:
+                log.warning("the client metrics subscription %s has no effect here", name)
     elif type_ == BROKER_LOGGER:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "Loggers are changed at their broker.")
     else:
@@ -175,7 +181,7 @@ def _check_broker(builder: ResultBuilder, name: str, changes: _Changes) -> None:
         if int(name) not in builder.image.brokers:
             raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No node with id {name} found.")
     for key, value in changes.items():
-        if value is not None and key in definitions.broker():
+        if value is not None and (key in definitions.broker() or definitions.LISTENER_LIMIT.fullmatch(key)):
             definitions.parse_broker(key, value)
     if MIN_ISR in changes and builder.image.features.get(ELR_FEATURE, 0):
         # All controllers must agree on which replicas are eligible.

@@ -3,12 +3,16 @@
 import hashlib
 import hmac
 import math
+from logging import getLogger
 
 from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
+log = getLogger(__name__)
+
 USER, CLIENT, IP = "user", "client-id", "ip"
-_QUOTAS = {"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}
+_ENFORCED_QUOTAS = {"producer_byte_rate", "consumer_byte_rate"}
+_QUOTAS = {*_ENFORCED_QUOTAS, "request_percentage", "controller_mutation_rate"}
 _IP_QUOTAS = {"connection_creation_rate"}
 _FRACTIONAL_QUOTAS = {"request_percentage", "controller_mutation_rate"}
 
@@ -60,6 +64,8 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
                 reason = f"{key} cannot be a fractional value."
         if not reason and (key in current if remove else current.get(key) != value):
             builder.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})
+            if not remove and key not in _ENFORCED_QUOTAS:
+                log.warning("the quota %s is stored, but has no effect here", key)
     if reason:
         raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
 

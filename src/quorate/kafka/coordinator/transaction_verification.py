@@ -64,7 +64,7 @@ class AddPartitionsToTxnManager:
         self._env = env
         self._image = image
         self._peers = peers
-        self._verify = verify
+        self.verify = verify
         self._waiting: dict[
             tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
         ] = {}
@@ -94,7 +94,7 @@ class AddPartitionsToTxnManager:
             callback(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             return
         known = replica.log.producers.states.get(producer_id)
-        if (known is not None and known.epoch == epoch and known.txn_first_offset >= 0) or not (add or self._verify):
+        if (known is not None and known.epoch == epoch and known.txn_first_offset >= 0) or not (add or self.verify):
             callback(ErrorCode.NONE)
             return
         self._waiting[key] = [(transactional_id, epoch, add, callback)]

@@ -104,8 +104,7 @@ class LogDirectory:
         self._volume.checkpoint_barrier = self._checkpoint_barrier
         self._volume.on_start_offset_change = self._save_start_offsets
         self._settings = settings
-        self._schedule = schedule
-        self._volume.producer_expiration_ms = schedule.producer_expiration
+        self.reconfigure(schedule)
         self._clean = clean
         self._salvage = salvage
         self._high_watermarks = CheckpointFile(self._volume, HIGH_WATERMARKS)
@@ -121,6 +120,11 @@ class LogDirectory:
         """Whether the checkpoints still list logs that ``forget_missing`` dropped in this iteration of the loop."""
         self._opening: Task | None = None
         self._opened = False
+
+    def reconfigure(self, schedule: Schedule) -> None:
+        """Take over the producer expiration at once, and the cleaner's backoff after its current pause."""
+        self._schedule = schedule
+        self._volume.producer_expiration_ms = schedule.producer_expiration
 
     @property
     def offline(self) -> bool:
@@ -152,7 +156,7 @@ class LogDirectory:
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
             (self._age, _RECENT_MS, _RECENT_MS),
-            (self._expire_producers, schedule.initial_delay, schedule.producer_check),
+            (self._expire_producers, min(schedule.initial_delay, schedule.producer_check), schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
         self._volume.run(self._run_retention())

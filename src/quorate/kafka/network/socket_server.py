@@ -18,6 +18,7 @@ from quorate.common.environment import MILLISECOND, Connection, Environment, Tim
 from quorate.common.internal_errors import Watchdog
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.network.connection_quotas import ConnectionQuotas
 from quorate.kafka.network.counters import RequestTimes
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, UnsupportedVersionError, read_header
@@ -35,7 +36,8 @@ _BUFFERED_MAX = 512 << 20
 """The limit on the total bytes of incomplete requests, unless ``queued.max.request.bytes`` is positive."""
 STALL_TIMEOUT = 60_000 * MILLISECOND
 """A client is disconnected if an incomplete request, or the sending of a response, makes no progress for this long."""
-_IDLE_CHECK_INTERVAL = 10_000 * MILLISECOND
+_IDLE_CHECK_MIN, _IDLE_CHECK_MAX = 100 * MILLISECOND, 10_000 * MILLISECOND
+"""The bounds of the interval between idle checks, which is a quarter of ``connections.max.idle.ms``."""
 _REBALANCE_TIMEOUT = 300_000 * MILLISECOND
 """The default of ``max.poll.interval.ms``. JoinGroup and SyncGroup may wait this long for other members."""
 
@@ -360,15 +362,15 @@ class SocketServer:
         """The bytes of each client's incomplete request. ``_buffered`` is their sum."""
         self._buffered = 0
         self._max_idle: int = config.get("connections.max.idle.ms") * MILLISECOND
-        self._max_connections: int = config.get("max.connections")
-        self._max_per_ip: int = config.get("max.connections.per.ip")
+        quarter = self._max_idle // 4 if self._max_idle > 0 else _IDLE_CHECK_MAX
+        self._idle_check_interval = min(max(quarter, _IDLE_CHECK_MIN), _IDLE_CHECK_MAX)
+        self.quotas = ConnectionQuotas(config)
         self.times: dict[int, RequestTimes] = {}
         """The request latencies, by ``Request.kind``."""
         self.accepted: dict[str, int] = {}
         """The total number of accepted connections, by listener."""
         self._clients: dict[ClientConnection, None] = {}
-        self._by_ip: dict[str, int] = {}
-        self._timer: Timer | None = env.call_at(env.now() + _IDLE_CHECK_INTERVAL, self._close_idle)
+        self._timer: Timer | None = env.call_at(env.now() + self._idle_check_interval, self._close_idle)
         self._watchdog = Watchdog(
             env,
             lambda: [
@@ -402,22 +404,31 @@ class SocketServer:
 
     def open(self) -> dict[str, int]:
         """Return the number of open connections for each listener that has ever had one."""
-        found = dict.fromkeys(self.accepted, 0)
-        for client in self._clients:
-            found[client.listener] += 1
-        return found
+        return dict(self.quotas.by_listener)
 
     def admit(self, client: ClientConnection) -> str:
         """Register a new connection. Return the reason if it is rejected, or an empty string."""
-        if len(self._clients) >= self._max_connections:
-            return f"max.connections is {self._max_connections}"
-        count = self._by_ip.get(client.host, 0)
-        if count >= self._max_per_ip:
-            return f"max.connections.per.ip is {self._max_per_ip}"
-        self._by_ip[client.host] = count + 1
+        reason = self.quotas.add(client.listener, client.host)
+        if reason:
+            return reason
+        if self.quotas.exceeded:
+            self._close_least_recently_used()
         self.accepted[client.listener] = self.accepted.get(client.listener, 0) + 1
         self._clients[client] = None
         return ""
+
+    def _close_least_recently_used(self) -> None:
+        """Make room for a connection on the inter-broker listener."""
+        others = [client for client in self._clients if client.listener != self.quotas.protected]
+        if others:
+            oldest = min(others, key=lambda client: client.last_active_at)
+            log.warning(
+                "disconnecting client %s on %s: a broker needs its place (max.connections)",
+                oldest.host,
+                oldest.listener,
+            )
+            self.remove(oldest)
+            oldest.abort()
 
     def track_buffered(self, client: ClientConnection, size: int) -> None:
         """Record that the client's incomplete request now has ``size`` bytes.
@@ -447,11 +458,7 @@ class SocketServer:
         if client not in self._clients:
             return
         del self._clients[client]
-        count = self._by_ip[client.host] - 1
-        if count:
-            self._by_ip[client.host] = count
-        else:
-            del self._by_ip[client.host]
+        self.quotas.remove(client.listener, client.host)
 
     def _close_idle(self) -> None:
         """Disconnect idle and stalled clients. One periodic scan is cheaper than a timer for each client."""
@@ -466,7 +473,7 @@ class SocketServer:
                 client.abort()
             elif 0 < self._max_idle < idle_time and not client.has_pending_requests:
                 client.close()
-        self._timer = self.env.call_at(now + _IDLE_CHECK_INTERVAL, self._close_idle)
+        self._timer = self.env.call_at(now + self._idle_check_interval, self._close_idle)
 
     def close(self) -> None:
         if self._timer is not None:

@@ -57,6 +57,7 @@ class AuthenticatingEnvironment:
         self._connections = SocketServer(self._env, config, dispatcher.run)
         self._connections.login_max_bytes = self._sasl.max_bytes
         self._connections.principals = config.security.principals()
+        self.quotas = self._connections.quotas
         self.accept_login = self._connections.accept(config.controller_listeners[0].name)
 
     def is_authenticated(self, login: ClientConnection) -> bool:

@@ -34,6 +34,7 @@ class ControllerApis:
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
         self.dispatcher.add(DescribeConfigsApis(config, service.image).handlers())
         self._connections = SocketServer(env, config, self.dispatcher.run)
+        self.quotas = self._connections.quotas
         self._brokers: dict[RequestChannel, int] = {}
         """The id of the broker on each connection."""
         self.accept = self._connections.accept(config.controller_listeners[0].name)

@@ -5,7 +5,7 @@ which kind it is.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from quorate.common.disk import Disk
 from quorate.common.environment import MILLISECOND, Environment
@@ -170,6 +170,12 @@ class ControllerMember:
 
     def listen(self, listener: MetadataListener) -> None:
         self.service.listen(listener)
+
+    def configure_connections(self, get: Callable[[str], Any]) -> None:
+        """Apply new connection limits to the controller listener. See ``ConnectionQuotas.configure``."""
+        self.port.quotas.configure(get)
+        if self._guard is not None:
+            self._guard.quotas.configure(get)
 
     def start(self) -> None:
         self._host.start()

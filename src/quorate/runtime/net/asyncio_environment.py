@@ -13,6 +13,7 @@ import ssl
 import time
 from collections.abc import Callable
 from random import Random
+from typing import NamedTuple
 
 from quorate.common.environment import MILLISECOND, Handler
 from quorate.errors import UnavailableError, UsageError
@@ -25,6 +26,19 @@ _log = logging.getLogger(__name__)
 
 BACKLOG = 4096
 """The default length of the accept queue. The kernel caps it at net.core.somaxconn."""
+
+
+class SocketOptions(NamedTuple):
+    """Sizes that replace the defaults, or 0 to keep them. A fixed buffer size turns the kernel's autotuning off."""
+
+    backlog: int = 0
+    """The length of the accept queue."""
+    send_buffer: int = 0
+    """SO_SNDBUF of accepted connections, in bytes."""
+    receive_buffer: int = 0
+    """SO_RCVBUF of accepted connections, in bytes."""
+    outgoing_receive_buffer: int = 0
+    """SO_RCVBUF of outgoing connections, in bytes."""
 
 
 class _Listener:
@@ -111,6 +125,8 @@ class AsyncioEnvironment:
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False
+        self.socket_options = SocketOptions()
+        """The options of the sockets that are opened from now on. ``secured`` copies them."""
 
     def secured(
         self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, allow_plaintext: bool = False
@@ -153,8 +169,12 @@ class AsyncioEnvironment:
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> _Listener:
         """Accept connections. An empty ``host`` means all IPv4 and IPv6 addresses, and port 0 means any free port."""
-        backlog = backlog or BACKLOG
-        listener = _Listener(_bind(host, port, backlog))
+        backlog = backlog or self.socket_options.backlog or BACKLOG
+        sockets = _bind(host, port, backlog)
+        for sock in sockets:  # Accepted sockets inherit the sizes.
+            _set_buffer(sock, socket.SO_SNDBUF, self.socket_options.send_buffer)
+            _set_buffer(sock, socket.SO_RCVBUF, self.socket_options.receive_buffer)
+        listener = _Listener(sockets)
         admission = self._members if members else self._clients
 
         def make() -> Stream:
@@ -179,7 +199,11 @@ class AsyncioEnvironment:
         stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                await resolver.connect(host, lambda ip: self.loop.create_connection(lambda: stream, ip, port))
+                transport, _ = await resolver.connect(
+                    host, lambda ip: self.loop.create_connection(lambda: stream, ip, port)
+                )
+                if (size := self.socket_options.outgoing_receive_buffer) and not transport.is_closing():
+                    _set_buffer(transport.get_extra_info("socket"), socket.SO_RCVBUF, size)
                 await stream.ready()
             return
         except TimeoutError:
@@ -216,6 +240,11 @@ def cannot_listen(shown: str, error: Exception) -> UsageError:
     passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
     kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError
     return kind(f"cannot listen on {shown}: {describe_error(error)}")
+
+
+def _set_buffer(sock: socket.socket, option: int, size: int) -> None:
+    if size:
+        sock.setsockopt(socket.SOL_SOCKET, option, size)
 
 
 def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:

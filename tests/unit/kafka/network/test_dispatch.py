@@ -10,6 +10,7 @@ from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client, frame
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.socket_server import SocketServer
@@ -24,11 +25,6 @@ SETTINGS = {
 }
 
 
-class Settings:
-    def get(self, name: str) -> Any:
-        return SETTINGS[name]
-
-
 class Bench:
     def __init__(self) -> None:
         image = MetadataImage("cluster")
@@ -41,7 +37,8 @@ class Bench:
                 Api.METADATA: lambda request: request.respond({"cluster_id": "cluster"}),
             }
         )
-        self.client = Client(SocketServer(Clock(), Settings(), self.dispatcher.run))  # type: ignore[arg-type]
+        config = ServerConfig(1, voters={}, log_dirs=["data"], values=SETTINGS)
+        self.client = Client(SocketServer(Clock(), config, self.dispatcher.run))
 
     def request(self, version: int, **message: Any) -> Message:
         self.client.handler.received(encode_request(Api.API_VERSIONS, version, 7, None, message))

@@ -1,13 +1,12 @@
 """Tests for a client connection of ``SocketServer``: response order, backpressure, limits and timeouts."""
 
-from typing import Any
-
 import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client, frame
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.request import Request
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api
@@ -24,13 +23,10 @@ SETTINGS = {
 class Bench:
     def __init__(self, **settings: int) -> None:
         self.env = Clock()
-        self.settings = SETTINGS | settings
+        config = ServerConfig(1, voters={}, log_dirs=["data"], values=SETTINGS | settings)
         self.run: list[Request] = []
         """The requests that were dispatched since the last ``take_dispatched``."""
-        self.connections = SocketServer(self.env, self, self.run.append)  # type: ignore[arg-type]
-
-    def get(self, name: str) -> Any:
-        return self.settings[name]
+        self.connections = SocketServer(self.env, config, self.run.append)
 
     def client(self, host: str = "127.0.0.1") -> Client:
         return Client(self.connections, host)

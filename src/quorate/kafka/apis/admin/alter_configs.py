@@ -3,13 +3,18 @@
 The broker validates broker configs and changes its own loggers. The controller validates and stores the rest.
 """
 
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.apis.admin.describe_configs import check_node
-from quorate.kafka.config import definitions
+from quorate.kafka.config import constraints, definitions
+from quorate.kafka.config.dynamic import needs_restart
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, MetadataImage
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.error_response import controller_error_response
@@ -17,6 +22,7 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 _TIMEOUT = 30_000 * MILLISECOND
+_STORE_LOCATION = re.compile(r"listener\.name\.([^.]+)\.(ssl\.(?:key|trust)store\.location)")
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
 Key = tuple[int, str]
@@ -26,8 +32,9 @@ Key = tuple[int, str]
 class AlterConfigsApis:
     """The handlers that validate config changes and forward them to the controller."""
 
-    def __init__(self, node: int, image: MetadataImage, controllers: ControllerClient) -> None:
-        self._node = node
+    def __init__(self, config: ServerConfig, image: MetadataImage, controllers: ControllerClient) -> None:
+        self._config = config
+        self._node = config.node_id
         self._image = image
         self._controllers = controllers
 
@@ -110,9 +117,9 @@ class AlterConfigsApis:
         if fixed:
             raise _invalid_configs("Cannot update these configs dynamically", fixed)
         for key, value in settings.items():
-            if key in known:
+            if key in known or definitions.LISTENER_LIMIT.fullmatch(key):
                 try:
-                    known[key].parse(value)
+                    definitions.parse_broker(key, value)
                 except KafkaError as error:
                     raise KafkaError(ErrorCode.INVALID_REQUEST, error.message) from None
         own = [key for key in settings if key in known and known[key].update == "each"]
@@ -120,6 +127,34 @@ class AlterConfigsApis:
             raise _invalid_configs(
                 "Cannot update these configs at default cluster level, broker id must be specified", own
             )
+        for _, message in constraints.violations(partial(self._value_after, name, settings)):
+            raise KafkaError(ErrorCode.INVALID_REQUEST, message)
+        before = self._image.config(BROKER, name)
+        unapplied = [
+            key
+            for key, value in settings.items()
+            if needs_restart(key) and value != before.get(key) and not self._names_current_store(key, value)
+        ]
+        if unapplied:
+            raise _invalid_configs(
+                "Quorate reads these configs only from the configuration file, at startup", unapplied
+            )
+
+    def _value_after(self, name: str, settings: Mapping[str, str], key: str) -> Any:
+        """Return this broker's value of ``key`` once the resource ``name`` has the configs ``settings``."""
+        for resource in (str(self._node), ""):
+            texts = settings if resource == name else self._image.config(BROKER, resource)
+            if key in texts:
+                return definitions.broker()[key].parse(texts[key])
+        return self._config.get(key)
+
+    def _names_current_store(self, key: str, value: str) -> bool:
+        """Return whether this sets a listener's key store or trust store to the file that it already uses.
+
+        Operators do that to make Kafka reload the file. Quorate reloads it whenever it changes.
+        """
+        match = _STORE_LOCATION.fullmatch(key)
+        return match is not None and self._config.security.get(match[1], match[2]) == value
 
 
 def _invalid_configs(reason: str, names: list[str]) -> KafkaError:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
+from quorate.kafka.config import definitions, groups
 from quorate.kafka.metadata.image import GROUP, MetadataImage
 
 
@@ -11,8 +12,9 @@ class GroupSettings:
 
     __slots__ = (
         "_get",
+        "assignors",
         "commit_timeout",
-        "consumer_session_timeout",
+        "consumer_protocol",
         "expiry_interval",
         "initial_rebalance_delay",
         "load_buffer",
@@ -40,7 +42,10 @@ class GroupSettings:
         """The maximum number of members of a consumer group."""
         self.migration: str = get("group.consumer.migration.policy").lower()
         """The protocol changes allowed with members: ``upgrade``, ``downgrade``, ``bidirectional`` or ``disabled``."""
-        self.consumer_session_timeout: int = get("group.consumer.session.timeout.ms")
+        self.assignors = definitions.assignor_names(get("group.consumer.assignors"))
+        """The names of the assignors that members of consumer groups may choose. The first is the default."""
+        self.consumer_protocol = "consumer" in get("group.coordinator.rebalance.protocols")
+        """Whether the consumer protocol (KIP-848) is enabled."""
         self.max_metadata: int = get("offset.metadata.max.bytes")
         """The maximum characters of the metadata that a client stores with an offset."""
         self.load_buffer: int = get("offsets.load.buffer.size")
@@ -56,5 +61,4 @@ class GroupSettings:
 
     def of_group(self, image: MetadataImage, group: str, name: str) -> int:
         """Return a group's setting, such as ``consumer.session.timeout.ms``, or else the broker's default."""
-        value = image.config(GROUP, group).get(name)
-        return self._get(f"group.{name}") if value is None else int(value)
+        return groups.effective(image.config(GROUP, group), name, self._get)

@@ -129,7 +129,7 @@ class GroupShard:
         if not isinstance(group, ConsumerGroup):
             if value is None:
                 return
-            group = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now())
+            group = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now(), self._settings.assignors)
         if kind == consumer_records.EPOCH and value is None:
             del self.groups[name]
         else:
@@ -144,7 +144,8 @@ class GroupShard:
             if isinstance(group, ClassicGroup):
                 group.start_sessions(now)
             else:
-                group.start_sessions(now, self._settings.consumer_session_timeout)
+                session = self._settings.of_group(self._topics.image, group.id, "consumer.session.timeout.ms")
+                group.start_sessions(now, session)
             self.process_events(group)
         self._expire_later()
         self._ready(self)
@@ -185,7 +186,7 @@ class GroupShard:
         if group is not None and group.state == DEAD:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         changes = None if group is None or group.state == EMPTY else self._upgrade(group)
-        new = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now())
+        new = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now(), self._settings.assignors)
         if group is None:
             return new
         self._replace(group)

@@ -68,7 +68,7 @@ class Bench:
         self.controllers = Controllers()
         dispatcher = Dispatcher(1, image, {})
         dispatcher.add(DescribeConfigsApis(config, image).handlers())
-        dispatcher.add(AlterConfigsApis(1, image, self.controllers).handlers())
+        dispatcher.add(AlterConfigsApis(config, image, self.controllers).handlers())
         self.client = Client(SocketServer(Clock(), config, dispatcher.run))
 
     def request(self, api: Api, version: int, **message: Any) -> Message:

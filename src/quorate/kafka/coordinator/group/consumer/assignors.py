@@ -120,4 +120,4 @@ def by_range(
 
 
 ASSIGNORS: dict[str, Assignor] = {"uniform": uniform, "range": by_range}
-"""The assignors, by the name that consumers request. The first is the default."""
+"""The assignors, by the name that consumers request."""

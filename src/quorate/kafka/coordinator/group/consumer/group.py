@@ -12,7 +12,7 @@ when they are committed. Until then the group is *busy*, and the next request wa
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from uuid import UUID
 
@@ -122,8 +122,10 @@ class ConsumerGroup:
     pending: Mapping[str, int] = {}
     """Always empty, because a consumer group keeps no pending members."""
 
-    def __init__(self, id: str, random: Random, now: int) -> None:
+    def __init__(self, id: str, random: Random, now: int, assignors: Sequence[str] = tuple(ASSIGNORS)) -> None:
         self.id = id
+        self._assignors = assignors
+        """The names of the enabled assignors. The first is the default."""
         self.since = now
         """The time at which the last member left."""
         self.epoch = 1
@@ -328,8 +330,10 @@ class ConsumerGroup:
 
     def assignor(self, members: Mapping[str, ConsumerGroupMember] | None = None) -> str:
         """Return the name of the assignor that most members prefer."""
-        preferred = [member.assignor for member in (members or self.members).values() if member.assignor in ASSIGNORS]
-        return max(preferred, key=preferred.count) or "" if preferred else next(iter(ASSIGNORS))
+        preferred = [
+            member.assignor for member in (members or self.members).values() if member.assignor in self._assignors
+        ]
+        return max(preferred, key=preferred.count) or "" if preferred else self._assignors[0]
 
     def leave(self, heartbeat: MemberHeartbeat) -> GroupChanges:
         """Return the changes for a member that leaves. Raises KafkaError if it is unknown or fenced."""

@@ -36,10 +36,10 @@ class TopicResolver:
     def __init__(self, image: MetadataImage) -> None:
         self.version = 0
         """Grows when topics may have been created, deleted or expanded, and when ACLs have changed."""
-        self._image = image
+        self.image = image
 
     def partitions(self, topic_id: bytes) -> int:
-        return len(self._image.topic_ids[topic_id].partitions)
+        return len(self.image.topic_ids[topic_id].partitions)
 
     def subscriptions(
         self, members: Iterable[ConsumerGroupMember], acls: Mapping[str, MemberAcls]
@@ -52,7 +52,7 @@ class TopicResolver:
         coordinator assumes another member's ACLs until this member's first heartbeat, and corrects the assignment
         before it responds.
         """
-        topics = self._image.topics
+        topics = self.image.topics
         assumed = next(iter(acls.values()), None)
 
         @cache
@@ -73,14 +73,14 @@ class TopicResolver:
 
     def resolve_partitions(self, rows: Iterable[Message]) -> PartitionSet:
         """Convert partitions listed by topic name to topic ids, omitting unknown topics."""
-        topics = self._image.topics
+        topics = self.image.topics
         return frozenset(
             (topics[row["topic"]].id, number) for row in rows if row["topic"] in topics for number in row["partitions"]
         )
 
     def names(self, partitions: PartitionSet) -> dict[str, list[int]]:
         """Return the partition indexes by topic name, omitting deleted topics."""
-        topics = self._image.topic_ids
+        topics = self.image.topic_ids
         found: dict[str, list[int]] = {}
         for topic, number in sorted(partitions):
             if topic in topics:

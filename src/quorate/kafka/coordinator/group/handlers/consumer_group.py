@@ -4,7 +4,7 @@ from functools import partial
 
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
-from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
 from quorate.kafka.coordinator.group.consumer.members import LEAVE_EPOCH, STATIC_LEAVE_EPOCH, ConsumerGroupMember
 from quorate.kafka.coordinator.group.consumer.records import pack_partitions, unpack_partitions
@@ -43,13 +43,16 @@ class ConsumerGroupApis:
     def handlers(self) -> dict[Api, Handler]:
         return {Api.CONSUMER_GROUP_HEARTBEAT: self.heartbeat, Api.CONSUMER_GROUP_DESCRIBE: self.describe}
 
+    def _check_enabled(self) -> None:
+        if self._image.features.get(FEATURE, 0) < 1 or not self._settings.consumer_protocol:
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+
     # ---- ConsumerGroupHeartbeat
 
     def heartbeat(self, request: Request) -> None:
         try:
-            if self._image.features.get(FEATURE, 0) < 1:
-                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-            heartbeat = _parse_heartbeat(request)
+            self._check_enabled()
+            heartbeat = _parse_heartbeat(request, self._settings.assignors)
             shard = self._shards.for_key(request.message["group_id"])
             name = request.message["group_id"]
             if heartbeat.epoch == 0:
@@ -117,8 +120,7 @@ class ConsumerGroupApis:
 
     def _describe_one(self, name: str) -> Message:
         try:
-            if self._image.features.get(FEATURE, 0) < 1:
-                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+            self._check_enabled()
             if not name:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
             group = _existing_group(self._shards.for_key(name), name)
@@ -159,7 +161,7 @@ class ConsumerGroupApis:
         }
 
 
-def _parse_heartbeat(request: Request) -> MemberHeartbeat:
+def _parse_heartbeat(request: Request, assignors: tuple[str, ...]) -> MemberHeartbeat:
     """Validate and convert the request. Raises KafkaError if it is invalid."""
     message = request.message
     epoch, member_id = message["member_epoch"], message["member_id"]
@@ -188,10 +190,10 @@ def _parse_heartbeat(request: Request) -> MemberHeartbeat:
     elif epoch < LEAVE_EPOCH:
         _invalid("MemberEpoch is invalid.")
     assignor = message["server_assignor"]
-    if assignor is not None and assignor not in ASSIGNORS:
+    if assignor is not None and assignor not in assignors:
         raise KafkaError(
             ErrorCode.UNSUPPORTED_ASSIGNOR,
-            f"ServerAssignor {assignor} is not supported. Supported assignors: {', '.join(ASSIGNORS)}.",
+            f"ServerAssignor {assignor} is not supported. Supported assignors: {', '.join(assignors)}.",
         )
     if regex:
         matcher(regex)
