@@ -3,7 +3,7 @@
 A broker is fenced when no heartbeat has arrived for ``broker.session.timeout.ms``. Usually it happens sooner, because
 the connections of a dead process close. A broker that does not reconnect within ``GRACE`` counts as dead. The members
 of the quorum also detect a silent member, as after a SIGSTOP or a network partition. Such a broker is fenced after
-``SILENCE``.
+``SILENCE``, unless the session timeout differs from its default.
 
 Fencing is always safe for data. A broker that is alive after all loses its leaderships briefly, and returns with its
 next heartbeat. But on a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false

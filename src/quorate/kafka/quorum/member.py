@@ -70,6 +70,8 @@ class ControllerMember:
         """
         self._config = config
         self._cluster_id = cluster_id
+        self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or SILENCE
+        """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""
         self._on_role_change = role_changed
         self._services: list[QuorumController] = []
         self._lost: dict[int, int] = {}
@@ -145,7 +147,7 @@ class ControllerMember:
         """Return the grace period of a broker on a disconnected voter. See ``missing`` of ``QuorumController``."""
         if broker not in self.voters() or self._is_connected(broker):
             return None
-        return SILENCE if self._host.links.timed_out(sid_of(broker)) else 0
+        return self._silence if self._host.links.timed_out(sid_of(broker)) else 0
 
     def suspects(self, broker: int) -> bool:
         """Return whether the link to this broker has just closed. The suspicion is brief, because it may be alive."""
@@ -157,7 +159,7 @@ class ControllerMember:
 
     def _link_lost(self, sid: int) -> None:
         self._lost[node_of(sid)] = self._host.env.now()
-        self.service.dropped(node_of(sid), SILENCE)
+        self.service.dropped(node_of(sid), self._silence)
 
     def _role_changed(self) -> None:
         self.controllers.update_voters(addresses(self._host))
