@@ -1,5 +1,6 @@
 """What the kernel and a TLS client can observe of a server's port."""
 
+import re
 import socket
 import ssl
 import subprocess
@@ -15,6 +16,16 @@ def listeners(port: int) -> dict[str, int]:
     rows = subprocess.run(["ss", "-Hltn", f"sport = :{port}"], capture_output=True, text=True, check=True).stdout
     found = {row.split()[3].rpartition(":")[0]: int(row.split()[2]) for row in rows.splitlines()}
     return {"*" if host in ("0.0.0.0", "[::]") else host: backlog for host, backlog in found.items()}
+
+
+def buffer_sizes(selector: str) -> set[tuple[int, int]]:
+    """The receive and send buffer sizes of the connections that an ``ss`` filter such as ``sport = :9092`` selects.
+
+    Linux reports twice the size that was set, because it includes its own overhead.
+    """
+    command = ["ss", "-Htnm", "state", "established", selector]
+    rows = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    return {(int(receive) // 2, int(send) // 2) for receive, send in re.findall(r",rb(\d+),t\d+,tb(\d+)", rows)}
 
 
 def is_closed_by_peer(connection: socket.socket, seconds: float = TIMEOUT_S) -> bool:

@@ -1,5 +1,7 @@
 """Raw requests to a real Kafka node, for the tests of its settings."""
 
+import socket
+import struct
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -10,7 +12,7 @@ from tests.support.kafka_logs import all_records
 from tests.support.kafka_wire import Fields, Wire
 from tests.support.processes import wait_until
 
-from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
 from quorate.kafka.protocol.batches import Record, batches, build
 
 TIMEOUT_S = 60.0
@@ -34,6 +36,25 @@ def configure(node: Node, settings: Mapping[str, object], without: Sequence[str]
     node.config.write_text("\n".join([*lines, *[f"{name}={value}" for name, value in settings.items()], ""]))
 
 
+def alter_config(node: Node, type_: int, resource: str, settings: Mapping[str, object]) -> int:
+    """Set dynamic configs, or delete those whose value is None. Return the error code."""
+    configs = [
+        {"name": name, "config_operation": int(value is None), "value": None if value is None else str(value)}
+        for name, value in settings.items()
+    ]
+    resources = [{"resource_type": type_, "resource_name": resource, "configs": configs}]
+    return int(send_request(node, "IncrementalAlterConfigs", 1, resources=resources)["responses"][0]["error_code"])
+
+
+def is_served(connection: socket.socket) -> bool:
+    """Return whether a new connection gets a response to ApiVersions, instead of being closed."""
+    try:
+        connection.sendall(encode_request(Api.API_VERSIONS, 0, 1, "test", {}))
+        return bool(connection.recv(1 << 16))
+    except ConnectionError:
+        return False
+
+
 def when_loaded(request: Callable[[], int]) -> int:
     """Repeat a request until the coordinator has loaded its partition, and return the error code."""
     codes: list[int] = []
@@ -50,6 +71,54 @@ def commit(node: Node, group: str, topic: str, offset: int, metadata: str = "") 
     partitions = [{"partition_index": 0, "committed_offset": offset, "committed_metadata": metadata}]
     response = send_request(node, "OffsetCommit", 5, group_id=group, topics=[{"name": topic, "partitions": partitions}])
     return int(response["topics"][0]["partitions"][0]["error_code"])
+
+
+def find_coordinator(node: Node, key: str, key_type: int = 0) -> None:
+    assert when_loaded(lambda: send_request(node, "FindCoordinator", 2, key=key, key_type=key_type)["error_code"]) == 0
+
+
+def init_producer(node: Node, name: str, timeout_ms: int = 1000) -> Fields:
+    responses: list[Fields] = []
+
+    def request() -> int:
+        responses.append(
+            send_request(node, "InitProducerId", 1, transactional_id=name, transaction_timeout_ms=timeout_ms)
+        )
+        return int(responses[-1]["error_code"])
+
+    find_coordinator(node, name, 1)
+    when_loaded(request)
+    return responses[-1]
+
+
+def join(node: Node, group: str, session_ms: int = 60_000) -> int:
+    """Join with the classic protocol, and return the error code."""
+    fields = {
+        "group_id": group,
+        "session_timeout_ms": session_ms,
+        "rebalance_timeout_ms": 60_000,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range", "metadata": struct.pack(">hii", 0, 0, -1)}],
+    }
+    find_coordinator(node, group)
+    return when_loaded(lambda: send_request(node, "JoinGroup", 3, member_id="", **fields)["error_code"])
+
+
+def heartbeat(node: Node, group: str, member: str, **more: Any) -> Fields:
+    """Join with the consumer protocol, which kafka-python does not support."""
+    fields = {"group_id": group, "member_id": member, "member_epoch": 0, "rebalance_timeout_ms": 60_000}
+    request = {**fields, "subscribed_topic_names": ["none"], "topic_partitions": [], **more}
+    responses: list[Fields] = []
+
+    def send() -> int:
+        with Wire(node.host, node.port) as wire:
+            wire.send_frame(encode_request(Api.CONSUMER_GROUP_HEARTBEAT, 1, 1, "test", request)[4:])
+            responses.append(decode_response(Api.CONSUMER_GROUP_HEARTBEAT, 1, wire.frame())[1])
+        return int(responses[-1]["error_code"])
+
+    find_coordinator(node, group)
+    when_loaded(send)
+    return responses[-1]
 
 
 class Topic:
@@ -104,6 +173,13 @@ class Topic:
             "partitions"
         ]
         return partitions
+
+    def producers(self) -> list[int]:
+        """Return the ids of the producers whose state the partition has."""
+        topics = [{"name": self.name, "partition_indexes": [0]}]
+        [partition] = send_request(self.node, "DescribeProducers", 0, topics=topics)["topics"][0]["partitions"]
+        assert partition["error_code"] == 0
+        return [producer["producer_id"] for producer in partition["active_producers"]]
 
     def setting(self, name: str) -> str:
         resources = [{"resource_type": _TOPIC_RESOURCE, "resource_name": self.name, "configuration_keys": [name]}]

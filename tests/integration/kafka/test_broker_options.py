@@ -20,87 +20,43 @@ from tests.integration.kafka.raw_requests import (
     Topic,
     commit,
     configure,
+    find_coordinator,
+    heartbeat,
+    init_producer,
+    join,
     now_ms,
     send_request,
     when_loaded,
 )
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_tokens import PACKAGE
-from tests.support.kafka_wire import Fields, Wire
+from tests.support.kafka_wire import Fields
 from tests.support.key_stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 
 from quorate.kafka.metadata.image import GROUP
-from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
+from quorate.kafka.protocol import ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 
 TRANSACTIONAL = 0x10
 """The transactional bit of a batch's attributes."""
 
 
-def find_coordinator(node: Node, key: str, key_type: int = 0) -> None:
-    assert when_loaded(lambda: send_request(node, "FindCoordinator", 2, key=key, key_type=key_type)["error_code"]) == 0
-
-
-def init_producer(node: Node, name: str, timeout_ms: int = 1000) -> Fields:
-    responses: list[Fields] = []
-
-    def request() -> int:
-        responses.append(
-            send_request(node, "InitProducerId", 1, transactional_id=name, transaction_timeout_ms=timeout_ms)
-        )
-        return int(responses[-1]["error_code"])
-
-    find_coordinator(node, name, 1)
-    when_loaded(request)
-    return responses[-1]
-
-
-def join(node: Node, group: str, session_ms: int = 60_000) -> int:
-    """Join with the classic protocol, and return the error code."""
-    fields = {
-        "group_id": group,
-        "session_timeout_ms": session_ms,
-        "rebalance_timeout_ms": 60_000,
-        "protocol_type": "consumer",
-        "protocols": [{"name": "range", "metadata": struct.pack(">hii", 0, 0, -1)}],
-    }
-    find_coordinator(node, group)
-    return when_loaded(lambda: send_request(node, "JoinGroup", 3, member_id="", **fields)["error_code"])
-
-
-def heartbeat(node: Node, group: str, member: str) -> Fields:
-    """Join with the consumer protocol, which kafka-python does not support."""
-    fields = {"group_id": group, "member_id": member, "member_epoch": 0, "rebalance_timeout_ms": 60_000}
-    request = {**fields, "subscribed_topic_names": ["none"], "topic_partitions": []}
-    responses: list[Fields] = []
-
-    def send() -> int:
-        with Wire(node.host, node.port) as wire:
-            wire.send_frame(encode_request(Api.CONSUMER_GROUP_HEARTBEAT, 1, 1, "test", request)[4:])
-            responses.append(decode_response(Api.CONSUMER_GROUP_HEARTBEAT, 1, wire.frame())[1])
-        return int(responses[-1]["error_code"])
-
-    find_coordinator(node, group)
-    when_loaded(send)
-    return responses[-1]
-
-
 class TestLimits:
-    """One node with many limits."""
+    """One broker with many limits."""
 
     @pytest.fixture(scope="class")
     @classmethod
-    def cluster(cls, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-        cluster = Cluster(OURS, tmp_path_factory.mktemp("limits"))
+    def cluster(cls, tmp_path_factory: pytest.TempPathFactory, controllers: int) -> Cluster:
+        cluster = Cluster(OURS, tmp_path_factory.mktemp("limits"), controllers=controllers)
         [node] = cluster.nodes
+        [controller] = cluster.controllers or cluster.nodes
+        configure(controller, {"num.partitions": 3, "delete.topic.enable": "false"})
         settings = {
             "broker.id": 1,
             "log.dir": node.folder / "data",
-            "controller.quorum.bootstrap.servers": f"{node.host}:{node.controller_port}",
-            "num.partitions": 3,
-            "delete.topic.enable": "false",
+            "controller.quorum.bootstrap.servers": f"{controller.host}:{controller.controller_port}",
             "fetch.max.bytes": 1024,
             "max.incremental.fetch.session.cache.slots": 0,
             "socket.request.max.bytes": 100_000,
@@ -135,11 +91,13 @@ class TestLimits:
     def test_no_configured_setting_is_reported_as_ineffective(self, node: Node) -> None:
         assert not [line for line in node.log().splitlines() if node.config.name in line and "no effect" in line]
 
-    def test_ineffective_topic_setting_is_logged(self, node: Node) -> None:
+    def test_ineffective_topic_setting_is_logged(self, cluster: Cluster, node: Node) -> None:
         Topic(node, "compressed").create({"compression.type": "zstd", "preallocate": "false", "segment.ms": 5})
-        [warning] = [line for line in node.log().splitlines() if "topic compressed" in line and "no effect" in line]
+        lines = (cluster.controllers or cluster.nodes)[0].log().splitlines()
+        [warning] = [line for line in lines if "topic compressed" in line and "no effect" in line]
         assert "compression.type" in warning
 
+    @pytest.mark.setting("delete.topic.enable", "broker.id", "controller.quorum.bootstrap.servers")
     def test_default_partition_count_and_disabled_topic_deletion(self, node: Node) -> None:
         topics = [{"name": "kept", "num_partitions": -1, "replication_factor": -1}]
         assert (
@@ -149,6 +107,7 @@ class TestLimits:
         [result] = send_request(node, "DeleteTopics", 3, topic_names=["kept"], timeout_ms=60_000)["responses"]
         assert result["error_code"] == ErrorCode.TOPIC_DELETION_DISABLED
 
+    @pytest.mark.setting("fetch.max.bytes", "max.incremental.fetch.session.cache.slots")
     def test_fetch_size_limit_and_disabled_sessions(self, node: Node) -> None:
         topic = Topic(node, "fetched").create()
         assert [topic.produce(value=bytes(800)) for _ in range(3)] == [0] * 3
@@ -156,6 +115,7 @@ class TestLimits:
         assert 800 < len(response["records"]) <= 1024
         assert response["session_id"] == 0
 
+    @pytest.mark.setting("socket.request.max.bytes", "queued.max.request.bytes")
     def test_oversized_and_incomplete_requests_close_the_connection(self, node: Node) -> None:
         with ExitStack() as stack:
             large, larger, smaller = (
@@ -167,6 +127,7 @@ class TestLimits:
             assert is_closed_by_peer(large, 25)
             assert is_closed_by_peer(larger, 25)
 
+    @pytest.mark.setting("quota.window.num", "quota.window.size.seconds")
     def test_quota_is_averaged_over_its_windows(self, node: Node) -> None:
         topic = Topic(node, "throttled").create()
 
@@ -187,6 +148,14 @@ class TestLimits:
         set_quota(remove=True)
         assert 0 < throttles[-1] - (len(batch) - 8000) < 100, "a byte takes 1 ms, and two windows of 4 s are granted"
 
+    @pytest.mark.setting(
+        "group.max.session.timeout.ms",
+        "group.max.size",
+        "group.consumer.max.size",
+        "group.consumer.heartbeat.interval.ms",
+        "group.consumer.migration.policy",
+        "offsets.topic.segment.bytes",
+    )
     def test_group_limits(self, node: Node) -> None:
         assert join(node, "classic", session_ms=60_001) == ErrorCode.INVALID_SESSION_TIMEOUT
         assert [join(node, "classic") for _ in range(2)] == [0, ErrorCode.GROUP_MAX_SIZE_REACHED]
@@ -195,6 +164,13 @@ class TestLimits:
         assert heartbeat(node, "classic", "migrant")["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND
         assert Topic(node, "__consumer_offsets").setting("segment.bytes") == str(2 << 20)
 
+    @pytest.mark.setting(
+        "transaction.max.timeout.ms",
+        "transaction.partition.verification.enable",
+        "transaction.state.log.num.partitions",
+        "transaction.state.log.segment.bytes",
+        "transaction.state.log.min.isr",
+    )
     def test_transaction_limits_and_disabled_verification(self, node: Node) -> None:
         assert init_producer(node, "slow", 5001)["error_code"] == ErrorCode.INVALID_TRANSACTION_TIMEOUT
         producer = init_producer(node, "unannounced")
@@ -205,6 +181,7 @@ class TestLimits:
         assert len(state.partitions()) == 2
         assert [state.setting(name) for name in ("segment.bytes", "min.insync.replicas")] == [str(3 << 20), "1"]
 
+    @pytest.mark.setting("offset.metadata.max.bytes")
     def test_coordinators_load_with_buffers_smaller_than_a_batch(self, cluster: Cluster, node: Node) -> None:
         Topic(node, "read").create()
         find_coordinator(node, "readers")
@@ -224,7 +201,8 @@ class TestLimits:
         assert offsets()["topics"][0]["partitions"][0]["committed_offset"] == 7
 
 
-def test_connection_limits_and_idle_timeout(tmp_path: Path) -> None:
+@pytest.mark.setting("max.connections", "max.connections.per.ip", "connections.max.idle.ms")
+def test_connection_limits_and_idle_timeout(tmp_path: Path, controllers: int) -> None:
     settings = {
         "max.connections": "5",
         "max.connections.per.ip": "3",
@@ -234,7 +212,7 @@ def test_connection_limits_and_idle_timeout(tmp_path: Path) -> None:
         "group.consumer.max.size": "1",
         "offsets.topic.num.partitions": "1",
     }
-    with Cluster(OURS, tmp_path, settings=settings) as cluster, ExitStack() as stack:
+    with Cluster(OURS, tmp_path, settings=settings, controllers=controllers) as cluster, ExitStack() as stack:
         [node] = cluster.nodes
         assert heartbeat(node, "group", "silent")["error_code"] == 0
         wait_until(lambda: heartbeat(node, "group", "next")["error_code"] == 0, 40, "the session expires before 45 s")
@@ -470,21 +448,27 @@ def test_scrubber_runs_periodically(tmp_path: Path) -> None:
         wait_until(lambda: passes() >= 3, TIMEOUT_S, "a third pass")
 
 
-def test_metadata_log_segment_size_is_configurable(tmp_path: Path) -> None:
-    with Cluster(OURS, tmp_path, settings={"metadata.log.segment.bytes": str(16 << 20)}) as cluster:
+@pytest.mark.setting("metadata.log.segment.bytes")
+def test_metadata_log_segment_size_is_configurable(tmp_path: Path, controllers: int) -> None:
+    with Cluster(
+        OURS, tmp_path, settings={"metadata.log.segment.bytes": str(16 << 20)}, controllers=controllers
+    ) as cluster:
         [node] = cluster.nodes
+        [controller] = cluster.controllers or cluster.nodes
         for letter in "abcdefghijk":  # Each round writes 1 MB of metadata.
             configs = [{"name": "errors.deadletterqueue.topic.name", "value": letter * 32_000}]
             groups = [{"resource_type": GROUP, "resource_name": f"g{n}", "configs": configs} for n in range(33)]
             results = send_request(node, "AlterConfigs", 1, resources=groups)["responses"]
             assert {result["error_code"] for result in results} == {0}
-        assert max(path.stat().st_size for path in node.folder.glob("metadata/**/journal/*")) > 10 << 20
+        assert max(path.stat().st_size for path in controller.folder.glob("metadata/**/journal/*")) > 10 << 20
 
 
-def test_controller_auto_joins_the_quorum(tmp_path: Path) -> None:
-    cluster = Cluster(OURS, tmp_path, 2)
-    first, second = cluster.nodes
-    for node in cluster.nodes:
+@pytest.mark.setting("controller.quorum.auto.join.enable")
+def test_controller_auto_joins_the_quorum(tmp_path: Path, controllers: int) -> None:
+    cluster = Cluster(OURS, tmp_path, 2 - controllers, controllers=2 * controllers)
+    first, second = cluster.controllers or cluster.nodes
+    broker = cluster.nodes[0]
+    for node in (*cluster.controllers, *cluster.nodes):
         servers = {"controller.quorum.bootstrap.servers": f"{first.host}:{first.controller_port}"}
         configure(node, servers, without=["controller.quorum.voters"])
     configure(second, {"controller.quorum.auto.join.enable": "true"})
@@ -492,12 +476,13 @@ def test_controller_auto_joins_the_quorum(tmp_path: Path) -> None:
     def voters() -> set[int]:
         topics = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
         with suppress(OSError):
-            for topic in send_request(first, "DescribeQuorum", 0, topics=topics)["topics"]:
+            for topic in send_request(broker, "DescribeQuorum", 0, topics=topics)["topics"]:
                 return {voter["replica_id"] for voter in topic["partitions"][0]["current_voters"]}
         return set()
 
     with closing(cluster):
-        first.start()
+        for node in {first, broker}:
+            node.start()
         cluster.serving()
-        second.start("--cluster-id", send_request(first, "Metadata", 9, topics=[])["cluster_id"])
-        wait_until(lambda: voters() == {1, 2}, TIMEOUT_S, "two voters")
+        second.start("--cluster-id", send_request(broker, "Metadata", 9, topics=[])["cluster_id"])
+        wait_until(lambda: voters() == {first.number, second.number}, TIMEOUT_S, "two voters")
