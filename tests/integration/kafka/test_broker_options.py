@@ -92,10 +92,10 @@ class TestLimits:
         assert not [line for line in node.log().splitlines() if node.config.name in line and "no effect" in line]
 
     def test_ineffective_topic_setting_is_logged(self, cluster: Cluster, node: Node) -> None:
-        Topic(node, "compressed").create({"compression.type": "zstd", "preallocate": "false", "segment.ms": 5})
+        Topic(node, "compressed").create({"compression.type": "zstd", "preallocate": "true", "segment.ms": 5})
         lines = (cluster.controllers or cluster.nodes)[0].log().splitlines()
         [warning] = [line for line in lines if "topic compressed" in line and "no effect" in line]
-        assert "compression.type" in warning
+        assert "preallocate" in warning
 
     @pytest.mark.setting("delete.topic.enable", "broker.id", "controller.quorum.bootstrap.servers")
     def test_default_partition_count_and_disabled_topic_deletion(self, node: Node) -> None:

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.compression import NAMES as CODEC_NAMES
 
 BOOLEAN, STRING, INT, SHORT, LONG, DOUBLE, LIST, CLASS, PASSWORD = range(1, 10)
 """The type codes of DescribeConfigs."""
@@ -266,6 +267,9 @@ def parse_broker(name: str, value: str) -> Any:
     elif name == "group.consumer.migration.policy" and parsed.lower() not in _MIGRATION_POLICIES:
         expected = ", ".join(_MIGRATION_POLICIES)
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"invalid policy {parsed!r}, expected one of {expected}")
+    elif name == "offsets.topic.compression.codec" and not 0 <= parsed < len(CODEC_NAMES):
+        codecs = ", ".join(f"{number} ({codec})" for number, codec in enumerate(CODEC_NAMES))
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown compression type id: {parsed}, expected one of {codecs}")
     for definition in topic().values():
         for synonym, factor in definition.synonyms:
             if synonym == name:

@@ -43,8 +43,6 @@ def _check_topic(topic: str, settings: _Changes) -> None:
     for name, value in given.items():
         definition = definitions.topic()[name]
         served = definition.internal or any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms)
-        # The coordinator sets this, as Kafka's does, and never compresses its records.
-        served = served or (topic, name, value) == ("__transaction_state", "compression.type", "uncompressed")
         if not served and definition.parse(value) != definition.default:
             log.warning("topic %s: %s is a Kafka setting that has no effect here", topic, name)
 

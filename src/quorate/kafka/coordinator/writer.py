@@ -15,7 +15,8 @@ from functools import partial
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol.batches import CONTROL, Record, build
+from quorate.kafka.protocol.compression import NONE
 from quorate.kafka.replication.replica import PartitionReplica, ReplicationTimeoutError
 
 Records = list[tuple[bytes, bytes | None]]
@@ -28,6 +29,8 @@ _BATCH_OVERHEAD = 1024
 """The bytes of the maximum batch size that are reserved for the header and the framing of a record."""
 _RECORD_OVERHEAD = 32
 """The maximum bytes that a record needs in addition to its key and value."""
+_COMPRESSED_MAX = 8 << 20
+"""Larger batches are not compressed. That would stall the event loop, and could exceed the limits of decompression."""
 
 _CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -110,8 +113,13 @@ class _Batch:
 class CoordinatorWriter:
     """Batches writes, appends them with acks=-1, and applies them in log order."""
 
-    def __init__(self, env: Environment, replica: PartitionReplica, timeout: int) -> None:
-        """Create the writer. ``timeout`` is the time that a client waits for the replicas, in milliseconds."""
+    def __init__(self, env: Environment, replica: PartitionReplica, timeout: int, codec: int = NONE) -> None:
+        """Create the writer.
+
+        ``timeout`` is the time that a client waits for the replicas, in milliseconds. ``codec`` compresses the batches,
+        unless the topic's ``compression.type`` names another one.
+        """
+        self._codec = codec
         self._env = env
         self._replica = replica
         self._timeout = timeout * MILLISECOND
@@ -180,8 +188,13 @@ class CoordinatorWriter:
 
     def _send(self, writes: list[_Write], **header: int) -> None:
         now = self._env.wall_ms()
+        settings = self._replica.log.settings
+        codec = self._codec if settings.codec is None else settings.codec
+        attributes = header.get("attributes", 0)
+        if codec and not attributes & CONTROL and sum(write.size for write in writes) <= _COMPRESSED_MAX:
+            header["attributes"] = attributes | codec
         data = build((Record(key, value, now) for write in writes for key, value in write.records), **header)
-        if len(data) > self._replica.log.settings.max_message_bytes:
+        if len(data) > settings.max_message_bytes:
             for write in writes:
                 write.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
             return

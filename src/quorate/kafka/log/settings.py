@@ -3,8 +3,11 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from quorate.kafka.protocol.compression import NAMES, NONE
+
 FOREVER: Final = (1 << 63) - 1
 _JAVA_ARRAY_MAX: Final = (1 << 31) - 9
+_CODECS: Final = {"producer": None, "uncompressed": NONE, **{name: codec for codec, name in enumerate(NAMES)}}
 
 
 class LogConfig:
@@ -14,7 +17,9 @@ class LogConfig:
     """
 
     __slots__ = (
+        "codec",
         "compact",
+        "compression_level",
         "delete",
         "delete_retention_ms",
         "file_delete_delay_ms",
@@ -48,6 +53,11 @@ class LogConfig:
         policies = policy.split(",") if isinstance(policy, str) else policy
         self.compact: bool = "compact" in policies
         self.delete: bool = "delete" in policies
+        compression = get("compression.type", "producer")
+        self.codec: int | None = _CODECS[compression]
+        """The codec in which batches are stored, or None to keep the producer's."""
+        self.compression_level: int | None = get(f"compression.{compression}.level")
+        """The level for batches that arrive in another codec, or None for the default."""
         self.delete_retention_ms: int = get("delete.retention.ms", 86_400_000)
         self.file_delete_delay_ms: int = get("file.delete.delay.ms", 60_000)
         self.flush_messages: int = get("flush.messages", FOREVER)

@@ -1,7 +1,8 @@
 """Validation of a producer's record batch, with the error codes of Apache Kafka 4.4.
 
 The order of the checks is Kafka's: ProduceRequest.validateRecords, then UnifiedLog.analyzeAndValidateRecords, then
-LogValidator. As in Kafka, only errors of single records come with a message.
+LogValidator. As in Kafka, only errors of single records come with a message. A valid batch is recompressed if its codec
+is not the topic's ``compression.type``.
 """
 
 from collections.abc import Generator
@@ -24,7 +25,7 @@ from quorate.kafka.protocol.batches import (
     NO_TIMESTAMP,
 )
 from quorate.kafka.protocol.checksum import crc32c
-from quorate.kafka.protocol.compression import ZSTD, decompress
+from quorate.kafka.protocol.compression import COMPRESSION_STEP, ZSTD, compress_in_steps, decompress, has_large_state
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 DECOMPRESSED_MAX: Final = 64 << 20
@@ -61,8 +62,8 @@ class ClientBatch:
         data: The ``records`` field of the Produce request.
         where: Topic and partition, for error messages.
         now_ms: The time to which the records' timestamps must be close.
-        trust_header: Read the records only if the topic's settings require it, or if the header has no plausible
-            maximum timestamp (``quorate.produce.validation=headers``).
+        trust_header: Read the records only if the topic's settings require it, if the batch is recompressed, or if the
+            header has no plausible maximum timestamp (``quorate.produce.validation=headers``).
     """
 
     __slots__ = ("_attributes", "_error", "_max_timestamp", "_settings", "_steps", "_view", "decompressed")
@@ -76,7 +77,7 @@ class ClientBatch:
         self._error: KafkaError | None = None
         self._steps: Generator[bool, None, None] | None = None
         self.decompressed = 0
-        """The bytes of decompressed records that an unfinished validation holds."""
+        """The bytes that an unfinished validation holds: the decompressed records, and the compressor's state."""
         try:
             self._check_header(where, now_ms, trust_header)
         except KafkaError as error:
@@ -146,6 +147,7 @@ class ClientBatch:
         if (
             not trust_header
             or settings.reads_records
+            or settings.codec not in (None, attributes & CODECS)
             or attributes & LOG_APPEND_TIME
             or not (settings.log_append_time or (earliest < 0 <= first <= newest <= latest))
         ):
@@ -164,9 +166,13 @@ class ClientBatch:
         if codec or len(data) < count * _COPIED_BELOW:
             data = decompress(codec, data, DECOMPRESSED_MAX)
         largest = room = len(data)
-        if codec:
+        target = codec if settings.codec is None else settings.codec
+        compressed = codec or target
+        if compressed:
             self.decompressed = len(data)
-            largest, room = settings.max_decompressed_message_bytes, ITEMS_MAX - count
+            if codec:
+                largest = settings.max_decompressed_message_bytes
+            room = ITEMS_MAX - count
             if room < 0 and count <= len(data):
                 raise _too_many_items()
         low, compact, uses_create_time = _VARINT_FIRST_BYTE, settings.compact, not settings.log_append_time
@@ -264,7 +270,7 @@ class ClientBatch:
                     if not 0 <= headers <= end - at:
                         raise KafkaError(ErrorCode.INVALID_RECORD)
                     room -= headers
-                    if room < 0 and codec:
+                    if room < 0 and compressed:
                         raise _too_many_items()
                     while headers:
                         some = min(headers, STEP - headers_read)
@@ -282,34 +288,54 @@ class ClientBatch:
             raise KafkaError(ErrorCode.INVALID_RECORD)
         if errors:
             raise _validation_error(errors, invalid_timestamp)
-        if misnumbered:
-            yield from self._renumber(data, count)
-        if misnumbered or newest != claimed or self._attributes & LOG_APPEND_TIME:
+        if misnumbered or target != codec:
+            if misnumbered:
+                if codec and target == codec:
+                    text = "the offset deltas of the records are not 0, 1, 2 and so on"
+                    raise KafkaError(ErrorCode.INVALID_RECORD, text)
+                data = yield from _renumbered(data, count)
+            yield from self._rebuild(data, target)
+            self._max_timestamp = newest
+        elif newest != claimed or self._attributes & LOG_APPEND_TIME:
             self._max_timestamp = newest
 
-    def _renumber(self, data: Data, count: int) -> Generator[bool, None, None]:
-        """Give the well-formed records in ``data`` consecutive offsets.
-
-        Kafka 4.4 stores such a batch unchanged, so consumers see wrong offsets. It rejects the batch if it is
-        compressed.
-        """
-        if self._attributes & CODECS:
-            raise KafkaError(ErrorCode.INVALID_RECORD, "the offset deltas of the records are not 0, 1, 2 and so on")
+    def _rebuild(self, data: Data, codec: int) -> Generator[bool, None, None]:
+        """Replace the batch's records by ``data``, compressed with ``codec``. ``result`` then completes the header."""
+        settings = self._settings
+        if codec and len(data) > DECOMPRESSED_MAX:
+            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {DECOMPRESSED_MAX} bytes")
+        if has_large_state(codec, settings.compression_level):
+            self.decompressed = DECOMPRESSED_MAX
         batch = bytearray(self._view[:HEADER_SIZE])
-        end = 0
-        for index in range(count):
-            if index % STEP == 0:
+        for piece in compress_in_steps(codec, data, settings.compression_level) if codec else (data,):
+            if len(batch) + len(piece) > settings.max_message_bytes:
+                raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
+            batch += piece
+            if len(data) > COMPRESSION_STEP:
                 yield True
-            size, start = read_varint(data, end)
-            end = start + size
-            _, delta_at = read_varint(data, start + 1)
-            _, key_at = read_varint(data, delta_at)
-            body = b"".join((data[start:delta_at], pack_varint(index), data[key_at:end]))
-            batch += pack_varint(len(body)) + body
-        if len(batch) > self._settings.max_message_bytes:
-            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
         LOG_FIELDS.pack_into(batch, 0, 0, len(batch) - LENGTH_END, -1)
+        self._attributes = self._attributes & ~CODECS | codec
         self._view = memoryview(batch)
+
+
+def _renumbered(data: Data, count: int) -> Generator[bool, None, bytearray]:
+    """Return the well-formed records in ``data`` with consecutive offsets.
+
+    Kafka 4.4 does this only when it recompresses. Otherwise it stores such a batch unchanged, so that consumers see
+    wrong offsets, or rejects it if it is compressed.
+    """
+    records = bytearray()
+    end = 0
+    for index in range(count):
+        if index % STEP == 0:
+            yield True
+        size, start = read_varint(data, end)
+        end = start + size
+        _, delta_at = read_varint(data, start + 1)
+        _, key_at = read_varint(data, delta_at)
+        body = b"".join((data[start:delta_at], pack_varint(index), data[key_at:end]))
+        records += pack_varint(len(body)) + body
+    return records
 
 
 def _skip_headers(data: Data, at: int, count: int) -> int:

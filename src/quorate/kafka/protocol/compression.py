@@ -4,6 +4,7 @@ Snappy has two formats. Java clients write snappy-java's stream: a header, then 
 Other clients write one raw block.
 """
 
+from collections.abc import Iterator
 from typing import Final
 
 from quorate.common.jute import INT
@@ -22,31 +23,70 @@ NAMES: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 _SNAPPY_MAGIC: Final = b"\x82SNAPPY\0"
 _SNAPPY_HEAD: Final = _SNAPPY_MAGIC + INT.pack(1) + INT.pack(1)
 """The magic bytes, the format version, and the oldest compatible version."""
-_SNAPPY_BLOCK: Final = 32 << 10
+COMPRESSION_STEP: Final = 32 << 10
+"""The bytes that one step compresses. It is also the block size of snappy-java."""
+_DEFAULT_LEVELS: Final = {GZIP: -1, LZ4: 9, ZSTD: 3}
+"""Kafka's defaults of ``compression.CODEC.level``."""
+_ZSTD_BLOCK: Final = 128 << 10
+_ZSTD_LEVEL_MAX: Final = 19
+"""Higher levels need up to 700 MB for one stream, and a second to initialize it. This one needs 90 MB."""
 
 
 def compress(codec: int, data: Data) -> bytes:
-    """Compress the records of a batch. Raises KafkaError for an unknown codec."""
+    """Compress the records of a batch at the default level. Raises KafkaError for an unknown codec."""
     if codec == NONE:
         return bytes(data)
+    return b"".join(compress_in_steps(codec, data, step=max(1, len(data))))
+
+
+def compress_in_steps(
+    codec: int, data: Data, level: int | None = None, step: int = COMPRESSION_STEP
+) -> Iterator[bytes]:
+    """Compress the records of a batch, and yield after each step. The pieces, which may be empty, form one stream.
+
+    Args:
+        codec: Any codec but NONE.
+        data: The encoded records.
+        level: The value of ``compression.CODEC.level``, or None for its default.
+        step: The bytes of input per step.
+
+    Raises:
+        KafkaError: The codec is unknown.
+    """
     import cramjam
 
-    if codec == GZIP:
-        return bytes(cramjam.gzip.compress(data))
     if codec == SNAPPY:
-        parts = [_SNAPPY_HEAD]
-        for at in range(0, len(data), _SNAPPY_BLOCK):
-            block = bytes(cramjam.snappy.compress_raw(bytes(data[at : at + _SNAPPY_BLOCK])))
-            parts += INT.pack(len(block)), block
-        return b"".join(parts)
-    if codec == LZ4:
-        # Java can only read independent blocks.
-        frame = cramjam.lz4.Compressor(block_linked=False)
-        frame.compress(data)
-        return bytes(frame.finish())
-    if codec == ZSTD:
-        return bytes(cramjam.zstd.compress(data, 3))
-    raise _unknown(codec)
+        yield _SNAPPY_HEAD
+        for at in range(0, len(data), COMPRESSION_STEP):
+            block = bytes(cramjam.snappy.compress_raw(bytes(data[at : at + COMPRESSION_STEP])))
+            yield INT.pack(len(block)) + block
+        return
+    if codec not in _DEFAULT_LEVELS:
+        raise _unknown(codec)
+    default = _DEFAULT_LEVELS[codec]
+    level = default if level is None else level
+    stream: cramjam.gzip.Compressor | cramjam.lz4.Compressor | cramjam.zstd.Compressor
+    if codec == GZIP:
+        stream = cramjam.gzip.Compressor(None if level == default else level)
+    elif codec == LZ4:
+        # Kafka's default level selects the fast compressor. Java can only read independent blocks.
+        stream = cramjam.lz4.Compressor(0 if level == default else level, block_linked=False)
+    elif len(data) <= max(step, _ZSTD_BLOCK):
+        # Unlike a stream, this call sizes its tables for the input.
+        yield bytes(cramjam.zstd.compress(data, min(level, _ZSTD_LEVEL_MAX)))
+        return
+    else:
+        stream = cramjam.zstd.Compressor(min(level, _ZSTD_LEVEL_MAX))
+    for at in range(0, len(data), step):
+        if at:
+            yield b""
+        stream.compress(bytes(data[at : at + step]))
+    yield bytes(stream.finish())
+
+
+def has_large_state(codec: int, level: int | None) -> bool:
+    """Return whether ``compress_in_steps`` may hold many megabytes between its steps, however small the input is."""
+    return codec == ZSTD and level is not None and level > _DEFAULT_LEVELS[ZSTD]
 
 
 def decompress(codec: int, data: Data, limit: int) -> bytes:

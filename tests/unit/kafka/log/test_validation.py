@@ -13,8 +13,8 @@ from tests.unit.kafka.client_requests import begin_produce, one_node, produce, p
 
 from quorate.kafka.log import ClientBatch, LogConfig, validation
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import HEADER_SIZE, Record, build, check_crc, read_batch
-from quorate.kafka.protocol.compression import GZIP, ZSTD
+from quorate.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build, check_crc, read_batch
+from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
 
 CODECS = range(5)
 MANY = b"".join(record(delta) for delta in range(5 * validation.STEP))
@@ -144,3 +144,40 @@ def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.
         assert produce_result(first())["error_code"] == 0
         assert produce_result(second())["base_offset"] >= produce_result(first())["base_offset"] + 10_240
     assert most == 1
+
+
+TYPES = ("uncompressed", "gzip", "snappy", "lz4", "zstd")
+
+
+@pytest.mark.parametrize("trust_header", [False, True])
+@pytest.mark.parametrize("source", CODECS)
+@pytest.mark.parametrize("target", CODECS)
+def test_recompression_changes_only_the_codec(target: int, source: int, trust_header: bool) -> None:
+    records = [Record(b"k", b"v" * 500, START_MS - number, [("h", None)]) for number in range(3)]
+    producer = {"producer_id": 7, "producer_epoch": 2, "base_sequence": 9}
+    sent, expected = (build(records, attributes=TRANSACTIONAL | codec, **producer) for codec in (source, target))
+    assert stored(sent, trust_header, compression_type=TYPES[target]) == expected
+
+
+@pytest.mark.parametrize("target", CODECS[1:])
+def test_large_batch_is_recompressed_in_steps(target: int) -> None:
+    value = bytes(range(256)) * 2000
+    batch = ClientBatch(
+        build([Record(None, value, START_MS)]), LogConfig({"compression.type": TYPES[target]}), "t-0", START_MS
+    )
+    assert sum(1 for _ in iter(batch.step, False)) >= len(value) // COMPRESSION_STEP
+    data = bytes(batch.result(START_MS))
+    assert [found.codec for found in whole_batches(data)] == [target]
+    assert [found.value for found in all_records(data)] == [value]
+
+
+@pytest.mark.parametrize("limit", ["DECOMPRESSED_MAX", "ITEMS_MAX"])
+def test_batch_that_could_not_be_read_again_is_not_compressed(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(validation, limit, 1000)
+    assert code(framed(MANY, 10_240, START_MS), compression_type="lz4") == ErrorCode.MESSAGE_TOO_LARGE
+
+
+@pytest.mark.parametrize("source", [0, GZIP])
+def test_recompressed_records_get_consecutive_offsets(source: int) -> None:
+    data = stored(framed(record(0) * 100, 100, START_MS, source), compression_type="zstd")
+    assert [found.offset for found in all_records(data)] == list(range(100))

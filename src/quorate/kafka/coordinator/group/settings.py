@@ -13,6 +13,7 @@ class GroupSettings:
     __slots__ = (
         "_get",
         "assignors",
+        "codec",
         "commit_timeout",
         "consumer_protocol",
         "expiry_interval",
@@ -50,6 +51,8 @@ class GroupSettings:
         """The maximum characters of the metadata that a client stores with an offset."""
         self.load_buffer: int = get("offsets.load.buffer.size")
         """The bytes per read when a partition is loaded."""
+        self.codec: int = get("offsets.topic.compression.codec")
+        """The id of the codec for the coordinator's batches."""
         self.commit_timeout: int = get("offsets.commit.timeout.ms")
         """The time that a write waits for the replicas before the client gets an error."""
         self.retention: int = get("offsets.retention.minutes") * 60_000

@@ -55,7 +55,7 @@ class GroupShard:
         self.loaded = False
         self.groups: dict[str, Group] = {}
         self.offsets = OffsetStore()
-        self.writer = CoordinatorWriter(env, replica, settings.commit_timeout)
+        self.writer = CoordinatorWriter(env, replica, settings.commit_timeout, settings.codec)
         self._env = env
         self._settings = settings
         self._topics = topics
