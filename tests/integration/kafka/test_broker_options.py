@@ -1,4 +1,4 @@
-"""The settings of server.properties take effect in real processes. test_log_options.py covers the log settings."""
+"""The settings of server.properties take effect in real processes. See also tests/compat/kafka/settings."""
 
 import json
 import socket

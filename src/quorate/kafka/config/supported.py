@@ -138,6 +138,7 @@ SUPPORTED_SETTINGS = frozenset(
         "transaction.state.log.segment.bytes",
         "transactional.id.expiration.ms",
         "unclean.leader.election.enable",
+        "unclean.leader.election.interval.ms",
     )
 )
 """The settings that have an effect. Any other one causes a warning unless it has its default value."""

@@ -116,7 +116,7 @@ class QuorumController:
         self._timer_at = NEVER
         self._deferred = False
         """True if the session check was postponed once, because this process had stalled."""
-        self._balance_at = NEVER
+        self._balance_at = self._unclean_at = NEVER
 
     def catch_up(self, then: Callable[[], None]) -> None:
         """Call ``then`` when this member's image has all changes acknowledged so far, or the read has failed."""
@@ -282,9 +282,13 @@ class QuorumController:
             brokers.fence(builder, self._pending_image.brokers[stale])
             self._sessions.fenced(stale)
             self._submit(builder, _ignore)
-        if self._balance_at != NEVER and now >= self._balance_at:
+        if self._unclean_at != NEVER and now >= self._unclean_at:
             builder = self._new_builder()
             leader_election.elect_unclean_leaders(builder)
+            self._submit(builder, _ignore)
+            self._unclean_at = now + self._unclean_interval
+        if self._balance_at != NEVER and now >= self._balance_at:
+            builder = self._new_builder()
             more = self._get("auto.leader.rebalance.enable") and leader_election.balance_leaders(builder)
             self._submit(builder, _ignore)
             self._balance_at = now + (SECOND if more else self._balance_interval)
@@ -294,13 +298,15 @@ class QuorumController:
     def _balance_interval(self) -> int:
         return int(self._get("leader.imbalance.check.interval.seconds")) * SECOND
 
+    @property
+    def _unclean_interval(self) -> int:
+        return int(self._get("unclean.leader.election.interval.ms")) * MILLISECOND
+
     def _arm(self) -> None:
         """Set the single timer for the earliest deadline."""
         assert self._pending_image is not None
-        due = min(
-            (at for at in (self._sessions.deadline(self._pending_image), self._balance_at) if at != NEVER),
-            default=NEVER,
-        )
+        deadlines = (self._sessions.deadline(self._pending_image), self._balance_at, self._unclean_at)
+        due = min((at for at in deadlines if at != NEVER), default=NEVER)
         if due == NEVER or (self._timer is not None and self._timer_at <= due):
             return
         if self._timer is not None:
@@ -360,6 +366,7 @@ class QuorumController:
         now = self.env.now()
         self._sessions.begin(now, ahead, self._missing)
         self._balance_at = now + self._balance_interval
+        self._unclean_at = now + self._unclean_interval
         self._arm()
         return ahead
 
@@ -383,7 +390,7 @@ class QuorumController:
     def _follow(self) -> None:
         self._pending_image = None
         self._sessions.end()
-        self._balance_at = NEVER
+        self._balance_at = self._unclean_at = NEVER
         batches, self._batches = self._batches, deque()
         callbacks, self._callbacks, self._records, self._packed = self._callbacks, [], [], []
         for on_commit in (*(each for batch in batches for each in batch.callbacks), *callbacks):

@@ -41,7 +41,7 @@ from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import LogSegment
-from quorate.kafka.log.settings import FOREVER, LogConfig
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.truncation import discard_later
 from quorate.kafka.log.volume import Step, Steps, Task, Volume
 
@@ -104,7 +104,8 @@ class LogDirectory:
         self._volume.checkpoint_barrier = self._checkpoint_barrier
         self._volume.on_start_offset_change = self._save_start_offsets
         self._settings = settings
-        self.reconfigure(schedule)
+        self._schedule = schedule
+        self._volume.producer_expiration_ms = schedule.producer_expiration
         self._clean = clean
         self._salvage = salvage
         self._high_watermarks = CheckpointFile(self._volume, HIGH_WATERMARKS)
@@ -120,11 +121,16 @@ class LogDirectory:
         """Whether the checkpoints still list logs that ``forget_missing`` dropped in this iteration of the loop."""
         self._opening: Task | None = None
         self._opened = False
+        self._cleaner_backoff: Task | None = None
+        """The task that starts the cleaner again, while the cleaner is idle."""
 
     def reconfigure(self, schedule: Schedule) -> None:
-        """Take over the producer expiration at once, and the cleaner's backoff after its current pause."""
-        self._schedule = schedule
+        """Take over the producer expiration and the cleaner's backoff. A new backoff ends the current one."""
+        before, self._schedule = self._schedule, schedule
         self._volume.producer_expiration_ms = schedule.producer_expiration
+        if schedule.cleaner_backoff != before.cleaner_backoff and self._cleaner_backoff is not None:
+            self._cleaner_backoff.stop()
+            self._volume.run(self._run_cleaner())
 
     @property
     def offline(self) -> bool:
@@ -163,7 +169,7 @@ class LogDirectory:
         if schedule.scrub_rate:
             self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
         if self._clean:
-            self._volume.run(self._run_cleaner())
+            self._volume.run(self._run_cleaner_after(schedule.initial_delay))
 
     def _load(self) -> Steps:
         volume, disk = self._volume, self._volume.disk
@@ -345,12 +351,6 @@ class LogDirectory:
         return pack_offsets({key: each.cleaned_offset for key, each in self.logs.items() if each.cleaned_offset >= 0})
 
     def _save_high_watermarks(self) -> None:
-        now = self._env.now()
-        for partition in self.logs.values():
-            flush_ms = partition.settings.flush_ms
-            if flush_ms < FOREVER and now - partition.flushed_at >= flush_ms * MILLISECOND:
-                partition.flushed_at = now
-                partition.flush_written()
         self._topic_ids_file.save(self._pack_topic_ids())
         self._high_watermarks.save(self._pack_high_watermarks())
         self._metadata_offset.save(self._pack_metadata_offset())
@@ -436,12 +436,16 @@ class LogDirectory:
         for partition in self.logs.values():
             partition.producers.expire(self._env.now() // MILLISECOND, self._schedule.producer_expiration)
 
+    def _run_cleaner_after(self, delay_ms: int) -> Steps:
+        yield self._volume.sleep(delay_ms)
+        self._volume.run(self._run_cleaner())
+
     def _run_cleaner(self) -> Steps:
-        yield self._volume.sleep(self._schedule.initial_delay)
+        """Compact logs until none is dirty, and then start the backoff."""
+        self._cleaner_backoff = None
         while self._volume.error is None:
             now = yield from self._confirmed_time()
-            cleaned = self._active and (yield from clean_dirtiest(self.logs.values(), now))
-            if cleaned:
-                self._cleaned_offsets.save(self._pack_cleaned())
-            else:
-                yield self._volume.sleep(self._schedule.cleaner_backoff)
+            if not (self._active and (yield from clean_dirtiest(self.logs.values(), now))):
+                self._cleaner_backoff = self._volume.run(self._run_cleaner_after(self._schedule.cleaner_backoff))
+                return
+            self._cleaned_offsets.save(self._pack_cleaned())

@@ -49,6 +49,7 @@ class LogFiles:
         "_aged_to",
         "_credible_epoch",
         "_empty",
+        "_flush_ms",
         "_flush_to",
         "_flushing",
         "_next_flush",
@@ -57,6 +58,7 @@ class LogFiles:
         "_settings",
         "_syncing",
         "_tasks",
+        "_timed_flush",
         "_unsynced_paths",
         "_wait_for_flush",
         "active_segment",
@@ -70,7 +72,6 @@ class LogFiles:
         "epochs",
         "epochs_from",
         "expected_end",
-        "flushed_at",
         "folder",
         "gaps_end",
         "generation",
@@ -143,8 +144,6 @@ class LogFiles:
 
         It is never called from within a call to the log.
         """
-        self.flushed_at = 0
-        """The time of the last sync that ``flush.ms`` triggered."""
         self.modified = True
         """Whether a clean shutdown has anything to write or sync."""
         self.generation = 0
@@ -206,6 +205,9 @@ class LogFiles:
         self._syncing = False
         self._flushing = False
         self._flush_to = recovery_point
+        self._flush_ms = FOREVER
+        self._timed_flush: Task | None = None
+        """The task that syncs after ``flush.ms``. It runs only while there are unsynced records."""
         self._wait_for_flush: list[Callable[[Any], None]] = []
         self.syncs_each_append = settings.flush_messages == 1
         self.configure(settings)
@@ -232,6 +234,12 @@ class LogFiles:
         self.syncs_each_append = settings.flush_messages == 1
         self._next_flush = self.end_offset + settings.flush_messages
         """The offset that triggers the next background sync, for a topic with ``flush.messages`` above 1."""
+        if settings.flush_ms != self._flush_ms:
+            self._flush_ms = settings.flush_ms
+            if self._timed_flush is not None:
+                self._timed_flush.stop()
+            due = self._flush_ms < FOREVER and self.written_offset > self.recovery_point
+            self._timed_flush = self.run(self._flush_by_time()) if due else None
         self.active_segment.roll_time = UNKNOWN
         for segment in self.segments:
             segment.index_interval = settings.index_interval_bytes
@@ -451,7 +459,10 @@ class LogFiles:
         if not self.syncs_each_append:
             self.durable_offset = self.written_offset
             if self.written_offset >= self._next_flush:
-                self.flush_written()
+                self._next_flush = self.written_offset + self._settings.flush_messages
+                self.run(self._flush_written())
+            elif self._flush_ms < FOREVER and self._timed_flush is None:
+                self._timed_flush = self.run(self._flush_by_time())
         elif not self._syncing:
             self._syncing = True
             self.run(self._sync())
@@ -470,10 +481,16 @@ class LogFiles:
                 self.on_change()
         self._syncing = False
 
-    def flush_written(self) -> None:
-        """Sync the active segment in the background."""
-        self._next_flush = self.written_offset + self._settings.flush_messages
-        self.run(self._flush_written())
+    def _flush_by_time(self) -> Steps:
+        """Sync every ``flush.ms``, until nothing was written since the last sync began."""
+        synced = None
+        while synced != (self.generation, self.written_offset):
+            yield self.volume.sleep(self._flush_ms)
+            if self.volume.error is not None:
+                break
+            synced = self.generation, self.written_offset
+            yield from self._flush_written()
+        self._timed_flush = None
 
     def _flush_written(self) -> Steps:
         yield self.volume.flush(self.active_segment.path)

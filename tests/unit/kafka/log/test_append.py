@@ -358,6 +358,20 @@ def test_log_is_flushed_periodically(values: dict[str, int]) -> None:
     assert 0 < len(file.unsynced) < 5
 
 
+def test_short_flush_interval_applies_to_records_that_already_wait() -> None:
+    bench = LogBench(flush_ms=3_600_000)
+    log = bench.log()
+    append(log, GOOD)
+    bench.settle()
+    file = bench.files.files[log.active_segment.path]
+    assert file.unsynced
+    log.settings = LogConfig({"flush.ms": 10})
+    for _ in range(3):
+        bench.settle(100)
+        assert not file.unsynced
+        append(log, GOOD)
+
+
 def test_failed_directory_fails_all_its_logs() -> None:
     """Every log in the directory returns a storage error, and pending operations still complete."""
     bench = LogBench()

@@ -1,30 +1,33 @@
-"""The log settings take effect in real processes, whether they are set on the topic or in server.properties.
+"""The log settings take effect in real processes, from every source and on both topologies.
 
 Records carry old timestamps, so that no test has to wait for a time limit.
 """
 
 import ctypes
-from collections.abc import Callable, Iterator
+import random
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from tests.integration.kafka.raw_requests import HOUR, Topic, now_ms
+from tests.compat.kafka.settings.dynamic_changes import alter
+from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, configure, now_ms
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 from quorate.kafka.config import definitions
 from quorate.kafka.log.segment import RECENT
+from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode, encode_request
-from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol.batches import Record, build, read_batch
+from quorate.kafka.protocol.compression import GZIP, LZ4, ZSTD
 
 FREQUENT_JOBS = {
     "log.initial.task.delay.ms": "0",
     "log.retention.check.interval.ms": "50",
     "log.cleaner.backoff.ms": "50",
-    "replica.high.watermark.checkpoint.interval.ms": "50",
 }
 CACHESTAT = 451
 ROLLING = {"segment.ms": 1}
@@ -155,6 +158,32 @@ def tombstones_are_removed(topic: Topic) -> None:
     eventually(lambda: topic.produce() == 0 and b"gone" not in topic.record_keys(), "the tombstone is removed")
 
 
+def stored_size(topic: Topic, codec: int) -> float:
+    """Produce uncompressed text. Return its stored size, relative to the size at the codec's default level."""
+    words = random.Random(1).choices(range(2000), k=10_000)
+    records = [Record(b"k", " ".join(map(str, words)).encode(), now_ms())]
+    assert topic.send(build(records))["error_code"] == 0
+    header = read_batch(topic.fetch()["records"])
+    assert header.codec == codec
+    return header.size / len(build(records, attributes=codec))
+
+
+def batches_are_recompressed(topic: Topic) -> None:
+    assert stored_size(topic, ZSTD) == 1
+
+
+def gzip_is_weaker(topic: Topic) -> None:
+    assert stored_size(topic, GZIP) > 1.05
+
+
+def lz4_is_stronger(topic: Topic) -> None:
+    assert stored_size(topic, LZ4) < 0.95
+
+
+def zstd_is_weaker(topic: Topic) -> None:
+    assert stored_size(topic, ZSTD) > 1.05
+
+
 class Case(NamedTuple):
     """A test of one setting. ``check`` fails unless the setting has ``value``. It also needs ``others``."""
 
@@ -179,6 +208,10 @@ CASES = {
     "message.timestamp.after.max.ms": Case(3 * HOUR, future_timestamps_are_allowed),
     "max.message.bytes": Case(5000, large_batches_are_rejected),
     "max.decompressed.message.bytes": Case(5000, large_records_are_rejected),
+    "compression.type": Case("zstd", batches_are_recompressed),
+    "compression.gzip.level": Case(1, gzip_is_weaker, {"compression.type": "gzip"}),
+    "compression.lz4.level": Case(12, lz4_is_stronger, {"compression.type": "lz4"}),
+    "compression.zstd.level": Case(-1000, zstd_is_weaker, {"compression.type": "zstd"}),
     "cleanup.policy": Case("compact", old_values_are_compacted, {**ROLLING, "min.cleanable.dirty.ratio": 0}),
     "min.compaction.lag.ms": Case(HOUR, recent_values_are_kept, {**COMPACTED, "min.cleanable.dirty.ratio": 0}),
     "max.compaction.lag.ms": Case(HOUR, old_values_are_compacted, {**COMPACTED, "min.cleanable.dirty.ratio": 1}),
@@ -188,47 +221,131 @@ CASES = {
 """The cases, by the name of the topic setting."""
 
 
-def sources() -> Iterator[tuple[str, int, str, object]]:
-    """Yield (topic setting, rank, name, value) for each way to set it. Rank 0 is the topic, and the synonyms follow."""
+CREATED, ALTERED, ALL_BROKERS, ONE_BROKER = "created", "altered", "all-brokers", "one-broker"
+FILES = ("file", "file-second-synonym", "file-third-synonym")
+"""The sources of a value. A broker setting hides its later synonyms, so each rank of synonym has its own file."""
+
+
+def sources() -> Iterator[tuple[str, str, str, object]]:
+    """Yield (topic setting, source, name, value) for each way to set it."""
     for setting, case in CASES.items():
-        yield setting, 0, setting, case.value
-        for rank, (name, factor) in enumerate(definitions.topic()[setting].synonyms, 1):
-            yield setting, rank, name, HOUR // factor if factor > 1 else case.value
+        yield from ((setting, source, setting, case.value) for source in (CREATED, ALTERED))
+        for source, (name, factor) in zip(FILES, definitions.topic()[setting].synonyms, strict=False):
+            yield setting, source, name, HOUR // factor if factor > 1 else case.value
+            if definitions.broker()[name].update:
+                yield from ((setting, dynamic, name, case.value) for dynamic in (ALL_BROKERS, ONE_BROKER))
+
+
+def settings_of(source: str) -> dict[str, object]:
+    return {name: value for _, own, name, value in sources() if own == source}
+
+
+def cluster_with(folder: Path, controllers: int, settings: Mapping[str, object]) -> Cluster:
+    """Return a cluster of one broker with these settings. A separate controller does not have them."""
+    cluster = Cluster(OURS, folder, controllers=controllers)
+    configure(cluster.nodes[0], settings)
+    return cluster
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
-    """Yield one node per rank, because a synonym overrides those of higher rank."""
+def nodes(tmp_path_factory: pytest.TempPathFactory, controllers: int) -> Iterator[dict[str, Node]]:
+    """Yield a broker for each source."""
     with ExitStack() as stack:
-        clusters = []
-        for rank in range(max(rank for _, rank, _, _ in sources()) + 1):
-            settings = {name: str(value) for _, own, name, value in sources() if own == rank > 0}
-            cluster = Cluster(OURS, tmp_path_factory.mktemp("logs"), settings={**FREQUENT_JOBS, **settings})
-            stack.callback(cluster.close)
-            cluster.start()
-            clusters.append(cluster)
-        for cluster in clusters:
-            cluster.serving()
-        yield [cluster.nodes[0] for cluster in clusters]
+        found = {}
+        for source in (CREATED, ALL_BROKERS, ONE_BROKER, *FILES):
+            settings = {**FREQUENT_JOBS, **(settings_of(source) if source in FILES else {})}
+            cluster = stack.enter_context(cluster_with(tmp_path_factory.mktemp("logs"), controllers, settings))
+            found[source] = cluster.nodes[0]
+        alter(found[ALL_BROKERS], BROKER, "", settings_of(ALL_BROKERS))
+        alter(found[ONE_BROKER], BROKER, "1", settings_of(ONE_BROKER))
+        yield {**found, ALTERED: found[CREATED]}
 
 
 @pytest.mark.parametrize(
-    ("setting", "rank"), [pytest.param(setting, rank, id=name) for setting, rank, name, _ in sources()]
+    ("setting", "source"),
+    [
+        pytest.param(setting, source, id=f"{source}-{name}", marks=pytest.mark.setting(name))
+        for setting, source, name, _ in sources()
+    ],
 )
-def test_setting_takes_effect(nodes: list[Node], setting: str, rank: int) -> None:
+def test_setting_takes_effect(nodes: dict[str, Node], setting: str, source: str) -> None:
     case = CASES[setting]
     defaults = {name: definitions.topic()[name].default_text for name in CASES if name != setting}
-    own = {setting: case.value} if rank == 0 else {}
-    case.check(Topic(nodes[rank], setting).create({**(defaults if rank else {}), **case.others, **own}))
+    own = {setting: case.value} if source == CREATED else {}
+    topic = Topic(nodes[source], f"{source}-{setting}").create({**defaults, **case.others, **own})
+    if source == ALTERED:
+        alter(topic.node, TOPIC, topic.name, {setting: case.value})
+    case.check(topic)
 
 
-@pytest.mark.setting("log.cleaner.enable")
-def test_cleaner_can_be_disabled(tmp_path_factory: pytest.TempPathFactory) -> None:
-    settings = {**FREQUENT_JOBS, "log.cleaner.enable": "false"}
-    with Cluster(OURS, tmp_path_factory.mktemp("logs"), settings=settings) as cluster:
+@pytest.mark.setting("internal.segment.bytes")
+def test_internal_segment_size_may_be_small(nodes: dict[str, Node]) -> None:
+    topic = Topic(nodes[CREATED], "small-segments").create({"internal.segment.bytes": 1000})
+    write(topic, b"ab", size=600)
+    eventually(lambda: len(topic.files("*.log")) == 2, "a second segment")
+
+
+@pytest.mark.setting("log.cleaner.backoff.ms")
+def test_cleaner_runs_often(nodes: dict[str, Node]) -> None:
+    """With the default backoff, these rounds would take over three minutes."""
+    topic = Topic(nodes[CREATED], "rounds").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
+    rounds: list[bytes] = []
+
+    def compacted_again() -> bool:
+        if len(topic.record_keys()) <= 2:
+            rounds.append(b"a")
+            write(topic, b"aa", 3 * HOUR - len(rounds) * 120_000)
+        return len(rounds) > 15
+
+    wait_until(compacted_again, 2 * TIMEOUT_S, "15 compactions")
+
+
+@pytest.mark.setting("log.cleaner.backoff.ms")
+def test_dynamic_backoff_wakes_the_cleaner(tmp_path: Path, controllers: int) -> None:
+    with cluster_with(tmp_path, controllers, {**FREQUENT_JOBS, "log.cleaner.backoff.ms": HOUR}) as cluster:
         [node] = cluster.nodes
+        old_records_expire(Topic(node, "clock").create({**ROLLING, "retention.ms": HOUR}))  # The first pass is over.
+        topic = Topic(node, "compacted").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
+        alter(node, BROKER, "", {"log.cleaner.backoff.ms": 50})
+        old_values_are_compacted(topic)
+
+
+@pytest.mark.setting(
+    "log.cleaner.enable",
+    "log.dir",
+    "log.flush.offset.checkpoint.interval.ms",
+    "log.flush.start.offset.checkpoint.interval.ms",
+    "log.initial.task.delay.ms",
+    "log.retention.check.interval.ms",
+)
+def test_background_jobs_follow_their_settings(tmp_path: Path, controllers: int) -> None:
+    """By default, retention begins after 30 s and repeats after 300 s, and the checkpoints are written every 60 s."""
+    settings = {
+        **FREQUENT_JOBS,
+        "log.cleaner.enable": "false",
+        "log.flush.offset.checkpoint.interval.ms": 50,
+        "log.flush.start.offset.checkpoint.interval.ms": 50,
+    }
+    cluster = cluster_with(tmp_path, controllers, settings)
+    [node] = cluster.nodes
+    data = node.folder / "data"
+    configure(node, {"log.dir": data}, without=["log.dirs"])
+    with cluster:
         compacted = Topic(node, "compacted").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
         write(compacted, b"aab")
+        checkpoints = [data / "recovery-point-offset-checkpoint", data / "log-start-offset-checkpoint"]
+        eventually(
+            lambda: all(path.exists() and "compacted 0 " in path.read_text() for path in checkpoints), "checkpoints"
+        )
         for number in range(4):  # Retention runs as often as the cleaner would.
             old_records_expire(Topic(node, f"clock{number}").create({**ROLLING, "retention.ms": HOUR}))
         assert compacted.record_keys() == [b"a", b"a", b"b"]
+
+
+@pytest.mark.setting("log.dirs")
+def test_partitions_are_spread_over_the_log_directories(tmp_path: Path, controllers: int) -> None:
+    folders = [tmp_path / "first", tmp_path / "second"]
+    with cluster_with(tmp_path, controllers, {"log.dirs": ",".join(map(str, folders))}) as cluster:
+        for name in ("one", "other"):
+            write(Topic(cluster.nodes[0], name).create(), b"a")
+        assert [len([*folder.glob("o*-0/*.log")]) for folder in folders] == [1, 1]
