@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from quorate.cli import logs, redis_logs
+from quorate.cli import logs, redis_logs, strict_config
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
 from quorate.sentinel.config import file as conffile
@@ -17,10 +17,12 @@ from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.protocol.split_args import quoted
 
 _LOG_LEVEL = "--log-level"
+_STRICT = "--strict-config"
 _LEVELS = {"debug": "debug", "info": "notice", "warning": "warning", "error": "warning"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    strict_config.add_argument(parser)
     parser.add_argument("file", metavar="SENTINEL.CONF", help="configuration file in Redis's format; it is rewritten")
     parser.add_argument(
         "directives",
@@ -31,11 +33,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    given = directives(arguments.directives)
+    # argparse passes on everything after the file, even our own option.
+    given = directives([word for word in arguments.directives if word != _STRICT])
     if any(word in given.lower() for word in ("pass", "user", "auth")):
         # Hide passwords. redis-sentinel replaces its whole command line.
         hide_arguments(word for word in arguments.directives if not word.startswith("--") or " " in word)
-    file = conffile.load(arguments.file, given)
+    file = conffile.load(arguments.file, given, arguments.strict_config or _STRICT in arguments.directives)
     config = file.config
     if not os.access(file.path if os.path.exists(file.path) else os.path.dirname(file.path), os.W_OK):
         raise UsageError(f"{file.path} is not writable, but a sentinel keeps its state there")
@@ -46,7 +49,7 @@ def run(arguments: argparse.Namespace) -> int:
     serve_privately(file.path)
     log = logging.getLogger(__name__)
     for warning in config.warnings:
-        log.warning("%s: %s", arguments.file, warning)
+        log.warning("%s", warning)
     # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node import sentinel
 

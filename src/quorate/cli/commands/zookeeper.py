@@ -1,22 +1,33 @@
-"""``quorate zookeeper ZOO.CFG``: runs one member in the foreground, from an Apache ZooKeeper configuration file."""
+"""``quorate zookeeper [ZOO.CFG]``: runs one member in the foreground, from zoo.cfg or from environment variables."""
 
 import argparse
 import logging
+import os
 
-from quorate.cli import logs
+from quorate.cli import logs, strict_config
 from quorate.runtime.disk.secret_files import serve_privately
+from quorate.zookeeper.config import environment
 from quorate.zookeeper.config import parser as zoocfg
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="ZOO.CFG", help="configuration file in Apache ZooKeeper's format")
+    parser.add_argument(
+        "file",
+        metavar="ZOO.CFG",
+        nargs="?",
+        help="configuration file in Apache ZooKeeper's format (default: the ZOO_* variables of ZooKeeper's images)",
+    )
+    strict_config.add_argument(parser)
     logs.add_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    config = zoocfg.load(arguments.file)
+    if arguments.file is None:
+        config = environment.parse(os.environ, zoocfg.read_file, os.path.exists, arguments.strict_config)
+    else:
+        config = zoocfg.load(arguments.file, arguments.strict_config)
     logs.configure(arguments.log_level, config.my_id)
-    serve_privately(arguments.file)
+    serve_privately(config.file)
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s", warning)

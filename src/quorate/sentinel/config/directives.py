@@ -7,6 +7,7 @@ can serve both. A name that no version of Redis or Valkey knows is an error.
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from quorate.common.settings import did_you_mean
 from quorate.sentinel.config.model import SentinelConfig
 
 LOG_LEVELS = {"debug": 10, "verbose": 15, "notice": 20, "warning": 30, "nothing": 100}
@@ -128,7 +129,7 @@ use-exit-on-panic watchdog-period zset-max-listpack-entries zset-max-listpack-va
 zset-max-ziplist-value
 """
 _ACCEPTED = frozenset(_DATA_SERVER_DIRECTIVES.split())
-_NO_EFFECT = {
+NO_EFFECT = {
     "unixsocket": "only TCP ports are served",
     "bind-source-addr": "the operating system chooses the source address",
     "tls-auth-clients-user": "a certificate does not authenticate a client; it is the default user until AUTH",
@@ -155,8 +156,6 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
         config.users[values[0]] = list(values[1:])
         return
     if name in _ACCEPTED or "." in name:
-        if name in _NO_EFFECT:
-            config.warnings.append(f"{name} has no effect in a Quorate sentinel: {_NO_EFFECT[name]}")
         return
     if name == "rename-command":
         raise ValueError(
@@ -169,7 +168,8 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
         target = config.tls
         found = _SUPPORTED_TLS.get(name)
     if found is None:
-        raise ValueError("unknown directive in all versions of Redis and Valkey")
+        known = ("bind", "dir", "include", "sentinel", "user", *_SUPPORTED, *_SUPPORTED_TLS, *_ACCEPTED)
+        raise ValueError(f"unknown directive in all versions of Redis and Valkey{did_you_mean(name, known)}")
     if len(values) != 1:
         raise ValueError(f"expected one value, found {len(values)}")
     field, read = found

@@ -13,6 +13,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
+from quorate.common.settings import IgnoredSettings, Setting
 from quorate.errors import ConfigError
 from quorate.sentinel.config import directives, sentinel_directives
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
@@ -53,19 +54,21 @@ class _Line(NamedTuple):
 class ConfigFile:
     """A parsed sentinel.conf. ``config`` holds its settings and state."""
 
-    def __init__(self, path: str, options: str = "") -> None:
+    def __init__(self, path: str, options: str = "", strict: bool = False) -> None:
         """Read the file.
 
         Args:
             path: The main configuration file.
             options: The directives from the command line, one per line.
+            strict: Whether a directive that redis-sentinel applies and Quorate ignores is an error.
 
         Raises:
             ConfigError: A file is unreadable or invalid. The error names the file and the line.
         """
         self.main = self.path = os.path.abspath(path)
         """The file to rewrite is ``path``: either the main file or the state file."""
-        self.config = SentinelConfig(directory=os.getcwd())
+        self._ignored = IgnoredSettings(strict)
+        self.config = SentinelConfig(directory=os.getcwd(), warnings=self._ignored.warnings)
         self._files = 0
         own = list(_lines(path, self._text(path)))
         statements = [*self._server_lines(own), *self._server_lines(_lines(_COMMAND_LINE, options))]
@@ -162,6 +165,9 @@ class ConfigFile:
                     if not os.path.isdir(folder):
                         raise ValueError(f"{folder} is not a directory")
                     config.directory = os.path.abspath(folder)
+                elif name in directives.NO_EFFECT:
+                    reason = f"has no effect in a Quorate sentinel: {directives.NO_EFFECT[name]}"
+                    self._ignored.add(Setting(name, "", line.file, line.number), reason)
                 else:
                     directives.apply(config, name, values)
             except ValueError as error:
@@ -203,9 +209,9 @@ class ConfigFile:
             raise line.config_error(error) from None
 
 
-def load(path: str, options: str = "") -> ConfigFile:
+def load(path: str, options: str = "", strict: bool = False) -> ConfigFile:
     """Read a file and the files that it names. Raise ConfigError if one is invalid."""
-    return ConfigFile(path, options)
+    return ConfigFile(path, options, strict)
 
 
 def _lines(file: str, text: str, lenient: bool = False) -> Iterator[_Line]:

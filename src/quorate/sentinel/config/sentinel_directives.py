@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
+from quorate.common.settings import did_you_mean
 from quorate.sentinel.config.directives import number, parse_bool, port
 from quorate.sentinel.config.model import (
     DOWN_AFTER_MS,
@@ -95,7 +96,9 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
             raise ValueError("Same command renamed multiple times with rename-command.")
         renamed[command.lower()] = new
     else:
-        raise ValueError("Unrecognized sentinel configuration statement.")
+        known = ("monitor", "current-epoch", "consistency", "known-replica", "known-sentinel", "rename-command")
+        hint = did_you_mean(name, (*known, *_GLOBAL, *_PER_MASTER))
+        raise ValueError(f"Unrecognized sentinel configuration statement{hint or '.'}")
 
 
 def _expect_values(values: Sequence[str], count: int, expected: str) -> Sequence[str]:

@@ -55,17 +55,6 @@ class ServerSpec(NamedTuple):
         return text if self.secure is None else f"{text};{self.secure}"
 
 
-class ConfigWarning(NamedTuple):
-    """A problem in the configuration file that does not prevent the member from starting."""
-
-    message: str
-    file: str
-    line: int | None = None
-
-    def __str__(self) -> str:
-        return f"{self.file}: {self.message}" if self.line is None else f"{self.file}:{self.line}: {self.message}"
-
-
 _DEFAULT_ADMIN_ADDRESS = Address(WILDCARD, 8080)
 
 
@@ -158,7 +147,7 @@ class MemberConfig:
     metrics_address: Address | None = None
     """The address of the Prometheus endpoint, or None unless metricsProvider.className enables it."""
 
-    warnings: list[ConfigWarning] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     @property
     def participants(self) -> tuple[ServerSpec, ...]:

@@ -7,7 +7,7 @@ is in one of three classes:
 - supported: see the table at the end of this module;
 - known to Apache but unsupported (``unsupported_keys``): a warning says what happens instead, or it is an error if
   ignoring the key would be unsafe;
-- unknown to Apache, which ignores it: a warning.
+- unknown to Apache, which ignores it: a warning, or an error if it is a misspelled key of a protection.
 
 A key may have the ``zookeeper.`` prefix of its Java property. Errors and warnings name the file and the line.
 
@@ -20,18 +20,19 @@ default.
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, NoReturn
 
 from quorate.common import properties
-from quorate.common.properties import Property
+from quorate.common.settings import IgnoredSettings, Setting, closest, from_properties
 from quorate.errors import ConfigError
 from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config import sasl, tls
-from quorate.zookeeper.config.member_config import WILDCARD, Address, ConfigWarning, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.config.member_config import WILDCARD, Address, MemberConfig, PeerType, ServerSpec
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
     MEMBER_TLS_UNSUPPORTED,
+    OFF,
     REFUSE,
     UNSUPPORTED,
     X509_PROVIDER,
@@ -41,11 +42,21 @@ from quorate.zookeeper.config.unsupported_keys import (
 from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
-_PROMETHEUS_PROVIDER = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"
+PREFIX = "zookeeper."
+"""The prefix of ZooKeeper's Java system properties."""
+PROMETHEUS_PROVIDER = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"
 _QUIET_PROVIDERS = (
     "org.apache.zookeeper.metrics.impl.DefaultMetricsProvider",
     "org.apache.zookeeper.metrics.impl.NullMetricsProvider",
 )
+_PROTECTIONS = (
+    "admin.forceHttps", "admin.needClientAuth", "admin.serverAddress", "clientPortAddress", "secureClientPort",
+    "sslQuorum", "enforce.auth.enabled", "sessionRequireClientSASLAuth", "quorum.auth.enableSasl",
+    "quorum.auth.serverRequireSasl", "quorum.auth.learnerRequireSasl",
+)  # fmt: skip
+"""The keys without which a port is open, and the member starts nevertheless."""
+_MISSPELLED = 0.88
+"""The similarity from which an unknown key counts as a misspelling."""
 _NEXT_DYNAMIC_SUFFIX = ".dynamic.next"
 _MIN_SNAPSHOTS_KEPT = 3
 _MIN_COMMIT_LOG = 500
@@ -56,20 +67,43 @@ _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
 
 
-def load(path: str) -> MemberConfig:
+def load(path: str, strict: bool = False) -> MemberConfig:
     """Read zoo.cfg at ``path``, its dynamic file and its ``myid``. Raises ConfigError."""
-    return parse(_read(path), path, _read, os.path.exists)
+    return parse(read_file(path), path, read_file, os.path.exists, strict)
 
 
-def parse(data: bytes, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> MemberConfig:
-    """Parse ``data``, the contents of ``file``. Raises ConfigError.
+def parse(
+    data: bytes, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool], strict: bool = False
+) -> MemberConfig:
+    """Parse ``data``, the contents of ``file``. Raises ConfigError, with ``strict`` also for a key without effect.
 
     ``read`` and ``exists`` give access to the other files that it refers to (dynamicConfigFile, myid).
     """
-    return _Parser(file, read, exists).parse(data)
+    return from_settings(file_settings(data, file), file, read, exists, IgnoredSettings(strict))
 
 
-def _read(path: str) -> bytes:
+def from_settings(
+    settings: Iterable[Setting],
+    file: str,
+    read: Callable[[str], bytes],
+    exists: Callable[[str], bool],
+    ignored: IgnoredSettings,
+    my_id: Setting | None = None,
+) -> MemberConfig:
+    """Like :func:`parse`, for settings from any source.
+
+    ``my_id`` is the member's id if there is no ``myid`` file. As in ZooKeeper's images, an empty value means 1.
+    """
+    return _Parser(file, read, exists, ignored, my_id).parse(settings)
+
+
+def file_settings(data: bytes, file: str) -> list[Setting]:
+    """Return the settings in ``data``, the contents of ``file``. Raises ConfigError."""
+    return from_properties(properties.decode(data, file), file)
+
+
+def read_file(path: str) -> bytes:
+    """Return the contents of a configuration file. Raises ConfigError."""
     try:
         with open(path, "rb") as file:
             return file.read(properties.MAX_FILE_BYTES + 1)
@@ -117,20 +151,29 @@ _JAVA_INTEGER = re.compile(r"([+-]?)(?:(?:0[xX]|#)([0-9a-fA-F]{1,64})|0([0-7]{1,
 class _Parser:
     """The state of parsing one file. Methods raise ConfigError through :meth:`fail`, which adds the current line."""
 
-    def __init__(self, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        file: str,
+        read: Callable[[str], bytes],
+        exists: Callable[[str], bool],
+        ignored: IgnoredSettings,
+        my_id: Setting | None,
+    ) -> None:
         self.file = file
         self.read = read
         self.exists = exists
-        self.config = MemberConfig(file)
-        self.at = Property("", "", 0)
-        self.seen: dict[str, Property] = {}
+        self.config = MemberConfig(file, warnings=ignored.warnings)
+        self.ignored = ignored
+        self.my_id = my_id
+        self.at = Setting("", "", file)
+        self.seen: dict[str, Setting] = {}
         self.servers: dict[int, ServerSpec] = {}
-        self.server_lines: dict[int, tuple[str, int]] = {}
+        self.server_lines: dict[int, tuple[str, int | None]] = {}
         self.client_host: str | None = None
         self.client_port: int | None = None
         self.secure_host: str | None = None
         self.secure_port: int | None = None
-        self.tls_settings: list[Property] = []
+        self.tls_settings: list[Setting] = []
         """The TLS settings. They are checked at the end, when it is known whether a TLS port exists."""
         self.login_settings: dict[str, str] = {}
         """The authentication settings for clients and members."""
@@ -145,8 +188,8 @@ class _Parser:
 
     # The file
 
-    def parse(self, data: bytes) -> MemberConfig:
-        settings = self.settings(data)
+    def parse(self, written: Iterable[Setting]) -> MemberConfig:
+        settings = self.effective(written)
         self.seen = {setting.key: setting for setting in settings}
         for setting in settings:
             self.dispatch(setting)
@@ -155,23 +198,23 @@ class _Parser:
         self.finish()
         return self.config
 
-    def settings(self, data: bytes) -> list[Property]:
-        """Return the file's settings without their prefixes. The last value of each key wins."""
-        last: dict[str, Property] = {}
-        for key, value, line in properties.parse(properties.decode(data, self.file), self.file):
-            key = key.removeprefix("zookeeper.")
+    def effective(self, written: Iterable[Setting]) -> list[Setting]:
+        """Return the settings without their prefixes. The last value of each key wins."""
+        last: dict[str, Setting] = {}
+        for setting in written:
+            key = setting.key.removeprefix(PREFIX)
+            self.at = setting._replace(key=key)
             if not key:
-                self.warn("the line has no effect: it has no key", line)
+                self.warn("the line has no effect: it has no key")
                 continue
             if key in last:
-                self.warn(f"{key} was already set in line {last[key].line}; this line overrides it", line)
-                del last[key]
-            last[key] = Property(key, value, line)
+                self.warn(f"{key} was already set in line {last.pop(key).line}; this line overrides it")
+            last[key] = self.at
         return list(last.values())
 
-    def dispatch(self, setting: Property) -> None:
+    def dispatch(self, setting: Setting) -> None:
         self.at = setting
-        key, value, _ = setting
+        key, value = setting.key, setting.value
         if any(key in kind.supported or key in kind.unsupported for kind in _TLS):
             self.tls_settings.append(setting)
             return
@@ -190,67 +233,60 @@ class _Parser:
                 self.fail(f"{key} must be in the file that dynamicConfigFile names")
             self.set_server(key.removeprefix("server."), value)
         else:
-            self.warn(f"{key} has no effect: it is not a setting of ZooKeeper{self.suggestion(key)}")
+            self.set_unknown()
 
     def set_unsupported(self, instead: Unsupported) -> None:
-        key, value, _ = self.at
+        key, value = self.at.key, self.at.value
         if value.lower() in instead.harmless:
             return
         if instead.action == REFUSE:
             self.fail(f"{key} is refused: {instead.instead}")
-        self.warn(f"{key} has no effect: {instead.instead}")
+        self.ignore(instead.instead)
 
-    def suggestion(self, key: str) -> str:
-        from difflib import get_close_matches  # imported only for a misspelled key
-
-        lowered = {
-            known.lower(): known
-            for known in [
-                *UNSUPPORTED,
-                *_SUPPORTED,
-                *sasl.KEYS,
-                *[key for kind in _TLS for key in (*kind.supported, *kind.unsupported)],
-            ]
-        }
-        close = get_close_matches(key.lower(), lowered, n=1, cutoff=0.7)
-        return f"; did you mean {lowered[close[0]]}?" if close else ""
+    def set_unknown(self) -> None:
+        """Warn about an unknown key, or refuse it if it is a misspelled key of a protection that it would enable."""
+        meant = closest(self.at.key, KEYS, _MISSPELLED)
+        if meant in _PROTECTIONS and meant not in self.seen and self.at.value.lower() not in OFF:
+            raise self.at.error(f"unknown setting, and ignoring it would leave a protection off; did you mean {meant}?")
+        self.ignored.add_unknown(self.at, KEYS)
 
     def parse_dynamic(self, path: str) -> None:
         """Parse the dynamic configuration file that Apache's reconfig writes. Its suffix is the version."""
-        static_file, self.file = self.file, path
-        try:
-            for setting in self.settings(self.read(path)):
-                self.at = setting
-                if setting.key == "version":
-                    self.fail("version does not belong inside a dynamic file; it is the suffix of the file's name")
-                elif setting.key.startswith(("group.", "weight.")):
-                    self.dispatch(setting)
-                elif setting.key.startswith("server."):
-                    self.set_server(setting.key.removeprefix("server."), setting.value)
-                else:
-                    self.fail(f"{setting.key} does not belong in a dynamic file, which holds server.N lines only")
-        finally:
-            self.file = static_file
+        for setting in self.effective(file_settings(self.read(path), path)):
+            self.at = setting
+            if setting.key == "version":
+                self.fail("version does not belong inside a dynamic file; it is the suffix of the file's name")
+            elif setting.key.startswith(("group.", "weight.")):
+                self.dispatch(setting)
+            elif setting.key.startswith("server."):
+                self.set_server(setting.key.removeprefix("server."), setting.value)
+            else:
+                self.fail(f"{setting.key} does not belong in a dynamic file, which holds server.N lines only")
         _, dot, suffix = os.path.basename(path).rpartition(".")
         if dot and 1 <= len(suffix) <= 16 and all(digit in "0123456789abcdefABCDEF" for digit in suffix):
             self.config.config_version = int(suffix, 16)
-        if self.exists(static_file + _NEXT_DYNAMIC_SUFFIX):
+        if self.exists(self.file + _NEXT_DYNAMIC_SUFFIX):
             raise ConfigError(
                 "a reconfiguration is not finished; let Apache ZooKeeper finish it before this member takes over",
-                static_file + _NEXT_DYNAMIC_SUFFIX,
+                self.file + _NEXT_DYNAMIC_SUFFIX,
             )
 
     # Errors and values
 
     def fail(self, message: str) -> NoReturn:
-        raise ConfigError(message, self.file, self.at.line)
+        raise ConfigError(message, self.at.source, self.at.line)
 
-    def warn(self, message: str, line: int | None = None) -> None:
-        self.config.warnings.append(ConfigWarning(message, self.file, self.at.line if line is None else line))
+    def warn(self, message: str, setting: Setting | None = None) -> None:
+        at = setting or self.at
+        self.config.warnings.append(str(ConfigError(message, at.source, at.line)))
+
+    def ignore(self, reason: str, setting: Setting | None = None) -> None:
+        """Warn that a setting has no effect. With ``--strict-config``, that is an error."""
+        self.ignored.add(setting or self.at, f"has no effect: {reason}")
 
     def note(self, message: str) -> None:
         """Add a warning that belongs to no single line."""
-        self.config.warnings.append(ConfigWarning(message, self.file))
+        self.config.warnings.append(f"{self.file}: {message}")
 
     def integer(self, value: str, low: int, high: int = _INT_MAX) -> int:
         number = parse_int(value)
@@ -302,7 +338,7 @@ class _Parser:
         server = parse_int(number)
         if server is None or not 0 <= server <= _MAX_SERVER_ID:
             self.fail(f"server.{number}: the server's number must be a whole number from 0 to {_MAX_SERVER_ID}")
-        self.server_lines[server] = (self.file, self.at.line)
+        self.server_lines[server] = (self.at.source, self.at.line)
         quorum_part, *client_parts = value.split(";")
         if len(client_parts) > 2:
             self.fail_server(value)
@@ -436,8 +472,8 @@ class _Parser:
         self.finish_ports()
 
     def fail_at(self, key: str, message: str) -> NoReturn:
-        setting = self.seen.get(key)
-        raise ConfigError(message, self.file, setting.line if setting else None)
+        self.at = self.seen.get(key, Setting(key, "", self.file))
+        self.fail(message)
 
     def finish_sessions(self) -> None:
         config = self.config
@@ -495,21 +531,27 @@ class _Parser:
     def finish_my_id(self) -> None:
         config = self.config
         file = os.path.join(config.data_dir, "myid")
-        if not self.exists(file):
-            if not config.standalone:
-                raise ConfigError("the file is missing; it must hold this server's number", file)
+        given = self.my_id
+        if self.exists(file):
+            first = self.read(file)[:64].decode("latin-1").splitlines()[:1]
+            self.at = Setting("myid", first[0].strip() if first else "", file, 1)
+            if given is not None and given.value and parse_int(given.value) != parse_int(self.at.value):
+                self.ignore(f"{file} exists and holds {self.at.value!r}", given)
+        elif given is not None and (given.value or not config.standalone):
+            self.at = given._replace(value=given.value or "1")
+        elif not config.standalone:
+            raise ConfigError("the file is missing; it must hold this server's number", file)
+        else:
             if len(config.servers) == 1:
                 config.my_id = config.servers[0].id
             return
-        first = self.read(file)[:64].decode("latin-1").splitlines()[:1]
-        text = first[0].strip() if first else ""
-        number = parse_int(text)
+        number = parse_int(self.at.value)
         if number is None or not 0 <= number <= _MAX_SERVER_ID:
-            raise ConfigError(f"{text!r} is not a server's number, expected 0 to {_MAX_SERVER_ID}", file, 1)
+            self.fail(f"{self.at.value!r} is not a server's number, expected 0 to {_MAX_SERVER_ID}")
         config.my_id = number
         if not config.standalone and config.my_id not in self.servers:
             listed = ", ".join(str(server.id) for server in config.servers)
-            raise ConfigError(f"server.{config.my_id} is not in {self.file}, which lists {listed}", file, 1)
+            self.fail(f"server.{config.my_id} is not in {self.file}, which lists {listed}")
 
     def finish_client_addresses(self) -> None:
         config, myself = self.config, self.config.myself
@@ -547,17 +589,25 @@ class _Parser:
 
     def finish_logins(self) -> None:
         config = self.config
-        providers = {value: key for key, (_, value, _) in self.seen.items() if key.startswith("authProvider.")}
+        providers = {setting.value: key for key, setting in self.seen.items() if key.startswith("authProvider.")}
         schemes: dict[str, str] = {}
         if config.secure is not None or X509_PROVIDER in providers:
             schemes["x509"] = providers.get(X509_PROVIDER, "secureClientPort")
         if sasl.SASL_PROVIDER in providers:
             schemes["sasl"] = providers[sasl.SASL_PROVIDER]
 
-        def warn(key: str, message: str) -> None:
-            self.warn(message, self.seen[key].line)
-
-        config.logins = sasl.read(self.login_settings, schemes, config.standalone, self.read, self.fail_at, warn)
+        config.logins = sasl.read(
+            self.login_settings,
+            schemes,
+            config.standalone,
+            self.read,
+            self.fail_at,
+            lambda key, message: self.warn(message, self.seen[key]),
+        )
+        if config.logins.clients is None:
+            for key in sasl.CLIENT_KEYS:
+                if key in self.seen:
+                    self.ignore("it applies only with SASL for clients", self.seen[key])
 
     def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> TlsSettings | None:
         settings = [
@@ -566,7 +616,7 @@ class _Parser:
         for setting in settings:
             self.at = setting
             if not wanted:
-                self.warn(f"{setting.key} has no effect: it applies only with {kind.needed}")
+                self.ignore(f"it applies only with {kind.needed}")
             elif setting.key in kind.unsupported:
                 self.set_unsupported(kind.unsupported[setting.key])
         if not wanted:
@@ -583,13 +633,13 @@ class _Parser:
     def finish_ports(self) -> None:
         self.config.admin_address = Address(self.admin_host, self.admin_port)
         name = self.metrics_provider
-        if name == _PROMETHEUS_PROVIDER:
+        if name == PROMETHEUS_PROVIDER:
             self.at = self.seen.get("metricsProvider.httpPort", self.at)
             self.config.metrics_address = Address(self.metrics_host, self.port(self.metrics_port, 0))
         elif name and name not in _QUIET_PROVIDERS:
             self.fail_at(
                 "metricsProvider.className",
-                f"{name} is not a supported metrics provider; expected {_PROMETHEUS_PROVIDER}",
+                f"{name} is not a supported metrics provider; expected {PROMETHEUS_PROVIDER}",
             )
 
 
@@ -742,3 +792,8 @@ _SUPPORTED: dict[str, _Setter] = {
     "metricsProvider.httpPort": _deferred("metrics_port", lambda parser, value: value),
 }
 """The setter of each supported key."""
+
+KEYS = frozenset(
+    [*UNSUPPORTED, *_SUPPORTED, *sasl.KEYS, *[key for kind in _TLS for key in (*kind.supported, *kind.unsupported)]]
+)
+"""All keys that Apache knows, except the families such as ``server.N``."""

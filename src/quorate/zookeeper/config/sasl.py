@@ -125,8 +125,8 @@ class _LoginParser:
         if not self._file:
             self._fail(
                 required_by,
-                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other "
-                "variables are not read",
+                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS is read "
+                "only if the command names no zoo.cfg",
             )
         modules = self._sections.get(section)
         if not modules:
@@ -150,9 +150,6 @@ class _LoginParser:
         """Return the SASL settings for clients. ``provider`` is the key that enables the sasl scheme, or empty."""
         section = self._values.get(_SECTION) or "Server"
         if not provider and section not in self._sections:
-            for key in CLIENT_KEYS:
-                if key in self._values:
-                    self._warn(key, f"{key} has no effect: it applies only with SASL for clients")
             return None
         users = self._users(section, provider or FILE)
         if not provider:

@@ -271,3 +271,22 @@ def test_rewrite_keeps_external_edits(tmp_path: Path) -> None:
     written(tmp_path, "# a note\nsentinel monitor m 127.0.0.1 1 2\n")
     file.reload()
     assert file.render(file.config).startswith("# a note\nsentinel monitor m")
+
+
+@pytest.mark.parametrize(
+    ("line", "meant"), [("requirepas a", "requirepass"), ("sentinel anounce-ip 10.0.0.1", "announce-ip")]
+)
+def test_a_misspelled_directive_is_refused_with_a_suggestion(tmp_path: Path, line: str, meant: str) -> None:
+    path = tmp_path / "sentinel.conf"
+    path.write_text(f"port 1\n{line}\n")
+    with pytest.raises(ConfigError, match=rf"sentinel.conf:2: .*; did you mean {meant}\?$"):
+        load(str(path))
+
+
+def test_a_directive_without_effect_is_a_warning_or_with_strict_config_an_error(tmp_path: Path) -> None:
+    path = tmp_path / "sentinel.conf"
+    path.write_text("maxmemory 1gb\nunixsocket /run/sentinel\n")
+    warning = f"{path}:2: unixsocket: has no effect in a Quorate sentinel: only TCP ports are served"
+    assert load(str(path)).config.warnings == [warning]
+    with pytest.raises(ConfigError, match=r":2: unixsocket: .*--strict-config"):
+        load(str(path), strict=True)

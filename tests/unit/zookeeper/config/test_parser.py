@@ -42,7 +42,7 @@ def config_error(text: str, myid: str | None = None, **files: str) -> str:
 
 
 def warnings_of(text: str, myid: str | None = None) -> list[str]:
-    return [str(warning) for warning in read(text, myid).warnings]
+    return read(text, myid).warnings
 
 
 def pairs(text: str) -> list[tuple[str, str]]:
@@ -235,7 +235,7 @@ def test_zookeeper_prefix_is_optional() -> None:
 def test_empty_address_means_loopback_as_in_java() -> None:
     config = read("admin.serverAddress=\nclientPortAddress=")
     assert (config.admin_address.host, config.client_address) == ("127.0.0.1", Address("127.0.0.1", 2181))
-    assert "which Java takes as 127.0.0.1" in str(config.warnings[0])
+    assert "which Java takes as 127.0.0.1" in config.warnings[0]
 
 
 def test_four_letter_words() -> None:
@@ -302,9 +302,7 @@ def test_one_server_or_none_is_standalone() -> None:
     config = read("server.5=a:1:2;2181")
     assert config.standalone
     assert config.my_id == 5
-    assert [str(warning) for warning in config.warnings] == [
-        "zoo.cfg: only one server is listed, so this member runs standalone"
-    ]
+    assert config.warnings == ["zoo.cfg: only one server is listed, so this member runs standalone"]
     alone = read("standaloneEnabled=false\nserver.5=a:1:2\ninitLimit=1\nsyncLimit=1", "5")
     assert not alone.standalone
 
@@ -312,7 +310,7 @@ def test_one_server_or_none_is_standalone() -> None:
 def test_server_line_role_overrides_peer_type() -> None:
     config = read(THREE + "server.4=d:1:2:observer\npeerType=participant", "4")
     assert config.peer_type is PeerType.OBSERVER
-    assert "peerType is participant, but server.4 says observer" in str(config.warnings[-1])
+    assert "peerType is participant, but server.4 says observer" in config.warnings[-1]
     assert read(THREE + "server.4=d:1:2:observer\npeerType=observer", "4").warnings == []
 
 
@@ -395,10 +393,10 @@ def test_errors_name_file_and_line(line: str, message: str) -> None:
 def test_unknown_key_warns_with_suggestion() -> None:
     assert warnings_of("ticktime=5\nautopurge.purgeIntervall=5\nxyzzy=5\n=5") == [
         "zoo.cfg:6: the line has no effect: it has no key",
-        "zoo.cfg:3: ticktime has no effect: it is not a setting of ZooKeeper; did you mean tickTime?",
-        "zoo.cfg:4: autopurge.purgeIntervall has no effect: it is not a setting of ZooKeeper; did you mean"
+        "zoo.cfg:3: ticktime: unknown setting, which has no effect; did you mean tickTime?",
+        "zoo.cfg:4: autopurge.purgeIntervall: unknown setting, which has no effect; did you mean"
         " autopurge.purgeInterval?",
-        "zoo.cfg:5: xyzzy has no effect: it is not a setting of ZooKeeper",
+        "zoo.cfg:5: xyzzy: unknown setting, which has no effect",
     ]
 
 
@@ -430,7 +428,7 @@ def test_data_dir_and_client_port() -> None:
         parser.parse(b"dataDir=/d\nclientPortAddress=::1", "f", lambda path: b"", lambda path: False)
     config = parser.parse(b"dataDir=d", "f", lambda path: b"", lambda path: False)
     assert config.client_address is None
-    assert [str(warning) for warning in config.warnings] == [
+    assert config.warnings == [
         "f:1: dataDir is relative, so it depends on where the member is started",
         "f: clientPort is not set, so no client can connect",
     ]
@@ -441,20 +439,21 @@ def test_data_dir_and_client_port() -> None:
 
 def test_harmless_unsupported_keys_warn() -> None:
     assert warnings_of("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
-        "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused, and a reconfig by an Apache leader stops "
+        "zoo.cfg:3: reconfigEnabled: has no effect: reconfig is refused, and a reconfig by an Apache leader stops "
         "this member",
-        "zoo.cfg:4: nio.numWorkerThreads has no effect: one event loop serves all connections",
+        "zoo.cfg:4: nio.numWorkerThreads: has no effect: one event loop serves all connections",
     ]
     assert warnings_of("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []
     assert warnings_of("metricsProvider.exportJvmInfo=true") == [
-        "zoo.cfg:3: metricsProvider.exportJvmInfo has no effect: metrics are served over HTTP, at httpHost and httpPort"
+        "zoo.cfg:3: metricsProvider.exportJvmInfo: has no effect: metrics are served over HTTP, at httpHost and "
+        "httpPort"
     ]
 
 
 def test_duplicate_key_warns_and_last_value_wins() -> None:
     config = read("tickTime=1\ntickTime=2")
     assert config.tick_time == 2
-    assert str(config.warnings[0]) == "zoo.cfg:4: tickTime was already set in line 3; this line overrides it"
+    assert config.warnings[0] == "zoo.cfg:4: tickTime was already set in line 3; this line overrides it"
 
 
 def test_values_that_apache_reinterprets_warn() -> None:
@@ -502,7 +501,7 @@ def test_unsupported_keys_warn_or_fail_unless_value_is_harmless() -> None:
         if instead.action == REFUSE:
             assert config_error(f"{key}=on").startswith(f"zoo.cfg:3: {key} is refused: ")
         else:
-            assert warnings_of(f"{key}=on")[0].startswith(f"zoo.cfg:3: {key} has no effect: ")
+            assert warnings_of(f"{key}=on")[0].startswith(f"zoo.cfg:3: {key}: has no effect: ")
         for value in instead.harmless:
             assert read(f"{key}={value}").warnings == []
 
@@ -628,13 +627,13 @@ def test_tls_keys_apply_only_when_tls_is_enabled(
     unsupported: dict[str, Unsupported], needed: str, port: str, line: int
 ) -> None:
     for key, instead in unsupported.items():
-        assert warnings_of(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it applies only with {needed}"]
+        assert warnings_of(f"{key}=on") == [f"zoo.cfg:3: {key}: has no effect: it applies only with {needed}"]
         for value in instead.harmless:
             assert read(f"{port}\n{key}={value}", "1").warnings == []
         if instead.action == REFUSE:
             assert config_error(f"{port}\n{key}=on", "1") == f"zoo.cfg:{line}: {key} is refused: {instead.instead}"
         else:
-            assert warnings_of(f"{port}\n{key}=on", "1") == [f"zoo.cfg:{line}: {key} has no effect: {instead.instead}"]
+            assert warnings_of(f"{port}\n{key}=on", "1") == [f"zoo.cfg:{line}: {key}: has no effect: {instead.instead}"]
 
 
 # Real files
@@ -686,3 +685,28 @@ def test_documentation_lists_every_key() -> None:
         for instead in (*unsupported.values(), *MEMBER_TLS_UNSUPPORTED.values())
         if instead.instead not in text
     ] == []
+
+
+@pytest.mark.parametrize(
+    "line", ["xyzzy=5", "nio.numWorkerThreads=4", "ssl.clientAuth=need", "allowSaslFailedClients=true"]
+)
+def test_strict_config_refuses_a_setting_without_effect(line: str) -> None:
+    data = f"dataDir=/data\nclientPort=2181\n{line}".encode()
+    assert len(parser.parse(data, "zoo.cfg", parser.read_file, lambda path: False).warnings) == 1
+    with pytest.raises(ConfigError, match=rf"^zoo.cfg:3: {line.partition('=')[0]}: .*--strict-config"):
+        parser.parse(data, "zoo.cfg", parser.read_file, lambda path: False, strict=True)
+
+
+@pytest.mark.parametrize(
+    ("key", "meant"),
+    [
+        ("sslquorum", "sslQuorum"),
+        ("enforce.auth.enable", "enforce.auth.enabled"),
+        ("quorum.auth.serverRequiresSasl", "quorum.auth.serverRequireSasl"),
+    ],
+)
+def test_a_misspelled_protection_is_refused_unless_it_is_off_or_also_spelled_correctly(key: str, meant: str) -> None:
+    with pytest.raises(ConfigError, match=rf"^zoo.cfg:3: {key}: .*protection off; did you mean {meant}\?"):
+        read(f"{key}=true")
+    assert len(warnings_of(f"{key}=false")) == 1
+    assert len(warnings_of(f"{key}=true\n{meant}=false")) == 1

@@ -1,0 +1,169 @@
+"""The configuration from the environment variables of ZooKeeper's images."""
+
+import os
+
+import pytest
+
+from quorate.errors import ConfigError
+from quorate.zookeeper.config import environment
+from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType
+from quorate.zookeeper.config.sasl import SASL_PROVIDER
+
+SERVERS = "server.1=a:2888:3888;2181 server.2=0.0.0.0:2888:3888;2181\nserver.3=c:2888:3888;2181"
+JAAS = 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="secret"; };'
+BITNAMI = {"ALLOW_ANONYMOUS_LOGIN": "yes"}
+CONFLUENT = {"ZOOKEEPER_CLIENT_PORT": "32181"}
+
+
+def in_image(variables: dict[str, str], files: dict[str, str] | None = None, strict: bool = False) -> MemberConfig:
+    contents = {path: text.encode() for path, text in (files or {}).items()}
+    return environment.parse(
+        {"ZOO_CONF_DIR": "/conf", **variables}, contents.__getitem__, contents.__contains__, strict
+    )
+
+
+def test_no_variables_mean_one_server_on_2181_with_data_in_the_working_directory() -> None:
+    config = environment.parse({"HOME": "/home"}, lambda path: b"", lambda path: False, strict=True)
+    assert (config.standalone, config.client_address, config.warnings) == (True, Address("0.0.0.0", 2181), [])
+    assert config.data_dir == config.data_log_dir == os.path.abspath("zookeeper-data")
+
+
+def test_the_official_images_variables() -> None:
+    config = in_image(
+        {
+            "ZOO_MY_ID": "2",
+            "ZOO_SERVERS": SERVERS,
+            "ZOO_INIT_LIMIT": "7",
+            "ZOO_SYNC_LIMIT": "",
+            "ZOO_AUTOPURGE_PURGEINTERVAL": "1",
+            "ZOO_ADMINSERVER_ENABLED": "false",
+            "ZOO_4LW_COMMANDS_WHITELIST": "ruok, mntr",
+            "ZOO_MAX_CLIENT_CNXNS": "5",
+            "ZOO_CFG_EXTRA": "maxClientCnxns=9 snapCount=500",
+            "JVMFLAGS": "-Xmx1g -Djute.maxbuffer=0x400000 -Dzookeeper.snapCount=7 -Dfile.encoding=UTF-8",
+        }
+    )
+    assert (config.my_id, len(config.servers), config.client_address) == (2, 3, Address("0.0.0.0", 2181))
+    assert (config.data_dir, config.data_log_dir) == ("/data", "/datalog")
+    assert (config.tick_time, config.init_limit_ticks, config.sync_limit_ticks) == (2000, 7, 2)
+    assert (config.purge_interval, config.admin_enabled) == (3_600_000, False)
+    assert config.four_letter_words == {"ruok", "mntr", "srvr"}
+    assert (config.max_client_connections, config.snap_count, config.max_buffer) == (9, 500, 4 << 20)
+    assert config.warnings == []
+
+
+def test_one_server_can_run_as_an_ensemble() -> None:
+    config = in_image({"ZOO_STANDALONE_ENABLED": "false"})
+    assert (config.standalone, config.my_id, config.client_address) == (False, 1, Address("0.0.0.0", 2181))
+
+
+def test_bitnamis_variables() -> None:
+    config = in_image(
+        {
+            **BITNAMI,
+            "ZOO_SERVER_ID": "7",
+            "ZOO_SERVERS": "a:2888:3888::1,b:2888:3888::3 c:2888:3888::5;d:2888:3888:observer::7",
+            "ZOO_PORT_NUMBER": "2182",
+            "ZOO_ENABLE_AUTH": "no",
+            "ZOO_ENABLE_ADMIN_SERVER": "no",
+            "ZOO_LISTEN_ALLIPS_ENABLED": "yes",
+            "ZOO_ENABLE_PROMETHEUS_METRICS": "yes",
+            "ZOO_PROMETHEUS_METRICS_PORT_NUMBER": "9141",
+            "ZOO_TLS_CLIENT_ENABLE": "true",
+            "ZOO_TLS_CLIENT_KEYSTORE_FILE": "/certs/server.jks",
+            "ZOO_TLS_CLIENT_AUTH": "none",
+            "ZOO_CFG_autopurge_snapRetainCount": "9",
+        }
+    )
+    assert ([server.id for server in config.servers], config.peer_type) == ([1, 3, 5, 7], PeerType.OBSERVER)
+    assert config.data_dir == config.data_log_dir == "/bitnami/zookeeper/data"
+    ports = [address and address.port for address in (config.client_address, config.secure_address)]
+    assert (ports, config.metrics_address) == ([2182, 3181], Address("0.0.0.0", 9141))
+    assert (config.admin_enabled, config.quorum_listen_on_all_ips, config.purge_snapshots_kept) == (False, True, 9)
+    assert config.warnings == []
+
+
+def test_confluents_variables() -> None:
+    config = in_image(
+        {
+            **CONFLUENT,
+            "ZOOKEEPER_SERVER_ID": "3",
+            "ZOOKEEPER_SERVERS": "a:2888:3888;b:2888:3888;c:2888:3888",
+            "ZOOKEEPER_AUTOPURGE_SNAP_RETAIN_COUNT": "9",
+            "ZOOKEEPER_AUTH_PROVIDER_SASL": SASL_PROVIDER,
+            "KAFKA_OPTS": "-Djava.security.auth.login.config=/jaas -Dzookeeper.sessionRequireClientSASLAuth=true",
+        },
+        {"/jaas": JAAS},
+    )
+    assert (config.my_id, len(config.servers), config.client_address) == (3, 3, Address("0.0.0.0", 32181))
+    assert (config.data_dir, config.data_log_dir) == ("/var/lib/zookeeper/data", "/var/lib/zookeeper/log")
+    assert (config.purge_snapshots_kept, config.logins.required, config.warnings) == (9, {"sasl"}, [])
+
+
+def test_the_variables_of_a_kubernetes_service_are_not_settings() -> None:
+    links = {
+        "ZOOKEEPER_CLIENT_PORT": "tcp://10.0.0.1:2181",
+        "ZOOKEEPER_SERVICE_PORT_TLS": "3181",
+        "ZOO_PORT_2181_TCP_ADDR": "10.0.0.1",
+    }
+    assert in_image(links) == in_image({})
+
+
+def test_an_existing_myid_file_wins() -> None:
+    config = in_image({"ZOO_MY_ID": "2", "ZOO_SERVERS": SERVERS}, {"/data/myid": "3\n"})
+    assert (config.my_id, config.warnings) == (3, ["ZOO_MY_ID: myid: has no effect: /data/myid exists and holds '3'"])
+
+
+def test_a_mounted_file_replaces_all_variables_except_the_id_and_the_java_options() -> None:
+    files = {"/conf/zoo.cfg": "dataDir=/d\ninitLimit=1\nsyncLimit=1\nsnapCount=50\n" + SERVERS.replace(" ", "\n")}
+    flags = "-Dzookeeper.snapCount=7 -Dzookeeper.skipACL=yes"
+    config = in_image({"ZOO_MY_ID": "2", "ZOO_TICK_TIME": "1", "JVMFLAGS": flags}, files)
+    assert (config.my_id, config.data_dir, config.snap_count, config.skip_acl) == (2, "/d", 50, True)
+    assert config.warnings == ["the environment: ZOO_TICK_TIME: has no effect: /conf/zoo.cfg is used instead"]
+    with pytest.raises(ConfigError, match=r"^ZOO_CFG_EXTRA: is refused"):
+        in_image({"ZOO_CFG_EXTRA": "sslQuorum=true"}, files)
+
+
+def test_a_member_does_not_start_empty_beside_the_data_of_another_image() -> None:
+    with pytest.raises(ConfigError, match="/bitnami/zookeeper/data has no data, but /data has"):
+        in_image(BITNAMI, {"/data/version-2": ""})
+    assert in_image({**BITNAMI, "ZOO_DATA_DIR": "/data"}, {"/data/version-2": ""}).data_dir == "/data"
+
+
+def test_an_unknown_variable_is_a_warning_or_with_strict_config_an_error() -> None:
+    (warning,) = in_image({"ZOO_TICKTIME": "1"}).warnings
+    assert warning.startswith("the environment: ZOO_TICKTIME: has no effect")
+    assert warning.endswith("did you mean ZOO_TICK_TIME?")
+    with pytest.raises(ConfigError, match=r"ZOO_TICKTIME.*--strict-config"):
+        in_image({"ZOO_TICKTIME": "1"}, strict=True)
+
+
+@pytest.mark.parametrize(
+    ("others", "name", "value"),
+    [
+        ({}, "ZOO_TICK_TIME", "fast"),
+        ({}, "ZOO_MY_ID", "one"),
+        ({"ZOO_SERVERS": SERVERS}, "ZOO_MY_ID", "4"),
+        ({}, "ZOO_SERVERS", "server.1=a:2888"),
+        ({}, "ZOO_SERVERS", "a:2888:3888"),
+        ({}, "ZOO_CFG_EXTRA", "ssl.keyStore.password=top secret"),
+        ({}, "ZOO_CFG_EXTRA", "audit.enable=true"),
+        ({}, "JVMFLAGS", "-Dzookeeper.sessionRequireClientSASLAuth=true"),
+        ({}, "ZOO_TLS_CLIENT_ENABLE", "yes"),
+        ({}, "ZOOKEEPER_SERVERS", "a:2888:3888;b:2888:3888"),
+        ({}, "ZOO_ENABLE_AUTH", "yes"),
+        ({}, "ALLOW_ANONYMOUS_LOGIN", "no"),
+        ({"ZOO_MY_ID": "1"}, "ZOO_ENABLE_AUTH", "yes"),
+        ({"ZOO_MY_ID": "1"}, "ALLOW_ANONYMOUS_LOGIN", "no"),
+        (BITNAMI, "ZOO_ENABLE_QUORUM_AUTH", "yes"),
+        (BITNAMI, "ZOO_SERVER_PASSWORDS", "secret"),
+        (BITNAMI, "ZOO_TLS_CLIENT_ENABLE", "maybe"),
+        (BITNAMI, "ZOO_TLS_CLIENT_ENABLE", "yes"),
+        (CONFLUENT, "ZOOKEEPER_GROUPS", "1:2:3"),
+        (CONFLUENT, "ZOOKEEPER_SSL_OCPS", "true"),
+    ],
+)
+def test_an_error_names_the_variable_and_shows_no_secret(others: dict[str, str], name: str, value: str) -> None:
+    with pytest.raises(ConfigError, match=f"^{name}: ") as caught:
+        in_image({**others, name: value})
+    assert "secret" not in str(caught.value)
