@@ -72,6 +72,7 @@ nav:
           - transactions/limits.md
   - Operations:
       - operations.md
+      - containers.md
       - security.md
       - formats.md
   - API reference:
