@@ -43,7 +43,7 @@ def test_help_names_every_command() -> None:
             "there is no service 'consul'; the services are: zookeeper, kv, sentinel, redis, kafka; consul comes "
             "with kv",
         ),
-        (["zookeeper"], "ZOO.CFG"),
+        (["sentinel"], "SENTINEL.CONF"),
         (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: the file cannot be read (Not a directory)"),
         (["txn"], "ACTION"),
         (["txn", "list"], "no configuration: name a file with --config or in $QUORATE_TXN"),
