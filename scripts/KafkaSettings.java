@@ -7,6 +7,7 @@
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.TreeSet;
 import org.apache.kafka.common.config.ConfigDef;
 import org.apache.kafka.coordinator.group.GroupConfig;
 import org.apache.kafka.server.config.ConfigSynonym;
@@ -44,8 +45,21 @@ public class KafkaSettings {
             return " replicas";
         if (validator instanceof ConfigDef.Range)
             return " " + text.replaceAll("[\\[\\]]", "").replace(",...,", "..").replace(",...", "..");
+        if (validator instanceof ConfigDef.CaseInsensitiveValidString)
+            return " " + String.join("|", new TreeSet<>(List.of(text.replaceAll(".*\\[|\\]", "").split(", "))))
+                + " anycase";
         boolean choices = validator instanceof ConfigDef.ValidString || validator instanceof ConfigDef.ValidList;
         return choices && text.length() > 2 ? " " + text.replaceAll("[\\[\\]]", "").replace(", ", "|") : "";
+    }
+
+    private static boolean refusesEmpty(ConfigDef.ConfigKey key) {
+        try {
+            if (key.validator instanceof ConfigDef.ValidList)
+                key.validator.ensureValid(key.name, List.of());
+            return key.validator instanceof ConfigDef.NonEmptyString;
+        } catch (org.apache.kafka.common.config.ConfigException e) {
+            return true;
+        }
     }
 
     public static void main(String[] arguments) throws Exception {
@@ -65,6 +79,8 @@ public class KafkaSettings {
             StringBuilder line = new StringBuilder(key.name + " " + key.type.name().toLowerCase()
                 + " " + (value != null && value.isEmpty() ? "\"\"" : value));
             line.append(allowed(key.validator));
+            if (refusesEmpty(key))
+                line.append(" nonempty");
             Object update = updates.get(key.name);
             if (update != null)
                 line.append(update.equals("per-broker") ? " each" : " all");

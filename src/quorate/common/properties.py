@@ -5,6 +5,7 @@ backslashes continue lines and escape characters. There is one difference: a fil
 whereas Java reads Latin-1 and turns ``é`` into two letters. Any other file is read as Latin-1.
 """
 
+import re
 from typing import NamedTuple
 
 from quorate.errors import ConfigError
@@ -22,6 +23,15 @@ class Property(NamedTuple):
     key: str
     value: str
     line: int
+
+
+def read(path: str) -> str:
+    """Read and decode a properties file, or a file that holds one value. Raises ConfigError."""
+    try:
+        with open(path, "rb") as file:
+            return decode(file.read(MAX_FILE_BYTES + 1), path)
+    except OSError as error:
+        raise ConfigError((error.strerror or str(error)).lower(), path) from None
 
 
 def decode(data: bytes, file: str) -> str:
@@ -73,6 +83,15 @@ def escape(value: str) -> str:
     return "".join(out)
 
 
+def unescape(value: str, source: str) -> str:
+    """Return what Java reads if ``value`` is written into a properties file. Raises ConfigError.
+
+    Container images do that with their variables. A line break without a backslash stays part of the value.
+    """
+    joined = re.sub(r"(\\\\)|\\\r?\n[ \t\f]*", lambda match: match[1] or "", value)
+    return _unescape(joined, source, None).strip()
+
+
 def _continues(line: str) -> bool:
     return (len(line) - len(line.rstrip("\\"))) % 2 == 1
 
@@ -88,7 +107,7 @@ def _split(line: str) -> tuple[str, str]:
     return line[:at], rest
 
 
-def _unescape(text: str, file: str, line: int) -> str:
+def _unescape(text: str, file: str, line: int | None) -> str:
     if "\\" not in text:
         return text
     out = []

@@ -136,7 +136,7 @@ class StorageDirectories:
         if len(clusters) > 1:
             listed = ", ".join(f"{path} to {cluster}" for cluster, path in clusters.items())
             raise UsageError(f"the folders belong to several clusters: {listed}")
-        cluster_id = next(iter(clusters), config.cluster_id or _new_cluster(config))
+        cluster_id = next(iter(clusters), config.cluster_id or config.new_cluster_id or _new_cluster(config))
         if config.cluster_id not in ("", cluster_id):
             raise UsageError(
                 f"{clusters[cluster_id]} belongs to the cluster {cluster_id}, and not to {config.cluster_id}"

@@ -208,7 +208,9 @@ def test_connection_limits_and_idle_timeout(tmp_path: Path, controllers: int) ->
         "max.connections.per.ip": "3",
         "connections.max.idle.ms": "4000",
         "group.consumer.session.timeout.ms": "100",
+        "group.consumer.min.session.timeout.ms": "100",
         "group.consumer.heartbeat.interval.ms": "10",
+        "group.consumer.min.heartbeat.interval.ms": "10",
         "group.consumer.max.size": "1",
         "offsets.topic.num.partitions": "1",
     }

@@ -3,7 +3,7 @@
 TABLE = """
 add.partitions.to.txn.retry.backoff.max.ms int 100 0..
 add.partitions.to.txn.retry.backoff.ms int 20 1..
-advertised.listeners list null
+advertised.listeners list null nonempty
 alter.config.policy.class.name class null
 alter.log.dirs.replication.quota.window.num int 11 1..
 alter.log.dirs.replication.quota.window.size.seconds int 1 1..
@@ -25,7 +25,7 @@ connection.failed.authentication.delay.ms int 100 0..
 connections.max.idle.ms long 600000
 connections.max.reauth.ms long 0
 controlled.shutdown.enable boolean true
-controller.listener.names list null
+controller.listener.names list null nonempty
 controller.performance.always.log.threshold.ms long 2000 0.. internal
 controller.performance.sample.period.ms long 60000 100.. internal
 controller.quorum.append.linger.ms int 25 0..
@@ -59,13 +59,13 @@ fetch.purgatory.purge.interval.requests int 1000
 follower.fetch.last.tiered.offset.enable boolean false all
 group.consumer.assignment.interval.ms int 1000 0.. all
 group.consumer.assignor.offload.enable boolean true all internal
-group.consumer.assignors list uniform,range
+group.consumer.assignors list uniform,range nonempty
 group.consumer.heartbeat.interval.ms int 5000 1..
 group.consumer.max.assignment.interval.ms int 15000 0..
 group.consumer.max.heartbeat.interval.ms int 15000 1..
 group.consumer.max.session.timeout.ms int 60000 1..
 group.consumer.max.size int 2147483647 1..
-group.consumer.migration.policy string bidirectional
+group.consumer.migration.policy string bidirectional BIDIRECTIONAL|DISABLED|DOWNGRADE|UPGRADE anycase
 group.consumer.min.assignment.interval.ms int 0 0..
 group.consumer.min.heartbeat.interval.ms int 5000 1..
 group.consumer.min.session.timeout.ms int 45000 1..
@@ -74,7 +74,7 @@ group.consumer.session.timeout.ms int 45000 1..
 group.coordinator.append.linger.ms int -1 -1..
 group.coordinator.background.threads int 2 1..
 group.coordinator.cached.buffer.max.bytes int 1048588 524288.. all
-group.coordinator.rebalance.protocols list classic,consumer,streams consumer|classic|share|streams
+group.coordinator.rebalance.protocols list classic,consumer,streams consumer|classic|share|streams nonempty
 group.coordinator.threads int 4 1..
 group.initial.rebalance.delay.ms int 3000
 group.max.session.timeout.ms int 1800000
@@ -82,7 +82,7 @@ group.max.size int 2147483647 1..
 group.min.session.timeout.ms int 6000
 group.share.assignment.interval.ms int 1000 0.. all
 group.share.assignor.offload.enable boolean true all internal
-group.share.assignors list simple
+group.share.assignors list simple nonempty
 group.share.delivery.count.limit int 5 2..10
 group.share.dlq.manager.class.name string org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager internal
 group.share.heartbeat.interval.ms int 5000 1..
@@ -108,7 +108,7 @@ group.share.session.timeout.ms int 45000 1..
 group.streams.acceptable.recovery.lag long 10000 0.. internal
 group.streams.assignment.interval.ms int 1000 0.. all
 group.streams.assignor.offload.enable boolean true all internal
-group.streams.assignors list sticky
+group.streams.assignors list sticky nonempty
 group.streams.heartbeat.interval.ms int 5000 1..
 group.streams.initial.rebalance.delay.ms int 3000 0..
 group.streams.max.assignment.interval.ms int 15000 0..
@@ -136,7 +136,7 @@ kafka.metrics.polling.interval.secs int 10 1..
 kafka.metrics.reporters list ""
 leader.imbalance.check.interval.seconds long 300 1..
 listener.security.protocol.map string SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT each
-listeners list PLAINTEXT://:9092 each
+listeners list PLAINTEXT://:9092 nonempty each
 log.cleaner.backoff.ms long 15000 0.. all
 log.cleaner.dedupe.buffer.size long 134217728 all
 log.cleaner.delete.retention.ms long 86400000 0.. all
@@ -149,9 +149,9 @@ log.cleaner.min.cleanable.ratio double 0.5 0..1 all
 log.cleaner.min.compaction.lag.ms long 0 0.. all
 log.cleaner.threads int 1 0.. all
 log.cleanup.policy list delete compact|delete all
-log.dir list /tmp/kafka-logs
+log.dir list /tmp/kafka-logs nonempty
 log.dir.failure.timeout.ms long 30000 1..
-log.dirs list null
+log.dirs list null nonempty
 log.flush.interval.messages long 9223372036854775807 1.. all
 log.flush.interval.ms long null all
 log.flush.offset.checkpoint.interval.ms int 60000 0..
@@ -217,7 +217,7 @@ offsets.topic.num.partitions int 50 1..
 offsets.topic.replication.factor short 3 1..
 offsets.topic.segment.bytes int 104857600 1..
 principal.builder.class class org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder each
-process.roles list null broker|controller
+process.roles list null broker|controller nonempty
 producer.id.expiration.check.interval.ms int 600000 1.. internal
 producer.id.expiration.ms int 86400000 1.. all
 producer.purgatory.purge.interval.requests int 1000
@@ -244,15 +244,15 @@ remote.log.manager.task.retry.backoff.ms long 500 1.. internal
 remote.log.manager.task.retry.jitter double 0.2 0..0.5 internal
 remote.log.manager.thread.pool.size int 2 1..
 remote.log.metadata.custom.metadata.max.bytes int 128 0..
-remote.log.metadata.manager.class.name string org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager
+remote.log.metadata.manager.class.name string org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager nonempty
 remote.log.metadata.manager.class.path string null
-remote.log.metadata.manager.impl.prefix string rlmm.config.
-remote.log.metadata.manager.listener.name string null
+remote.log.metadata.manager.impl.prefix string rlmm.config. nonempty
+remote.log.metadata.manager.listener.name string null nonempty
 remote.log.reader.max.pending.tasks int 100 1..
 remote.log.reader.threads int 10 1.. all
-remote.log.storage.manager.class.name string null
+remote.log.storage.manager.class.name string null nonempty
 remote.log.storage.manager.class.path string null
-remote.log.storage.manager.impl.prefix string rsm.config.
+remote.log.storage.manager.impl.prefix string rsm.config. nonempty
 remote.log.storage.system.enable boolean false
 replica.fetch.backoff.ms int 1000 0..
 replica.fetch.max.bytes int 1048576 0..
@@ -290,7 +290,7 @@ sasl.mechanism.controller.protocol string GSSAPI
 sasl.mechanism.inter.broker.protocol string GSSAPI each
 sasl.oauthbearer.allow.unverified.audience boolean false
 sasl.oauthbearer.allow.unverified.issuer boolean false
-sasl.oauthbearer.assertion.algorithm string RS256
+sasl.oauthbearer.assertion.algorithm string RS256 ES256|RS256 anycase
 sasl.oauthbearer.assertion.claim.aud string null
 sasl.oauthbearer.assertion.claim.exp.seconds int 300 0..86400
 sasl.oauthbearer.assertion.claim.iss string null

@@ -30,7 +30,7 @@ _REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
 LISTENER_LIMIT: Final = re.compile(r"listener\.name\.[^.]+\.max\.connections")
 """The name of one listener's ``max.connections``."""
 OVERRIDES: Final = "max.connections.per.ip.overrides"
-_OVERRIDE: Final = re.compile(r"\s*(\S+?)\s*:\s*([0-9]{1,10})\s*")
+_OVERRIDE: Final = re.compile(r"\s*([0-9a-zA-Z%._:-]+?)\s*:\s*([0-9]{1,10})\s*")
 _ASSIGNORS: Final = {
     "uniform": "uniform",
     "range": "range",
@@ -38,7 +38,9 @@ _ASSIGNORS: Final = {
     "org.apache.kafka.coordinator.group.assignor.RangeAssignor": "range",
 }
 """The short name of each built-in assignor, by the names that ``group.consumer.assignors`` accepts."""
-_MIGRATION_POLICIES: Final = ("bidirectional", "upgrade", "downgrade", "disabled")
+_INTEGER: Final = re.compile(r"[+-]?\d{1,100}")
+_DOUBLE: Final = re.compile(r"[+-]?(Infinity|NaN|([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?[dDfF]?)")
+"""The decimal numbers that Java parses. Python also accepts forms such as ``1_000`` and ``inf``."""
 _BITS: Final = {SHORT: 16, INT: 32, LONG: 64}
 
 TOPIC_SOURCE, BROKER_SOURCE, CLUSTER_SOURCE, FILE_SOURCE, DEFAULT_SOURCE = range(1, 6)
@@ -62,6 +64,7 @@ class ConfigKey:
     """
 
     __slots__ = (
+        "any_case",
         "choices",
         "default",
         "default_text",
@@ -71,6 +74,7 @@ class ConfigKey:
         "maximum",
         "minimum",
         "name",
+        "non_empty",
         "replicas",
         "synonyms",
         "type",
@@ -80,8 +84,8 @@ class ConfigKey:
     def __init__(self, line: str) -> None:
         """Parse a line of a table.
 
-        The line has the name, type and default. Any of ``1..9``, ``a|b``, ``replicas``, ``each`` or ``all``, and
-        ``internal`` may follow, and then ``<`` and the synonyms.
+        The line has the name, type and default. Any of ``1..9``, ``a|b``, ``anycase``, ``nonempty``, ``replicas``,
+        ``each`` or ``all``, and ``internal`` may follow, and then ``<`` and the synonyms.
         """
         plain, _, synonyms = line.partition(" < ")
         self.name, type, default, *rest = plain.split(" ")
@@ -91,6 +95,9 @@ class ConfigKey:
         self.minimum, self.maximum = -math.inf, math.inf
         self.exception: int | None = None
         self.choices: tuple[str, ...] = ()
+        self.any_case = "anycase" in rest
+        """Whether ``choices``, which are then in upper case, may be written in any case."""
+        self.non_empty = "nonempty" in rest or self.type == CLASS
         self.replicas = "replicas" in rest
         """Whether the value is a list of replicas as PARTITION:BROKER, or * for all."""
         self.update = "each" if "each" in rest else "all" if "all" in rest else ""
@@ -113,6 +120,8 @@ class ConfigKey:
     def parse(self, text: str) -> Any:
         """Parse and validate a value. Raises KafkaError (INVALID_CONFIG) with Kafka's message."""
         value = self._read(text.strip())
+        if self.non_empty and not value:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, f"Configuration '{self.name}' must not be empty.")
         if isinstance(value, int | float):
             self._check_range(value)
         elif isinstance(value, list):
@@ -124,7 +133,7 @@ class ConfigKey:
                 raise self._invalid(shown, f"{why}[partitionId]:[brokerId],[partitionId]:[brokerId],...")
         if self.choices:
             for part in value if self.list else (value,):
-                if part not in self.choices:
+                if (part.upper() if self.any_case else part) not in self.choices:
                     raise self._invalid(part, f"String must be one of: {', '.join(self.choices)}")
         return value
 
@@ -145,20 +154,16 @@ class ConfigKey:
                 raise self._invalid(text, "Expected value to be either true or false")
             return text.lower() == "true"
         if self.type in _BITS:
-            try:
-                value = int(text)
-            except ValueError:
-                value = 1 << 64
+            value = int(text) if _INTEGER.fullmatch(text) else 1 << 64
             if not -1 << (_BITS[self.type] - 1) <= value < 1 << (_BITS[self.type] - 1):
                 raise self._invalid(text, f"Not a number of type {_type_name(self.type)}")
             return value
         if self.type == DOUBLE:
-            try:
-                return float(text)
-            except ValueError:
-                raise self._invalid(text, "Not a number of type DOUBLE") from None
+            if not _DOUBLE.fullmatch(text):
+                raise self._invalid(text, "Not a number of type DOUBLE")
+            return float(text.rstrip("dDfF"))
         if self.type == LIST:
-            return [part.strip() for part in text.split(",")] if text else []
+            return list(dict.fromkeys(part.strip() for part in text.split(","))) if text else []
         return text
 
     def _invalid(self, text: str, why: str) -> KafkaError:
@@ -264,10 +269,7 @@ def parse_broker(name: str, value: str) -> Any:
         parse_overrides(parsed)
     elif name == "group.consumer.assignors":
         assignor_names(parsed)
-    elif name == "group.consumer.migration.policy" and parsed.lower() not in _MIGRATION_POLICIES:
-        expected = ", ".join(_MIGRATION_POLICIES)
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"invalid policy {parsed!r}, expected one of {expected}")
-    elif name == "offsets.topic.compression.codec" and not 0 <= parsed < len(CODEC_NAMES):
+    elif name.endswith(".topic.compression.codec") and not 0 <= parsed < len(CODEC_NAMES):
         codecs = ", ".join(f"{number} ({codec})" for number, codec in enumerate(CODEC_NAMES))
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown compression type id: {parsed}, expected one of {codecs}")
     for definition in topic().values():
@@ -288,7 +290,7 @@ def parse_overrides(value: str) -> dict[str, int]:
         if match is None:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"invalid override {entry!r}, expected HOST:COUNT")
         try:
-            host = str(ip_address(match[1].strip("[]")))
+            host = str(ip_address(match[1]))
         except ValueError:
             host = match[1]
         limits[host] = int(match[2])

@@ -1,7 +1,7 @@
 """A node's configuration (Kafka's ``KafkaConfig``), as ``parser`` reads it from ``server.properties``."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions
@@ -15,6 +15,14 @@ QUORATE_NUMERIC_SETTINGS = {
     "quorate.log.scrub.interval.ms": (3_600_000, 1),
 }
 """The numeric settings that only Quorate has, each with its default and its minimum."""
+
+
+class ScramUser(NamedTuple):
+    """A SCRAM credential to create in a new cluster, as ``kafka-storage format --add-scram`` would."""
+
+    mechanism: str
+    name: str
+    password: str
 
 
 class Listener:
@@ -59,13 +67,16 @@ class ServerConfig:
         "file",
         "inter_broker_listener",
         "listeners",
+        "locate",
         "log_dirs",
         "metadata_dir",
         "metrics",
+        "new_cluster_id",
         "node_id",
         "rack",
         "resolve",
         "salvage",
+        "scram_users",
         "security",
         "trust_batch_headers",
         "values",
@@ -110,6 +121,11 @@ class ServerConfig:
         self.file = file
         self.cluster_id = ""
         """The id of the cluster that the node must belong to, or an empty string to accept any."""
+        self.new_cluster_id = ""
+        """The id for unformatted directories if ``cluster_id`` is empty. By default, it is derived from ``voters``."""
+        self.scram_users: Sequence[ScramUser] = ()
+        self.locate: Callable[[ConfigError], ConfigError] = lambda error: error
+        """Adds the line or the variable to an error about a setting. The parser sets it."""
         self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())
         """Looks up a host name and passes its IP addresses to a callback. The process sets it."""
         self.salvage: Sequence[str] = ()

@@ -1,9 +1,4 @@
-"""The Kafka settings that Quorate supports, and those that it must reject."""
-
-REJECTED_SETTINGS = {
-    "zookeeper.connect": "ZooKeeper mode was removed in Kafka 4: set process.roles and controller.quorum.voters",
-}
-"""Settings that stop the start, each with the reason. A node that ignored them could misbehave unnoticed."""
+"""The Kafka settings that Quorate supports."""
 
 IGNORED_PREFIXES = ("kafka.metrics.", "metric", "confluent.", "log4j.")
 """Prefixes of settings that have no fixed names. They are ignored with a warning."""
@@ -22,6 +17,7 @@ SUPPORTED_SETTINGS = frozenset(
         "compression.lz4.level",
         "compression.type",
         "compression.zstd.level",
+        "config.providers",
         "connections.max.idle.ms",
         "connections.max.reauth.ms",
         "controlled.shutdown.enable",

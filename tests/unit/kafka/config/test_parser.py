@@ -31,7 +31,6 @@ def error_message(text: str) -> str:
         ("controller.quorum.bootstrap.servers=here:9093", {1: ("here", 9093)}),
         ("controller.quorum.bootstrap.servers=there:9093", {-1: ("there", 9093)}),
         ("controller.quorum.bootstrap.servers=there:9093,here:9093", {-1: ("there", 9093), -2: ("here", 9093)}),
-        ("", {1: ("localhost", 9093)}),
     ],
 )
 def test_auto_join_takes_voters_from_bootstrap_servers(settings: str, voters: dict[int, tuple[str, int]]) -> None:
@@ -109,10 +108,7 @@ def test_broker_and_controller_roles_can_be_separate() -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        (
-            "num.partitons=3",
-            "server.properties:6: num.partitons: Kafka has no such setting; did you mean num.partitions?",
-        ),
+        ("controller.quorum.voters=", "server.properties:6: controller.quorum.voters: is missing, expected a list"),
         (
             "num.partitions=many",
             "server.properties:6: num.partitions: Invalid value many for configuration num.partitions: ",
@@ -138,7 +134,7 @@ def test_broker_and_controller_roles_can_be_separate() -> None:
         ),
         (
             "authorizer.class.name=x.StandardAuthorizer",
-            "server.properties:6: authorizer.class.name: x.StandardAuthorizer is not supported",
+            "server.properties:6: authorizer.class.name: 'x.StandardAuthorizer' is not supported",
         ),
         (
             "quorate.metrics.address=9404",
@@ -149,7 +145,6 @@ def test_broker_and_controller_roles_can_be_separate() -> None:
             "quorate.produce.validation=off",
             "server.properties:6: quorate.produce.validation: invalid value 'off', expected records or headers",
         ),
-        ("quorate.metrics.port=9404", "Kafka has no such setting; did you mean quorate.metrics.address?"),
         ("listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT", "GSSAPI is not supported"),
     ],
 )
@@ -160,8 +155,8 @@ def test_invalid_setting_is_reported(line: str, text: str) -> None:
 def test_ignored_settings_cause_a_warning_unless_default() -> None:
     config = read(SMALL + "num.io.threads=8\nbackground.threads=3\nssl.keymanager.algorithm=PKIX\n")
     assert config.warnings == [
-        "server.properties:7: background.threads is a Kafka setting that has no effect here",
-        "server.properties:8: ssl.keymanager.algorithm has no effect here",
+        "server.properties:7: background.threads: this Kafka setting has no effect here",
+        "server.properties:8: ssl.keymanager.algorithm: this Kafka setting has no effect here",
     ]
 
 

@@ -1,0 +1,228 @@
+"""The variables of Bitnami's Kafka image that are not settings: users, passwords, certificates and the cluster id."""
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+
+from quorate.common import properties
+from quorate.common.settings import IgnoredSettings, Setting
+from quorate.errors import ConfigError
+from quorate.kafka.config.listeners import (
+    BOOTSTRAP_SERVERS,
+    CONTROLLER_NAMES,
+    INTER_BROKER_NAME,
+    INTER_BROKER_PROTOCOL,
+    LISTENERS,
+    PROTOCOL_MAP,
+    VOTERS,
+)
+from quorate.kafka.config.server import PLAINTEXT, ScramUser
+
+PREFIX = "KAFKA_CFG_"
+VOLUME_DIR = "/bitnami"
+DATA_DIR = f"{VOLUME_DIR}/kafka/data"
+CONFIG_DIR = "/opt/bitnami/kafka/config"
+
+_OWN = re.compile(
+    r"KAFKA_(CLIENT_(USERS|PASSWORDS|LISTENER_NAME|SASL_MECHANISM)|(INTER_BROKER|CONTROLLER)_(USER|PASSWORD)"
+    r"|CERTIFICATE_PASSWORD|TLS_(TYPE|TRUSTSTORE_FILE|(\w+_)?CLIENT_AUTH)|KRAFT_(CLUSTER_ID|VERSION)|ENABLE_KRAFT"
+    r"|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
+)
+"""The variables that only Bitnami's image reads. With ``_FILE``, the value is in the file that the variable names."""
+_ALIASES = {
+    "KAFKA_BROKER_PASSWORD": "KAFKA_CLIENT_PASSWORDS",
+    "KAFKA_BROKER_USER": "KAFKA_CLIENT_USERS",
+    "KAFKA_LOGS_DIRS": "KAFKA_CFG_LOG_DIRS",
+    "KAFKA_MAX_MESSAGE_BYTES": "KAFKA_CFG_MESSAGE_MAX_BYTES",
+    "KAFKA_SEGMENT_BYTES": "KAFKA_CFG_LOG_SEGMENT_BYTES",
+}
+_SETTINGS_FROM_FILES = ("KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "KAFKA_CFG_SASL_ENABLED_MECHANISMS")
+_CLUSTER_ID = "KAFKA_CLUSTER_ID"
+_MECHANISMS = "sasl.enabled.mechanisms"
+_SECURITY = "org.apache.kafka.common.security"
+_SOURCE = "the defaults of Bitnami's image"
+
+
+def is_used(environ: Mapping[str, str]) -> bool:
+    """Return whether the variables were written for Bitnami's image."""
+    return any(name.startswith(PREFIX) or _OWN.fullmatch(name) for name in environ)
+
+
+class Variables:
+    """The environment of Bitnami's image. The constructor and all methods raise ConfigError.
+
+    Attributes:
+        others: The variables that are not handled here.
+        mounted_file: The path of a ``server.properties`` that replaces all variables if it exists.
+    """
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self.others: dict[str, str] = {}
+        self._own: dict[str, str] = {}
+        values = {_ALIASES.get(name, name): value for name, value in environ.items()}
+        for name, value in sorted(values.items()):
+            if name.startswith("KAFKA_") and name.endswith("_COMMAND") and value:
+                raise ConfigError("commands are not run, expected the value in a variable of its own", name)
+            plain = name.removesuffix("_FILE")
+            if plain != name and value and (_OWN.fullmatch(plain) or plain in (_CLUSTER_ID, *_SETTINGS_FROM_FILES)):
+                name, value = plain, _read(value, name).rstrip("\n")
+            (self._own if _OWN.fullmatch(name) or name == _CLUSTER_ID else self.others)[name] = value
+        self._mounted_dir = self._get("KAFKA_MOUNTED_CONF_DIR", f"{VOLUME_DIR}/kafka/config")
+        self.mounted_file = f"{self._mounted_dir}/server.properties"
+
+    def _get(self, variable: str, default: str = "") -> str:
+        return self._own.get(variable) or default
+
+    def cluster_id(self) -> str:
+        """Return the cluster id, or an empty string if none is given."""
+        return self._get(_CLUSTER_ID, self._get("KAFKA_KRAFT_CLUSTER_ID"))
+
+    def apply(self, found: dict[str, Setting], ignored: IgnoredSettings) -> list[ScramUser]:
+        """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create."""
+        protocols = _protocols(found)
+        implied = list(self._quorum(found))
+        for marker, variables in (
+            ("SSL", ("KAFKA_CERTIFICATE_PASSWORD", "KAFKA_TLS_CLIENT_AUTH", "KAFKA_TLS_TYPE")),
+            ("SASL", ("KAFKA_CLIENT_USERS", "KAFKA_CONTROLLER_PASSWORD", "KAFKA_INTER_BROKER_PASSWORD")),
+        ):
+            if not any(marker in protocol for protocol in protocols.values()):
+                for variable in filter(self._get, variables):
+                    ignored.add(
+                        Setting(PROTOCOL_MAP, "", variable), f"no listener uses {marker}, so this has no effect"
+                    )
+            elif marker == "SSL":
+                implied += self._tls(found, protocols)
+        found.setdefault(_MECHANISMS, Setting(_MECHANISMS, "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512", _SOURCE))
+        for listener, protocol in protocols.items():
+            if protocol.startswith("SASL"):
+                implied += self._sasl(found, listener)
+        for setting in implied:
+            found.setdefault(setting.key, setting)
+        return self._scram_users(found)
+
+    def _quorum(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
+        variable = "KAFKA_INITIAL_CONTROLLERS"
+        if self._get(variable) and "controller" in _text(found, "process.roles"):
+            # Each entry is ID@HOST:PORT:DIRECTORY-ID. Quorate identifies a controller by its node id alone.
+            voters = [entry.rpartition(":")[0] for entry in _split(self._get(variable))]
+            yield Setting(VOTERS, ",".join(voters), variable)
+        if VOTERS not in found:
+            yield Setting(BOOTSTRAP_SERVERS, "localhost:9093", _SOURCE)
+
+    # ---- TLS
+
+    def _tls(self, found: Mapping[str, Setting], protocols: Mapping[str, str]) -> Iterator[Setting]:
+        variable = "KAFKA_TLS_TYPE"
+        kind = self._get(variable, "JKS").upper()
+        if kind not in ("JKS", "PEM"):
+            raise ConfigError(f"invalid value {kind!r}, expected JKS or PEM", variable)
+        yield Setting("ssl.client.auth", self._get("KAFKA_TLS_CLIENT_AUTH", "required"), "KAFKA_TLS_CLIENT_AUTH")
+        for listener in protocols:
+            specific = f"KAFKA_TLS_{listener}_CLIENT_AUTH"
+            if self._get(specific):
+                yield Setting(f"listener.name.{listener.lower()}.ssl.client.auth", self._get(specific), specific)
+        password = self._get("KAFKA_CERTIFICATE_PASSWORD")
+        for store in ("key", "keystore", "truststore") if kind == "JKS" else ("key",):
+            if password:
+                yield Setting(f"ssl.{store}.password", password, "KAFKA_CERTIFICATE_PASSWORD")
+        for store in ("keystore", "truststore"):
+            yield Setting(f"ssl.{store}.type", kind, variable)
+        if found.keys().isdisjoint(("ssl.keystore.location", "ssl.keystore.key")):
+            if kind == "JKS":
+                yield Setting("ssl.keystore.location", self._certificate("kafka.keystore.jks"), variable)
+            else:
+                for key, name in (("key", "kafka.keystore.key"), ("certificate.chain", "kafka.keystore.pem")):
+                    yield Setting(f"ssl.keystore.{key}", _read(self._certificate(name), variable), variable)
+        if found.keys().isdisjoint(("ssl.truststore.location", "ssl.truststore.certificates")):
+            path = self._get("KAFKA_TLS_TRUSTSTORE_FILE") or self._certificate(f"kafka.truststore.{kind.lower()}")
+            yield Setting("ssl.truststore.location", path, "KAFKA_TLS_TRUSTSTORE_FILE")
+
+    def _certificate(self, name: str) -> str:
+        paths = [f"{folder}/certs/{name}" for folder in (self._mounted_dir, CONFIG_DIR)]
+        for path in paths:
+            if os.path.isfile(path):
+                return path
+        raise ConfigError(f"a listener uses TLS, but there is neither {' nor '.join(paths)}", "KAFKA_TLS_TYPE")
+
+    # ---- SASL
+
+    def _sasl(self, found: Mapping[str, Setting], listener: str) -> Iterator[Setting]:
+        """Yield the login modules of a listener that uses SASL."""
+        prefix = f"listener.name.{listener.lower()}"
+        mechanisms = _split(_text(found, f"{prefix}.{_MECHANISMS}", _text(found, _MECHANISMS)))
+        role = ""
+        if listener in _split(_text(found, CONTROLLER_NAMES)):
+            role, name = "CONTROLLER", "sasl.mechanism.controller.protocol"
+            if name not in found:
+                raise ConfigError(
+                    f"is missing, and {listener} uses SASL", f"{PREFIX}SASL_MECHANISM_CONTROLLER_PROTOCOL"
+                )
+            mechanisms = [found[name].value]
+            yield found[name]._replace(key=f"{prefix}.{_MECHANISMS}")
+        elif listener == _text(found, INTER_BROKER_NAME, _text(found, INTER_BROKER_PROTOCOL, PLAINTEXT)).upper():
+            role = "INTER_BROKER"
+        source = f"KAFKA_{role}_PASSWORD" if role else "KAFKA_CLIENT_USERS"
+        for mechanism in mechanisms:
+            key = f"{prefix}.{mechanism.lower()}.sasl.jaas.config"
+            if key in found or not mechanism.startswith(("PLAIN", "SCRAM")):
+                continue
+            if not self._get(source):
+                raise ConfigError(f"is missing, and the listener {listener} uses SASL", source)
+            users = {} if role == "CONTROLLER" else self._clients()
+            options = {}
+            if role:
+                options = {"username": self._user(role), "password": self._get(source)}
+                users[self._user(role)] = self._get(source)
+            module = "scram.ScramLoginModule"
+            if mechanism == "PLAIN":
+                module = "plain.PlainLoginModule"
+                options.update({f"user_{user}": password for user, password in users.items()})
+            text = "".join(f" {name}={_quoted(value)}" for name, value in options.items())
+            yield Setting(key, f"{_SECURITY}.{module} required{text};", source)
+
+    def _user(self, role: str) -> str:
+        return self._get(f"KAFKA_{role}_USER", "controller_user" if role == "CONTROLLER" else "user")
+
+    def _clients(self) -> dict[str, str]:
+        users, passwords = (_split(self._get(f"KAFKA_CLIENT_{name}")) for name in ("USERS", "PASSWORDS"))
+        if len(users) != len(passwords):
+            message = f"has {len(passwords)} passwords, expected {len(users)}, one for each of KAFKA_CLIENT_USERS"
+            raise ConfigError(message, "KAFKA_CLIENT_PASSWORDS")
+        return dict(zip(users, passwords, strict=True))
+
+    def _scram_users(self, found: Mapping[str, Setting]) -> list[ScramUser]:
+        passwords = {
+            (mechanism, user): password
+            for mechanism in _split(_text(found, _MECHANISMS))
+            for user, password in self._clients().items()
+        }
+        if password := self._get("KAFKA_INTER_BROKER_PASSWORD"):
+            passwords[_text(found, "sasl.mechanism.inter.broker.protocol"), self._user("INTER_BROKER")] = password
+        return [ScramUser(*key, password) for key, password in passwords.items() if key[0].startswith("SCRAM")]
+
+
+def _protocols(found: Mapping[str, Setting]) -> dict[str, str]:
+    """Return the security protocol of each listener that this node opens or connects to."""
+    names = [entry.partition(":")[0] for entry in _split(_text(found, LISTENERS).upper())]
+    entries = (entry.rpartition(":") for entry in _text(found, PROTOCOL_MAP).upper().split(","))
+    mapped = {name.strip(): protocol.strip() for name, _, protocol in entries}
+    return {name: mapped.get(name, name) for name in (*names, *_split(_text(found, CONTROLLER_NAMES)))}
+
+
+def _text(found: Mapping[str, Setting], key: str, default: str = "") -> str:
+    return found[key].value if key in found else default
+
+
+def _split(text: str) -> list[str]:
+    return re.findall(r"[^,;\s]+", text)
+
+
+def _quoted(value: str) -> str:
+    return '"' + re.sub(r'(["\\])', r"\\\1", value) + '"'
+
+
+def _read(path: str, variable: str) -> str:
+    try:
+        return properties.read(path)
+    except ConfigError as error:
+        raise ConfigError(str(error), variable) from None

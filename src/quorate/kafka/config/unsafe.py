@@ -1,0 +1,113 @@
+"""The settings that a node refuses, because ignoring them would weaken security or durability.
+
+Every other setting that Quorate does not know or does not carry out only causes a warning.
+"""
+
+import re
+from collections.abc import Collection, Iterable
+
+from quorate.common.settings import Setting, closest
+from quorate.kafka.config import definitions, security
+from quorate.kafka.config.static_settings import StaticSettings
+
+_SIMILARITY = 0.88
+"""The similarity from which a key counts as a misspelling. It allows about one wrong letter in nine."""
+
+_GUARDED = frozenset(
+    (
+        "authorizer.class.name",
+        "connections.max.reauth.ms",
+        "default.replication.factor",
+        "delete.topic.enable",
+        "inter.broker.listener.name",
+        "listener.security.protocol.map",
+        "listeners",
+        "log.cleanup.policy",
+        "log.dir",
+        "log.dirs",
+        "log.flush.interval.messages",
+        "log.flush.interval.ms",
+        "log.retention.hours",
+        "log.retention.minutes",
+        "log.retention.ms",
+        "metadata.log.dir",
+        "min.insync.replicas",
+        "sasl.oauthbearer.expected.audience",
+        "sasl.oauthbearer.expected.issuer",
+        "sasl.oauthbearer.jwks.endpoint.url",
+        "sasl.server.callback.handler.class",
+        "security.inter.broker.protocol",
+        "ssl.cipher.suites",
+        "ssl.client.auth",
+        "ssl.enabled.protocols",
+        "ssl.principal.mapping.rules",
+        "ssl.truststore.certificates",
+        "ssl.truststore.location",
+    )
+)
+"""The settings whose default is less safe than what people set them to."""
+
+_PLUGINS = {
+    "alter.config.policy.class.name": "any client could make the changes that the policy forbids",
+    "create.topic.policy.class.name": "any client could create the topics that the policy forbids",
+    "principal.builder.class": "ACLs would apply to other principals than intended",
+    "ssl.engine.factory.class": "TLS would not use the keys and the checks of that class",
+}
+"""The settings that name a Java class, each with the result of ignoring it."""
+
+
+def check_misspelling(settings: StaticSettings, setting: Setting, prefix: str = "") -> None:
+    """Raise ConfigError if an unknown key is a misspelling of a guarded setting that is not set.
+
+    ``prefix`` is the start of the key that selects a listener and a SASL mechanism.
+    """
+    key = setting.key.removeprefix(prefix)
+    if key in definitions.topic():
+        return
+    known = {_letters(name): name for name in definitions.broker()}
+    meant = known.get(closest(_letters(key), known, _SIMILARITY) or "", "")
+    same = ("log.dir", "log.dirs") if meant in ("log.dir", "log.dirs") else (prefix + meant,)
+    if meant in _GUARDED and not any(name in settings for name in same) and not _is_default(settings, meant, setting):
+        raise setting.error(f"unknown setting, and ignoring it would be unsafe; did you mean {prefix}{meant}?")
+
+
+def check_listener_name(settings: StaticSettings, setting: Setting, listeners: Iterable[str]) -> None:
+    """Raise ConfigError if a guarded setting is for a misspelling of one of ``listeners``, which lacks it."""
+    for meant in _GUARDED:
+        if setting.key.endswith(f".{meant}") and not _is_default(settings, meant, setting):
+            written = setting.key.removeprefix("listener.name.").removesuffix(f".{meant}")
+            names = {_letters(name): name.lower() for name in listeners}
+            name = names.get(closest(_letters(written), names, 0.8) or "")
+            if name is not None and f"listener.name.{name}.{meant}" not in settings:
+                raise setting.error(
+                    "there is no such listener, and ignoring the setting would be unsafe; "
+                    f"did you mean listener.name.{name}.{meant}?"
+                )
+
+
+def _is_default(settings: StaticSettings, meant: str, setting: Setting) -> bool:
+    """Return whether the value is the one that applies anyway."""
+    return setting.value == (settings.text(meant) if meant in settings else definitions.broker()[meant].default_text)
+
+
+def _letters(key: str) -> str:
+    return re.sub(r"[^a-z0-9]", "", key.lower())
+
+
+def check_value(settings: StaticSettings, key: str, name: str, roles: Collection[str]) -> None:
+    """Raise ConfigError if ``key`` turns on something that Quorate lacks and that must not be missing.
+
+    ``name`` is ``key`` without the prefix for a listener.
+    """
+    value = settings.text(key)
+    shown = settings.shown(key, value)
+    # As in Kafka, only controllers apply the policies.
+    applies = "controller" in roles or ".policy." not in name
+    if name in _PLUGINS and applies and value != definitions.broker()[name].default:
+        raise settings.error(key, f"Quorate cannot load the Java class {shown}, and without it {_PLUGINS[name]}")
+    if key == "authorizer.class.name" and value not in ("", security.AUTHORIZER):
+        raise settings.error(key, f"{shown} is not supported, expected {security.AUTHORIZER}")
+    if key == "remote.log.storage.system.enable" and value.lower() == "true" and "broker" in roles:
+        raise settings.error(key, "tiered storage is not supported, and records in remote storage would be missing")
+    if key == "zookeeper.metadata.migration.enable" and value.lower() == "true":
+        raise settings.error(key, "finish the migration from ZooKeeper with Apache Kafka 3.9, and then remove this")

@@ -1,0 +1,156 @@
+"""A node's settings from environment variables, as the apache/kafka, cp-kafka and Bitnami images derive them.
+
+``KAFKA_NUM_PARTITIONS`` and ``KAFKA_CFG_NUM_PARTITIONS`` both set ``num.partitions``. In a name, ``_`` stands for a
+dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` has the variables that only Bitnami's image has.
+"""
+
+import os
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from quorate.common import properties
+from quorate.common.settings import IgnoredSettings, Setting, from_properties
+from quorate.errors import ConfigError
+from quorate.kafka.config import bitnami
+from quorate.kafka.config.listeners import ADVERTISED, BOOTSTRAP_SERVERS, CONTROLLER_NAMES, LISTENERS, VOTERS
+from quorate.kafka.config.server import ScramUser
+
+SOURCE = "the environment"
+"""The origin to report for a setting that is missing or has its default."""
+DEFAULT_CLUSTER_ID = "5L6g3nShT-eMCtK--X86sw"
+"""The id with which the apache/kafka image formats a directory if ``CLUSTER_ID`` is not set."""
+MOUNTED_FILE = "/mnt/shared/config/server.properties"
+SECRETS_DIR = "/etc/kafka/secrets"
+LOG_DIRS = ("/var/lib/kafka/data", "/tmp/kraft-combined-logs", "/tmp/kafka-logs")
+"""The log directories of cp-kafka, of apache/kafka without variables, and of Kafka itself."""
+
+_PREFIX = "KAFKA_"
+_NOT_SETTINGS = re.compile(
+    r"KAFKA_(VERSION|HOME|DATA_DIRS|(\w+_)?OPTS|JMX_HOSTNAME|(TOOLS_)?LOG4J_\w+"
+    r"|(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?))"
+)
+"""The variables for the JVM and the images' scripts, and those that Kubernetes sets for a service named kafka*."""
+_SERVICE_ADDRESS = ("tcp://", "udp://", "sctp://")
+_SECRET_FILES = {
+    "KAFKA_SSL_KEYSTORE_FILENAME": "ssl.keystore.location",
+    "KAFKA_SSL_KEYSTORE_CREDENTIALS": "ssl.keystore.password",
+    "KAFKA_SSL_KEY_CREDENTIALS": "ssl.key.password",
+    "KAFKA_SSL_TRUSTSTORE_FILENAME": "ssl.truststore.location",
+    "KAFKA_SSL_TRUSTSTORE_CREDENTIALS": "ssl.truststore.password",
+}
+"""The variables that name a file in ``SECRETS_DIR``. The setting is the file's path, or for a password its content."""
+_ONE_REPLICA = {
+    "offsets.topic.replication.factor": "1",
+    "transaction.state.log.replication.factor": "1",
+    "transaction.state.log.min.isr": "1",
+}
+
+
+class ImageSettings(NamedTuple):
+    """The result of reading the environment.
+
+    Attributes:
+        settings: The settings, of which later ones override earlier ones.
+        file: The mounted ``server.properties``, or ``SOURCE`` if there is none.
+        cluster_id: The cluster id from Bitnami's variables, or an empty string.
+        scram_users: The users to create in a new cluster.
+    """
+
+    settings: list[Setting]
+    file: str
+    cluster_id: str
+    scram_users: list[ScramUser]
+
+
+def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
+    """Return the settings from the mounted file, the variables and ``overrides``, with the images' defaults.
+
+    If they say nothing about roles and controllers, the node is a cluster of its own. Raises ConfigError.
+    """
+    image = bitnami.Variables(environ) if bitnami.is_used(environ) else None
+    cluster_id = "" if image is None else image.cluster_id()
+    given = _from_variables(environ if image is None else image.others)
+    if image is not None and os.path.exists(image.mounted_file):
+        for setting in given.values():
+            ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
+        return ImageSettings([*_from_file(image.mounted_file), *overrides], image.mounted_file, cluster_id, [])
+    file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
+    if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
+        value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)
+        given[LISTENERS] = given[ADVERTISED]._replace(key=LISTENERS, value=value)
+    found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *given.values(), *overrides)}
+    if file == SOURCE and found.keys().isdisjoint(("process.roles", "zookeeper.connect", VOTERS, BOOTSTRAP_SERVERS)):
+        _add_single_node(found)
+    users = []
+    if image is not None:
+        _add_defaults(found, _ONE_REPLICA)
+        users = image.apply(found, ignored)
+    if "log.dir" not in found:
+        _add_defaults(found, {"log.dirs": _log_dir(image is not None)})
+    return ImageSettings(list(found.values()), file, cluster_id, users)
+
+
+def _from_file(path: str) -> list[Setting]:
+    return from_properties(properties.read(path), path)
+
+
+def _from_variables(environ: Mapping[str, str]) -> dict[str, Setting]:
+    found: dict[str, Setting] = {}
+    for variable, value in sorted(environ.items()):
+        is_service = variable.endswith("_PORT") and value.startswith(_SERVICE_ADDRESS)
+        if not variable.startswith(_PREFIX) or _NOT_SETTINGS.fullmatch(variable) or is_service:
+            continue
+        setting = Setting(_key(variable), properties.unescape(value, variable), variable)
+        if variable in _SECRET_FILES or (setting.key in (LISTENERS, ADVERTISED) and not setting.value):
+            continue
+        other = found.setdefault(setting.key, setting)
+        if other.value != setting.value:
+            raise setting.error(f"{other.source} sets another value, expected only one of the variables")
+    for variable, key in _SECRET_FILES.items():
+        if environ.get(variable):
+            path = os.path.join(SECRETS_DIR, environ[variable])
+            if not os.path.isfile(path):
+                raise ConfigError(f"there is no such file in {SECRETS_DIR}", variable)
+            value = path if key.endswith(".location") else properties.unescape(properties.read(path), variable)
+            found[key] = Setting(key, value, variable)
+    return found
+
+
+def _key(variable: str) -> str:
+    name = variable.removeprefix(bitnami.PREFIX if variable.startswith(bitnami.PREFIX) else _PREFIX)
+    key = name.lower().replace("_", ".").replace("...", "-").replace("..", "_")
+    if variable.startswith(bitnami.PREFIX):
+        return key.replace("sasl.ssl", "sasl_ssl").replace("sasl.plaintext", "sasl_plaintext")
+    return key
+
+
+def _add_defaults(found: dict[str, Setting], defaults: Mapping[str, str]) -> None:
+    for key, value in defaults.items():
+        found.setdefault(key, Setting(key, value, SOURCE))
+
+
+def _add_single_node(found: dict[str, Setting]) -> None:
+    """Complete the settings of a node that is the whole cluster. Its controller listens only on loopback."""
+    if LISTENERS not in found:
+        _add_defaults(found, {LISTENERS: "PLAINTEXT://:9092", ADVERTISED: "PLAINTEXT://localhost:9092"})
+    _add_defaults(found, {"process.roles": "broker,controller", CONTROLLER_NAMES: "CONTROLLER", **_ONE_REPLICA})
+    if "broker.id" not in found:
+        _add_defaults(found, {"node.id": "1"})
+    listeners, name = found[LISTENERS], found[CONTROLLER_NAMES].value.partition(",")[0]
+    own = re.search(rf"(?:^|,)\s*{re.escape(name)}://([^,]*):([0-9]+)", listeners.value, re.IGNORECASE)
+    if own is None:
+        found[LISTENERS] = listeners._replace(value=f"{listeners.value},{name}://127.0.0.1:9093")
+    host, port = ("", "9093") if own is None else own.groups()
+    _add_defaults(found, {BOOTSTRAP_SERVERS: f"{'127.0.0.1' if host in ('', '0.0.0.0') else host}:{port}"})
+
+
+def _log_dir(is_bitnami: bool) -> str:
+    """Return the images' log directory that is formatted, or else the first that exists, such as a mounted volume."""
+    candidates = [bitnami.DATA_DIR, *LOG_DIRS] if is_bitnami else LOG_DIRS
+    for path in candidates:
+        if os.path.exists(f"{path}/meta.properties"):
+            return path
+    if is_bitnami and os.path.isdir(bitnami.VOLUME_DIR):
+        return bitnami.DATA_DIR
+    return next((path for path in candidates if os.path.isdir(path)), candidates[-1])
