@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.support.measurement.recorder import toml_keys
 
 from quorate.kafka.config import definitions, parser, security
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS
+from quorate.kafka.config.supported import SUPPORTED_SETTINGS, has_effect
 from quorate.sentinel.config import directives, sentinel_directives
 from quorate.zookeeper.config import tls
 
@@ -35,9 +35,7 @@ def documented() -> dict[str, set[str]]:
             "allow.everyone.if.no.acl.found",
             *parser._QUORATE_SETTINGS,
         },
-        "topic": {
-            name for name, each in definitions.topic().items() if SUPPORTED_SETTINGS.intersection(dict(each.synonyms))
-        },
+        "topic": {name for name, each in definitions.topic().items() if has_effect(each)},
         "sentinel.conf": {
             *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
             *directives._SUPPORTED,

@@ -6,13 +6,13 @@ from typing import Any
 
 from quorate.kafka.config import definitions
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS
+from quorate.kafka.config.supported import SUPPORTED_SETTINGS, no_effect
 from quorate.kafka.metadata.image import BROKER, MetadataDelta, MetadataImage
 from quorate.kafka.protocol import KafkaError
 
 log = getLogger(__name__)
 
-_STARTUP_PREFIXES = ("listener", "advertised.listeners", "ssl.", "sasl.", "principal.builder.class")
+_STARTUP_PREFIXES = ("config.providers", "listener", "advertised.listeners", "ssl.", "sasl.", "principal.builder.class")
 
 
 def needs_restart(name: str) -> bool:
@@ -71,4 +71,4 @@ class DynamicBrokerConfig:
         elif definition is not None and definition.update and definition.name in SUPPORTED_SETTINGS:
             self._values[name] = definitions.parse_broker(name, text)
         elif definition is None or definition.parse(text) != definition.default:
-            log.warning("the dynamic setting %s has no effect here", name)
+            log.warning("the dynamic setting %s %s", name, no_effect(name))

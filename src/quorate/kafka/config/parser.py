@@ -13,7 +13,7 @@ from quorate.kafka.config import constraints, definitions, listeners, providers,
 from quorate.kafka.config.listeners import Listeners
 from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, ServerConfig
 from quorate.kafka.config.static_settings import StaticSettings
-from quorate.kafka.config.supported import IGNORED_PREFIXES, SUPPORTED_SETTINGS
+from quorate.kafka.config.supported import IGNORED_PREFIXES, SUPPORTED_SETTINGS, no_effect
 
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
@@ -21,7 +21,6 @@ _QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_NUMERIC_SETTINGS)
 """The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _LISTENER_PREFIX = "listener.name."
 _MECHANISM_PREFIX = re.compile(r"(?:plain|scram-sha-256|scram-sha-512|oauthbearer|gssapi)\.|")
-_NO_EFFECT = "this Kafka setting has no effect here"
 
 
 def parse(text: str, file: str, hostname: str) -> ServerConfig:
@@ -159,9 +158,9 @@ def _review(settings: StaticSettings, setting: Setting, name: str, ignored: Igno
         return
     if name in known:
         if key != name or settings.get(name) != known[name].default:
-            ignored.add(setting, _NO_EFFECT)
+            ignored.add(setting, f"this Kafka setting {no_effect(key)}")
     elif name.startswith(IGNORED_PREFIXES):
-        ignored.add(setting, "this setting has no effect here")
+        ignored.add(setting, f"this setting {no_effect(key)}")
     elif name in definitions.topic() and definitions.topic()[name].synonyms:
         default = definitions.topic()[name].synonyms[0][0]
         ignored.add(setting, f"this is a topic setting, which has no effect here; did you mean {default}?")

@@ -1,4 +1,12 @@
-"""The Kafka settings that Quorate supports."""
+"""The Kafka settings that Quorate supports, and why the others have no effect.
+
+The warnings and ``docs/kafka-settings.md`` are both made from these tables. ``security`` lists the supported TLS and
+SASL settings, and ``unsafe`` the refused settings.
+"""
+
+from fnmatch import fnmatchcase
+
+from quorate.kafka.config.definitions import ConfigKey
 
 IGNORED_PREFIXES = ("kafka.metrics.", "metric", "confluent.", "log4j.")
 """Prefixes of settings that have no fixed names. They are ignored with a warning."""
@@ -138,3 +146,120 @@ SUPPORTED_SETTINGS = frozenset(
     )
 )
 """The settings that have an effect. Any other one causes a warning unless it has its default value."""
+
+NO_EFFECT = {
+    "a node runs one event loop, without thread pools or queues between them": (
+        "*.threads",
+        "num.recovery.threads.per.data.dir",
+        "num.replica.fetchers",
+        "queued.max.requests",
+        "*.purgatory.purge.interval.requests",
+    ),
+    "tiered storage is not supported": (
+        "remote.*",
+        "local.retention.*",
+        "log.local.*",
+        "log.remote.*",
+        "follower.fetch.last.tiered.offset.enable",
+    ),
+    "share groups are not supported": ("share.*", "group.share.*", "errors.deadletterqueue.*"),
+    "streams groups are not supported": ("streams.*", "group.streams.*"),
+    "delegation tokens are not supported": ("delegation.token.*",),
+    "Kerberos is not supported": ("sasl.kerberos.*",),
+    "two-phase commit of Kafka transactions is not supported": ("transaction.two.phase.commit.enable",),
+    "replication is not throttled": ("*.replication.throttled.*", "*replication.quota.*"),
+    "only the byte rates of clients are throttled": (
+        "controller.quota.*",
+        "max.connection.creation.rate",
+        "connection.failed.authentication.delay.ms",
+    ),
+    "the cleaner is not throttled, and has buffers of fixed size": ("log.cleaner.*",),
+    "segment files grow as they are written": ("preallocate", "log.preallocate"),
+    "log directories cannot be cordoned": ("cordoned.log.dirs",),
+    "the metadata log uses Multi-Paxos, with its own timers and retention": (
+        "controller.quorum.*",
+        "metadata.*",
+        "internal.metadata.*",
+    ),
+    "the group coordinator assigns and writes at once": (
+        "*consumer.*assign*",
+        "group.consumer.regex.refresh.interval.ms",
+        "group.coordinator.*",
+    ),
+    "metrics are served at quorate.metrics.address, and client telemetry is not collected": (
+        "kafka.metrics.*",
+        "metric*",
+        "telemetry.*",
+        "controller.performance.*",
+    ),
+    "Quorate does not load Java classes": ("*.class", "*.class.name", "security.providers"),
+    "TLS uses OpenSSL, not Java's providers and checks": ("ssl.*",),
+    "nodes only validate tokens, and never request one": (
+        "sasl.login.*",
+        "sasl.oauthbearer.assertion.*",
+        "sasl.oauthbearer.client.*",
+        "sasl.oauthbearer.scope*",
+        "sasl.oauthbearer.token.*",
+    ),
+    "Quorate has its own timeouts and retries here": (
+        "*.retry.backoff.*",
+        "controller.socket.timeout.ms",
+        "initial.broker.registration.timeout.ms",
+        "log.dir.failure.timeout.ms",
+        "server.max.startup.time.ms",
+        "socket.connection.setup.*",
+    ),
+    "listeners start in a fixed order": ("early.start.listeners",),
+    "unstable versions are not implemented": ("unstable.*",),
+}
+"""The reasons why the other broker, topic and group settings have no effect. The first matching pattern applies."""
+
+NOTES = {
+    "compression.type": "See [Compression](kafka.md#compression).",
+    "compression.zstd.level": "Levels above 19 act as 19, which bounds the compressor's memory.",
+    "controller.quorum.bootstrap.servers": (
+        "It is enough for a single controller, for brokers, and for directories that Kafka formatted with "
+        "`--standalone` or `--initial-controllers`. Otherwise, list the controllers in `controller.quorum.voters`."
+    ),
+    "controller.quorum.election.timeout.ms": (
+        "500 if it is not set. It rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
+    ),
+    "flush.ms": "Each partition has its own timer. Kafka checks only every `log.flush.scheduler.interval.ms`.",
+    "log.flush.scheduler.interval.ms": "It is only the default of `log.flush.interval.ms`.",
+    "max.connections": "A connection above the limit is closed. Kafka leaves it in the accept queue.",
+    "metadata.log.max.record.bytes.between.snapshots": (
+        "8 MiB if it is not set. A snapshot is also taken after 50,000 entries, and above three segments."
+    ),
+    "metadata.log.segment.bytes": "8 MiB if it is not set.",
+    "min.insync.replicas": "The controller's file sets the [cluster's default](kafka.md#durability) once.",
+    "node.id": "At most 65534.",
+    "offsets.topic.compression.codec": "Batches above 8 MiB are not compressed.",
+    "queued.max.request.bytes": (
+        "It limits partially received requests, and is at least `socket.request.max.bytes`. -1 means 512 MiB. Above "
+        "the limit, Quorate closes a connection, whereas Kafka stops reading."
+    ),
+    "segment.index.bytes": "It is checked once in 256 batches, so an index may exceed it by that many entries.",
+    "socket.listen.backlog.size": "With the default value, the backlog is 4096.",
+    **dict.fromkeys(
+        ("replica.socket.receive.buffer.bytes", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"),
+        "With the default value, the kernel sizes the buffer.",
+    ),
+    "unclean.leader.election.enable": "As in Kafka, the default that counts is the controller's.",
+}
+"""Differences from Kafka and other remarks on supported settings, in Markdown."""
+
+
+def has_effect(key: ConfigKey) -> bool:
+    """Return whether a topic or group setting is supported. Most are if the broker setting for their default is."""
+    return key.name == "internal.segment.bytes" or any(name in SUPPORTED_SETTINGS for name, _ in key.synonyms)
+
+
+def why_no_effect(name: str) -> str:
+    """Return the reason why a setting that is not supported has no effect, or an empty string if none is known."""
+    return next((why for why, patterns in NO_EFFECT.items() if any(fnmatchcase(name, each) for each in patterns)), "")
+
+
+def no_effect(name: str) -> str:
+    """Return the end of the warning for a setting that is not supported: ``has no effect here``, and the reason."""
+    why = why_no_effect(name)
+    return f"has no effect here: {why}" if why else "has no effect here"

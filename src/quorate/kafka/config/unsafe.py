@@ -13,7 +13,7 @@ from quorate.kafka.config.static_settings import StaticSettings
 _SIMILARITY = 0.88
 """The similarity from which a key counts as a misspelling. It allows about one wrong letter in nine."""
 
-_GUARDED = frozenset(
+GUARDED = frozenset(
     (
         "authorizer.class.name",
         "connections.max.reauth.ms",
@@ -47,13 +47,20 @@ _GUARDED = frozenset(
 )
 """The settings whose default is less safe than what people set them to."""
 
-_PLUGINS = {
+PLUGINS = {
     "alter.config.policy.class.name": "any client could make the changes that the policy forbids",
     "create.topic.policy.class.name": "any client could create the topics that the policy forbids",
     "principal.builder.class": "ACLs would apply to other principals than intended",
     "ssl.engine.factory.class": "TLS would not use the keys and the checks of that class",
 }
 """The settings that name a Java class, each with the result of ignoring it."""
+
+_TIERED_STORAGE, _MIGRATION = "remote.log.storage.system.enable", "zookeeper.metadata.migration.enable"
+FEATURES = {
+    _TIERED_STORAGE: "tiered storage is not supported, and records in remote storage would be missing",
+    _MIGRATION: "finish the migration from ZooKeeper with Apache Kafka 3.9, and then remove this",
+}
+"""The settings that must not be ``true``, each with its error message."""
 
 
 def check_misspelling(settings: StaticSettings, setting: Setting, prefix: str = "") -> None:
@@ -67,13 +74,13 @@ def check_misspelling(settings: StaticSettings, setting: Setting, prefix: str = 
     known = {_letters(name): name for name in definitions.broker()}
     meant = known.get(closest(_letters(key), known, _SIMILARITY) or "", "")
     same = ("log.dir", "log.dirs") if meant in ("log.dir", "log.dirs") else (prefix + meant,)
-    if meant in _GUARDED and not any(name in settings for name in same) and not _is_default(settings, meant, setting):
+    if meant in GUARDED and not any(name in settings for name in same) and not _is_default(settings, meant, setting):
         raise setting.error(f"unknown setting, and ignoring it would be unsafe; did you mean {prefix}{meant}?")
 
 
 def check_listener_name(settings: StaticSettings, setting: Setting, listeners: Iterable[str]) -> None:
     """Raise ConfigError if a guarded setting is for a misspelling of one of ``listeners``, which lacks it."""
-    for meant in _GUARDED:
+    for meant in GUARDED:
         if setting.key.endswith(f".{meant}") and not _is_default(settings, meant, setting):
             written = setting.key.removeprefix("listener.name.").removesuffix(f".{meant}")
             names = {_letters(name): name.lower() for name in listeners}
@@ -103,11 +110,9 @@ def check_value(settings: StaticSettings, key: str, name: str, roles: Collection
     shown = settings.shown(key, value)
     # As in Kafka, only controllers apply the policies.
     applies = "controller" in roles or ".policy." not in name
-    if name in _PLUGINS and applies and value != definitions.broker()[name].default:
-        raise settings.error(key, f"Quorate cannot load the Java class {shown}, and without it {_PLUGINS[name]}")
+    if name in PLUGINS and applies and value != definitions.broker()[name].default:
+        raise settings.error(key, f"Quorate cannot load the Java class {shown}, and without it {PLUGINS[name]}")
     if key == "authorizer.class.name" and value not in ("", security.AUTHORIZER):
         raise settings.error(key, f"{shown} is not supported, expected {security.AUTHORIZER}")
-    if key == "remote.log.storage.system.enable" and value.lower() == "true" and "broker" in roles:
-        raise settings.error(key, "tiered storage is not supported, and records in remote storage would be missing")
-    if key == "zookeeper.metadata.migration.enable" and value.lower() == "true":
-        raise settings.error(key, "finish the migration from ZooKeeper with Apache Kafka 3.9, and then remove this")
+    if key in FEATURES and value.lower() == "true" and (key == _MIGRATION or "broker" in roles):
+        raise settings.error(key, FEATURES[key])

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from logging import getLogger
 
 from quorate.kafka.config import definitions, groups
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS
+from quorate.kafka.config.supported import has_effect, no_effect
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, ResultBuilder, duplicates, result
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -42,9 +42,8 @@ def _check_topic(topic: str, settings: _Changes) -> None:
     definitions.check_topic(given)
     for name, value in given.items():
         definition = definitions.topic()[name]
-        served = definition.internal or any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms)
-        if not served and definition.parse(value) != definition.default:
-            log.warning("topic %s: %s is a Kafka setting that has no effect here", topic, name)
+        if not has_effect(definition) and definition.parse(value) != definition.default:
+            log.warning("topic %s: %s is a Kafka setting that %s", topic, name, no_effect(name))
 
 
 def alter(builder: ResultBuilder, request: Message) -> Message:
@@ -135,9 +134,8 @@ def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes)
         if type_ == GROUP:
             groups.check_group(left, builder.get)
             for key in changes.keys() & left.keys():
-                definition = groups.group()[key]
-                if not any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms):
-                    log.warning("group %s: %s is a Kafka setting that has no effect here", name, key)
+                if not has_effect(groups.group()[key]):
+                    log.warning("group %s: %s is a Kafka setting that %s", name, key, no_effect(key))
         else:
             groups.check_client_metrics(left)
             if left:

@@ -18,11 +18,8 @@ import sys
 from collections import defaultdict
 
 import pytest
+from scripts.kafka_settings import supported
 from tests.support.processes import ROOT
-
-from quorate.kafka.config import definitions
-from quorate.kafka.config.groups import group
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS
 
 TOPOLOGIES = ("combined", "separate")
 _PREFIX = "tested setting:"
@@ -50,12 +47,6 @@ def tested() -> dict[str, set[str]]:
             name, topology = line.removeprefix(_PREFIX).split()
             found[name].add(topology)
     return dict(found)
-
-
-def supported() -> set[str]:
-    """Return the names of the supported broker, topic and group settings."""
-    keys = [*definitions.topic().values(), *group().values()]
-    return {*SUPPORTED_SETTINGS, *(key.name for key in keys if SUPPORTED_SETTINGS & dict(key.synonyms).keys())}
 
 
 def untested() -> list[str]:

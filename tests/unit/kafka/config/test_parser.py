@@ -155,8 +155,10 @@ def test_invalid_setting_is_reported(line: str, text: str) -> None:
 def test_ignored_settings_cause_a_warning_unless_default() -> None:
     config = read(SMALL + "num.io.threads=8\nbackground.threads=3\nssl.keymanager.algorithm=PKIX\n")
     assert config.warnings == [
-        "server.properties:7: background.threads: this Kafka setting has no effect here",
-        "server.properties:8: ssl.keymanager.algorithm: this Kafka setting has no effect here",
+        "server.properties:7: background.threads: this Kafka setting has no effect here: "
+        "a node runs one event loop, without thread pools or queues between them",
+        "server.properties:8: ssl.keymanager.algorithm: this Kafka setting has no effect here: "
+        "TLS uses OpenSSL, not Java's providers and checks",
     ]
 
 
