@@ -147,7 +147,7 @@ class ClientBatch:
         if (
             not trust_header
             or settings.reads_records
-            or settings.codec not in (None, attributes & CODECS)
+            or (settings.codec is not None and settings.codec != attributes & CODECS)
             or attributes & LOG_APPEND_TIME
             or not (settings.log_append_time or (earliest < 0 <= first <= newest <= latest))
         ):

@@ -38,7 +38,7 @@ def tested() -> dict[str, set[str]]:
     """Return the topologies on which each setting is tested. Tests that only ``make soak`` runs do not count."""
     files = [path for path in sorted((ROOT / "tests").rglob("test_*.py")) if "mark.setting" in path.read_text()]
     plugin = "tests.compat.kafka.settings.inventory"
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", plugin, *files]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", plugin, *map(str, files)]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     found = defaultdict[str, set[str]](set)

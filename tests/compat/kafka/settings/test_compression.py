@@ -3,10 +3,13 @@
 import os
 import subprocess
 import sys
+from contextlib import closing
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 import pytest
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from tests.integration.kafka.raw_requests import (
     TIMEOUT_S,
     Topic,
@@ -163,3 +166,28 @@ def test_coordinator_compresses_and_reloads_offsets(tmp_path: Path, controllers:
         node.start()
         cluster.serving()
         assert committed_offset(node, "readers") == 7
+
+
+def test_librdkafka_reads_what_was_recompressed_and_compacted(tmp_path: Path) -> None:
+    jobs = {"log.initial.task.delay.ms": "0", "log.cleaner.backoff.ms": "50"}
+    compacted = {"cleanup.policy": "compact", "segment.ms": 1, "min.cleanable.dirty.ratio": 0}
+    with Cluster(OURS, tmp_path, settings=jobs) as cluster:
+        client = {"bootstrap.servers": cluster.bootstrap}
+        producer = Producer({**client, "enable.idempotence": True, "compression.type": "gzip", "linger.ms": 60_000})
+        names = TYPES[:-1]
+        topics = [Topic(cluster.nodes[0], name).create({**compacted, "compression.type": name}) for name in names]
+        for keys, age_ms in (([b"a", b"a", b"b"], 60_000), ([b"c"], 0)):  # The second batch rolls the segment.
+            for name, key in product(names, keys):
+                producer.produce(name, key * 200_000, key, partition=0, timestamp=now_ms() - age_ms)
+            assert producer.flush(TIMEOUT_S) == 0
+        expected = [b"a", b"b", b"c"]
+        wait_until(lambda: all(topic.record_keys() == expected for topic in topics), TIMEOUT_S, "compaction")
+        for codec, topic in enumerate(topics):
+            assert {each.codec for each in whole_batches(topic.fetch()["records"]) if each.count} == {codec}
+        with closing(
+            Consumer({**client, "group.id": "g", "enable.auto.commit": False, "check.crcs": True})
+        ) as consumer:
+            consumer.assign([TopicPartition(name, 0, OFFSET_BEGINNING) for name in names])
+            messages = consumer.consume(len(names) * len(expected), TIMEOUT_S)
+        found = {(message.topic(), message.value()) for message in messages}
+        assert found == {(name, key * 200_000) for name, key in product(names, expected)}
