@@ -84,11 +84,18 @@ class Client:
 class Nodes:
     """A cluster of ``count`` nodes with both roles, numbered from 1, and ``brokers`` further broker-only nodes.
 
-    ``values`` are settings under Kafka's names, with ``_`` in place of ``.``.
+    With ``separate``, the first ``count`` nodes are only controllers. ``values`` are settings under Kafka's names, with
+    ``_`` in place of ``.``.
     """
 
     def __init__(
-        self, count: int = 1, seed: int = 1, log_dirs: Sequence[str] = ("data",), brokers: int = 0, **values: Any
+        self,
+        count: int = 1,
+        seed: int = 1,
+        log_dirs: Sequence[str] = ("data",),
+        brokers: int = 0,
+        separate: bool = False,
+        **values: Any,
     ) -> None:
         self.seed = seed
         self.log_dirs = log_dirs
@@ -104,6 +111,7 @@ class Nodes:
         self.stopped: dict[int, str] = {}
         """The reason for each node that stopped by itself."""
         self._count = count
+        self._first_broker = count + 1 if separate else 1
         self._starts = 0
         self._files: dict[tuple[int, str], VirtualFiles] = {}
         self._disks: dict[int, list[VirtualDisk]] = {}
@@ -130,7 +138,9 @@ class Nodes:
         host = self.address(node)
         return ServerConfig(
             node,
-            listeners=[Listener("PLAINTEXT", host, PORT, advertised=(host, PORT))],
+            listeners=[Listener("PLAINTEXT", host, PORT, advertised=(host, PORT))]
+            if node >= self._first_broker
+            else (),
             controller_listeners=[Listener("CONTROLLER", host, CONTROLLER_PORT)] if node <= self._count else (),
             voters={number: (self.address(number), CONTROLLER_PORT) for number in range(1, self._count + 1)},
             log_dirs=self.log_dirs,

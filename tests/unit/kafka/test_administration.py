@@ -276,6 +276,7 @@ def test_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[R
     move(nodes, 2, "t", "two")
     nodes.until(lambda: bool(switches) and partition_state(nodes).leader == 3)
     nodes.kill(2)
+    nodes.advance(0.1)  # Broker 3 learns that it leads, before the delayed response of broker 2 reaches it.
     nodes.network.heal()
     fail_log_dir(nodes, 2, "two")
     restart(nodes, 2)

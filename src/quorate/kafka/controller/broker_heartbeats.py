@@ -28,12 +28,14 @@ NEVER = -1
 class BrokerSession:
     """One broker's session.
 
-    ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect until the next contact.
+    ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect until the next contact. ``offset`` is the
+    metadata offset of the last heartbeat, or -1.
     """
 
-    __slots__ = ("deadline", "dropped")
+    __slots__ = ("deadline", "dropped", "offset")
 
-    def __init__(self, deadline: int) -> None:
+    def __init__(self, deadline: int, offset: int = -1) -> None:
+        self.offset = offset
         self.deadline = deadline
         self.dropped = False
 
@@ -52,10 +54,13 @@ class BrokerHeartbeatManager:
     def begin(self, now: int, image: MetadataImage, missing: Callable[[int], int | None]) -> None:
         """Start the sessions when this controller becomes active.
 
-        Every broker gets a full session, because its last contact with the previous leader is unknown. The exception is
-        a broker for which ``missing`` returns a grace period (see ``QuorumController``).
+        Every unfenced broker gets a full session, because its last contact with the previous leader is unknown. The
+        exception is a broker for which ``missing`` returns a grace period (see ``QuorumController``). A fenced broker
+        gets none, so that its next process can register at once.
         """
-        self._sessions = {id_: BrokerSession(now + self._timeout) for id_ in image.brokers}
+        self._sessions = {
+            id_: BrokerSession(now + self._timeout) for id_, broker in image.brokers.items() if not broker.fenced
+        }
         for id_ in image.brokers:
             grace = missing(id_)
             if grace is not None:
@@ -64,13 +69,21 @@ class BrokerHeartbeatManager:
     def end(self) -> None:
         self._sessions.clear()
 
-    def touch(self, now: int, broker: int, *, new: bool = False) -> None:
+    def touch(self, now: int, broker: int, *, new: bool = False, offset: int = -1) -> None:
         """Renew the broker's session. ``new`` is true if the contact comes from a new process."""
         if broker in self._fenced:
             self._fenced.discard(broker)
             if not new:
                 self._grace, self._false_alarm_at = min(2 * self._grace, _GRACE_MAX), now
-        self._sessions[broker] = BrokerSession(now + self._timeout)
+        self._sessions[broker] = BrokerSession(now + self._timeout, offset)
+
+    def progress(self, now: int) -> dict[int, tuple[int, int]]:
+        """Return the metadata offset in each live broker's last heartbeat, and that heartbeat's age in nanoseconds."""
+        return {
+            broker: (session.offset, now - session.deadline + self._timeout)
+            for broker, session in self._sessions.items()
+            if session.offset >= 0 and self.alive(now, broker)
+        }
 
     def fenced(self, broker: int) -> None:
         """Record that the broker was fenced because its session expired."""

@@ -170,6 +170,9 @@ def _assign(
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
     works = directory in broker.directories
     isr = state.isr if works else tuple(replica for replica in state.isr if replica != broker.id)
-    rules = builder.rules(topic, state, active=lambda id_: (works or id_ != broker.id) and builder.is_active(id_))
+    rules = builder.rules(topic, state)
+    acceptable = rules.acceptable
+    # The new directory decides whether this broker may lead. The old one may be offline.
+    rules.acceptable = lambda id_: works and broker.active if id_ == broker.id else acceptable(id_)
     builder.change(topic, number, state, rules, isr=isr, directories={broker.id: directory})
     return ErrorCode.NONE

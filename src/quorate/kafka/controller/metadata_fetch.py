@@ -59,6 +59,8 @@ class MetadataFetchApis:
         self._entries: deque[tuple[int, bytes]] = deque()
         """The most recent entries, each with the offset of its first record."""
         self._bytes = 0
+        self._replaced = False
+        """Whether the entries follow a snapshot. An imported one can have content although it ends at offset 0."""
         self._waiting: dict[_DelayedFetch, None] = {}
         self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
         """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty without such a log."""
@@ -81,6 +83,13 @@ class MetadataFetchApis:
         """Drop the kept entries, because the image was replaced by a snapshot."""
         self._entries.clear()
         self._bytes = 0
+        self._replaced = True
+
+    def leader_changed(self) -> None:
+        """Complete all waiting fetches, because their responses name the active controller."""
+        waiting, self._waiting = self._waiting, {}
+        for fetch in waiting:
+            self._end(fetch)
 
     def flush(self) -> None:
         """Complete the waiting fetches that have data now. Called after a batch of entries is applied."""
@@ -129,7 +138,7 @@ class MetadataFetchApis:
             "records": b"",
         }
         if offset <= image.offset:
-            if self._entries and self._entries[0][0] <= offset:
+            if self._entries and self._entries[0][0] <= offset and (offset or not self._replaced):
                 partition["records"] = self._entries_from(offset)
             else:
                 partition["snapshot_id"] = {"end_offset": image.offset + 1, "epoch": 0}

@@ -224,7 +224,7 @@ class QuorumController:
 
     def _heartbeat(self, builder: ResultBuilder, request: Message) -> Message:
         broker = builder.broker(request["broker_id"], request["broker_epoch"])
-        self._sessions.touch(self.env.now(), broker.id)
+        self._sessions.touch(self.env.now(), broker.id, offset=request["current_metadata_offset"])
         caught_up = request["current_metadata_offset"] >= broker.epoch
         fenced, stop = broker.fenced, False
         if brokers.lose_directories(builder, broker, request["offline_log_dirs"]):
@@ -255,6 +255,10 @@ class QuorumController:
             "should_shut_down": stop,
             "metadata_offset": builder.image.offset,
         }
+
+    def broker_progress(self) -> dict[int, tuple[int, int]]:
+        """Return ``BrokerHeartbeatManager.progress``. It is empty unless this member leads."""
+        return self._sessions.progress(self.env.now())
 
     def dropped(self, broker: int, grace: int = 0) -> None:
         """Note that a broker's connection has closed. The broker is fenced unless it reconnects soon."""
@@ -352,6 +356,7 @@ class QuorumController:
                 self._lead()
         else:
             self._follow()
+        self.fetch_apis.leader_changed()
         self._role_changed()
 
     def _lead(self) -> None:
@@ -371,19 +376,20 @@ class QuorumController:
         return ahead
 
     def _begin(self, initial_state: bytes) -> None:
-        """Initialize a new cluster from the snapshot ``initial_state``, or with the bootstrap records if empty."""
+        """Initialize a new cluster from ``initial_state``: a snapshot of Kafka's log or of its format, or empty."""
         if not self.replica.leading or self.image.offset >= 0 or self._pending_image is not None:
             return
         ahead = self._take_over()
-        if initial_state:
+        found = restore(initial_state, ahead.cluster_id) if initial_state else MetadataImage(ahead.cluster_id)
+        if found.offset >= 0:
             log.info("importing the metadata of Apache Kafka")
-            ahead.replace_with(restore(initial_state, self.image.cluster_id))
+            ahead.replace_with(found)
             payload = _SNAPSHOT + initial_state
             self._batches.append(_Batch(payload, [], []))
             self.replica.propose(payload)
         else:
             builder = self._new_builder()
-            first_records(builder)
+            first_records(builder, found)
             self._submit(builder, _ignore)
         self._role_changed()
 

@@ -48,6 +48,8 @@ class ControllerChannel:
     """Routes requests to the active controller, and retries them when the leadership moves.
 
     ``voters`` are the controllers' addresses by node id. ``leader()`` returns the known leader, or NO_LEADER.
+    ``catch_up(link, then)`` calls ``then`` when this node's image has the changes that the controller on ``link`` has
+    acknowledged, or when that has failed.
     """
 
     def __init__(
@@ -57,12 +59,14 @@ class ControllerChannel:
         voters: Mapping[int, tuple[str, int]],
         leader: Callable[[], int],
         own: "QuorumController | None",
+        catch_up: Callable[[NodeConnection, Callable[[], None]], None],
     ) -> None:
         self._env = env
         self._node = node
         self._voters = dict(voters)
         self._leader = leader
         self._own = own
+        self._catch_up = catch_up
         self.moved: Callable[[], None] = lambda: None
         self._links: dict[int, NodeConnection] = {}
         self._calls: dict[_Call, None] = {}
@@ -133,11 +137,11 @@ class ControllerChannel:
         def on_response(response: Message | None) -> None:
             if response is None:
                 self._on_response(call, KafkaError(ErrorCode.NOT_CONTROLLER))
-            elif own is None or call.api in _INTERNAL:
+            elif call.api in _INTERNAL or is_not_controller(response):
                 self._on_response(call, response)
             else:
                 # The client may next ask this broker about what it has just created.
-                own.catch_up(lambda: self._on_response(call, response))
+                self._catch_up(link, lambda: self._on_response(call, response))
 
         link.send_request(call.api, VERSIONS[call.api], call.message, on_response)
 

@@ -20,6 +20,8 @@ from quorate.kafka.protocol.messages import unpack_metadata
 log = getLogger(__name__)
 
 FOLDER = "__cluster_metadata-0"
+_BOOTSTRAP = "bootstrap.checkpoint"
+"""The features and users that ``kafka-storage format`` chose, up to Kafka 4.3. It is next to ``FOLDER``."""
 _CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 _SEGMENT = re.compile(r"(\d{20})\.log")
 _READ_SIZE = 8 << 20
@@ -45,8 +47,10 @@ class KraftMetadata:
         """The voters' addresses, if the cluster was formatted with ``--standalone`` or ``--initial-controllers``."""
 
 
-def read(disk: Disk, cluster_id: str) -> KraftMetadata | None:
+def read(disk: Disk, cluster_id: str, parent: Disk | None = None) -> KraftMetadata | None:
     """Read the metadata from a disk on ``FOLDER``. Return None if Kafka left none.
+
+    With ``parent``, a disk on ``metadata.log.dir``, a directory that was only formatted counts too.
 
     Raises:
         StorageError: A file cannot be read.
@@ -55,8 +59,6 @@ def read(disk: Disk, cluster_id: str) -> KraftMetadata | None:
     names = disk.list("")
     checkpoints = [match for match in map(_CHECKPOINT.fullmatch, names) if match is not None]
     segments = sorted(name for name in names if _SEGMENT.fullmatch(name))
-    if not checkpoints and not segments:
-        return None
     reader = _Reader(MetadataImage(cluster_id))
     if checkpoints:
         newest = max(checkpoints, key=lambda match: (int(match[1]), int(match[2])))
@@ -66,6 +68,11 @@ def read(disk: Disk, cluster_id: str) -> KraftMetadata | None:
         reader.found.end, reader.found.epoch = end, epoch
     for name in segments:
         reader.file(disk, name)
+    if parent is not None and not reader.found.end and _BOOTSTRAP in parent.list(""):
+        reader.file(parent, _BOOTSTRAP, checkpoint=True)
+        reader.found.image.offset = -1
+    elif not checkpoints and not segments:
+        return None
     return reader.finish()
 
 
@@ -93,7 +100,7 @@ class _Reader:
                     length *= 2
                 at += passed
         except (KafkaError, RemoteProtocolError) as error:
-            raise CorruptionError(f"{FOLDER}/{name}", at, str(error)) from None
+            raise CorruptionError(name if name == _BOOTSTRAP else f"{FOLDER}/{name}", at, str(error)) from None
 
     def _batch(self, data: bytes, at: int, batch: BatchHeader, checkpoint: bool) -> None:
         """Apply one batch. The offsets in a checkpoint are not those of the log."""

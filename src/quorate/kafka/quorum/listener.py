@@ -3,11 +3,16 @@
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment
+from quorate.kafka.apis.admin.acls import AclApis
+from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
 from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
+from quorate.kafka.apis.forwarding import ForwardingManager
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.dispatch import HANDLERS
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.service import QuorumController
+from quorate.kafka.metadata.image import BROKER_LOGGER
+from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Request, RequestChannel
@@ -25,7 +30,9 @@ _BROKERS, _CONTROLLERS = 1, 2
 class ControllerApis:
     """The handlers of the controller listener. ``accept()`` returns a connection handler for ``Environment.listen``."""
 
-    def __init__(self, env: Environment, config: "ServerConfig", service: QuorumController) -> None:
+    def __init__(
+        self, env: Environment, config: "ServerConfig", service: QuorumController, controllers: ControllerClient
+    ) -> None:
         self._service = service
         self.dispatcher = Dispatcher(config.node_id, service.image, SUPPORTED)
         apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.leader_handlers, *HANDLERS}
@@ -33,6 +40,9 @@ class ControllerApis:
         self.dispatcher.add(service.fetch_apis.handlers())
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
         self.dispatcher.add(DescribeConfigsApis(config, service.image).handlers())
+        acls = AclApis(service.image, ForwardingManager(controllers), bool(config.get("authorizer.class.name")))
+        self.dispatcher.add({Api.DESCRIBE_ACLS: acls.describe})
+        self._local_configs = AlterConfigsApis(config, service.image, controllers).handlers()
         self._connections = SocketServer(env, config, self.dispatcher.run)
         self.quotas = self._connections.quotas
         self._brokers: dict[RequestChannel, int] = {}
@@ -68,6 +78,12 @@ class ControllerApis:
         api, message = request.header.api, request.message
         if api in (Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT):
             self._track_broker(request.connection, message["broker_id"])
+        elif api is Api.INCREMENTAL_ALTER_CONFIGS and any(
+            row["resource_type"] == BROKER_LOGGER for row in message["resources"]
+        ):
+            # Loggers belong to this process, whether it leads or not.
+            self._local_configs[api](request)
+            return
 
         def respond(response: Message | KafkaError) -> None:
             request.respond(

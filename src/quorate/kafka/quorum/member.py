@@ -81,7 +81,8 @@ class ControllerMember:
         journal, snapshots = disks(folder), disks(folder)
         own = None
         if not journal.list("") or config.node_id not in config.voters:
-            own = kraft_import.read(disks(f"{config.metadata_dir}/{kraft_import.FOLDER}"), cluster_id)
+            kraft = disks(f"{config.metadata_dir}/{kraft_import.FOLDER}")
+            own = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
             if own is not None and own.voters and not config.values.get("controller.quorum.voters"):
                 config.voters = own.voters
         joins = config.node_id not in config.voters
@@ -109,10 +110,19 @@ class ControllerMember:
         (self.service,) = self._services
         self.service.fetch_apis.kraft_snapshot = (*self._initial_state.log_end, self._initial_state.data)
         self.image = self.service.image
-        self.quorum = QuorumApis(self._host, self.image, config.controller_listeners[0].name)
+        self.quorum = QuorumApis(
+            self._host, self.image, config.controller_listeners[0].name, self.service.broker_progress
+        )
         self.service.leader_handlers = self.quorum.handlers()
-        self.controllers = ControllerChannel(env, config.node_id, config.voters, lambda: self.leader, self.service)
-        self.port = ControllerApis(env, config, self.service)
+        self.controllers = ControllerChannel(
+            env,
+            config.node_id,
+            config.voters,
+            lambda: self.leader,
+            self.service,
+            lambda _, then: self.service.catch_up(then),
+        )
+        self.port = ControllerApis(env, config, self.service, self.controllers)
         self._joiner = AutoJoiner(
             env, self.controllers, _add_voter_request(config, cluster_id, directory), self._is_member
         )

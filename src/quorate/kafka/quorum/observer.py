@@ -1,5 +1,6 @@
 """The metadata of a node that is only a broker. It fetches from one controller, and switches when that one fails."""
 
+from collections.abc import Callable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
@@ -26,6 +27,9 @@ _LEADERLESS_MAX = 1_000 * MILLISECOND
 """The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
 _RETRY_BACKOFF = 50 * MILLISECOND
 """The delay before the next controller is tried."""
+_CATCH_UP_MAX = 1_000 * MILLISECOND
+"""The longest time for which the response to a forwarded request waits until this broker has seen the change."""
+_BEYOND_THE_END = (1 << 63) - 1
 
 
 class MetadataObserver:
@@ -33,7 +37,9 @@ class MetadataObserver:
 
     def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
-        self.controllers = ControllerChannel(env, config.node_id, config.voters, lambda: self.leader, None)
+        self.controllers = ControllerChannel(
+            env, config.node_id, config.voters, lambda: self.leader, None, self._catch_up
+        )
         self.leader = NO_LEADER
         self._env = env
         self._node = config.node_id
@@ -46,6 +52,8 @@ class MetadataObserver:
         self._timer: Timer | None = None
         self._leader_seen_at = 0
         """The last time at which the current controller knew a leader."""
+        self._catching_up: dict[Callable[[], None], int] = {}
+        """The callbacks of ``_catch_up``, each with the offset that the image must reach."""
         self._stopped = False
 
     def suspects(self, broker: int) -> bool:
@@ -72,6 +80,29 @@ class MetadataObserver:
             self._link.abort()
         self.controllers.stop()
 
+    def _catch_up(self, link: NodeConnection, then: Callable[[], None]) -> None:
+        """Ask the controller on ``link`` where its log ends, and call ``then`` when the image is there."""
+
+        def finish() -> None:
+            if self._catching_up.pop(then, None) is not None:
+                then()
+
+        def on_response(response: Message | None) -> None:
+            if response is None:
+                finish()
+            elif then in self._catching_up:
+                self._catching_up[then] = response["responses"][0]["partitions"][0]["high_watermark"] - 1
+                self._release()
+
+        self._catching_up[then] = _BEYOND_THE_END
+        self._env.call_at(self._env.now() + _CATCH_UP_MAX, finish)
+        link.send_request(Api.FETCH, VERSIONS[Api.FETCH], _fetch_request(_BEYOND_THE_END, 0), on_response)
+
+    def _release(self) -> None:
+        for then in [then for then, offset in self._catching_up.items() if offset <= self.image.offset]:
+            del self._catching_up[then]
+            then()
+
     # ---- one controller at a time
 
     def _connect(self) -> None:
@@ -91,12 +122,7 @@ class MetadataObserver:
 
     def _fetch(self) -> None:
         assert self._link is not None
-        partition = {"partition": 0, "fetch_offset": self.image.offset + 1, "partition_max_bytes": 1 << 20}
-        request = {
-            "max_wait_ms": _WAIT_MS,
-            "min_bytes": 1,
-            "topics": [{"topic_id": TOPIC_ID, "partitions": [partition]}],
-        }
+        request = _fetch_request(self.image.offset + 1, _WAIT_MS)
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
     def _on_fetch(self, response: Message | None) -> None:
@@ -143,6 +169,7 @@ class MetadataObserver:
         if delta:
             for listener in self._listeners:
                 listener.metadata_changed(self.image, delta)
+        self._release()
 
     # ---- snapshots
 
@@ -178,3 +205,8 @@ class MetadataObserver:
         delta.is_snapshot = True
         self._publish(delta)
         self._fetch()
+
+
+def _fetch_request(offset: int, wait_ms: int) -> Message:
+    partition = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
+    return {"max_wait_ms": wait_ms, "min_bytes": 1, "topics": [{"topic_id": TOPIC_ID, "partitions": [partition]}]}

@@ -35,9 +35,15 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
 
 
 class QuorumApis:
-    """The handlers that describe and change the set of voters. ``listener`` is the controller listener's name."""
+    """The handlers that describe and change the set of voters. ``listener`` is the controller listener's name.
 
-    def __init__(self, host: Host, image: MetadataImage, listener: str) -> None:
+    ``progress`` is ``QuorumController.broker_progress``.
+    """
+
+    def __init__(
+        self, host: Host, image: MetadataImage, listener: str, progress: Callable[[], dict[int, tuple[int, int]]]
+    ) -> None:
+        self._progress = progress
         self._host = host
         self._image = image
         self._listener = listener
@@ -154,8 +160,25 @@ class QuorumApis:
             "leader_epoch": self.epoch,
             "high_watermark": end,
             "current_voters": voters,
-            "observers": [],
+            "observers": self._observers(),
         }
+
+    def _observers(self) -> list[Message]:
+        """Describe the broker-only nodes as of their last heartbeat, because they may fetch from any controller."""
+        rows = []
+        for broker, (offset, age) in sorted(self._progress().items()):
+            if self._member(broker) is None:
+                last_contact = self._host.env.wall_ms() - age // MILLISECOND
+                rows.append(
+                    {
+                        "replica_id": broker,
+                        "replica_directory_id": _UNKNOWN,
+                        "log_end_offset": min(offset, self._image.offset) + 1,
+                        "last_fetch_timestamp": last_contact,
+                        "last_caught_up_timestamp": last_contact if offset >= self._image.offset else -1,
+                    }
+                )
+        return rows
 
 
 def _unknown(topic: Message) -> Message:

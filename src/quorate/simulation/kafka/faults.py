@@ -123,8 +123,8 @@ class Nemesis(nemesis.Nemesis):
         return [self._downtime(stream)]
 
     def _rolling(self, down: int) -> None:
-        """Do a rolling restart with controlled shutdowns."""
-        self._restart_next(list(self._world.nodes), down)
+        """Do a rolling restart with controlled shutdowns: the brokers, and then any separate controllers."""
+        self._restart_next(list(self._world.member_ids), down)
 
     def _restart_next(self, rest: list[int], down: int) -> None:
         world = self._world

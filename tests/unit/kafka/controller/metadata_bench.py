@@ -48,7 +48,7 @@ class Metadata:
         self.get = settings(**values).get
         self.alive: set[int] = set()
         self._random = Random(1)
-        self.execute(bootstrap.first_records)
+        self.execute(bootstrap.first_records, MetadataImage(self.image.cluster_id))
         for broker in range(1, brokers_ + 1):
             self.start(broker)
 

@@ -123,6 +123,7 @@ class DedicatedControllers(GrowingCluster):
 def test_active_controller_can_be_removed() -> None:
     nodes = DedicatedControllers()
     nodes.serve()
+    nodes.advance(1)  # Node 4 joins.
     leader = nodes.nodes[5].metadata.leader
     directory = voters(nodes, 5)[leader]["replica_directory_id"]
     assert remove(nodes, 5, leader, directory)["error_code"] == 0
