@@ -107,7 +107,7 @@ def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any,
     return True
 
 
-def _without_the_new(self: Any) -> None:
+def _without_the_new(self: Any, min_isr: int) -> None:
     """Count the new replicas before they are in sync, and remove the old ones."""
     if self.adding or self.removing:
         self.replicas = tuple(replica for replica in self.replicas if replica not in self.removing)

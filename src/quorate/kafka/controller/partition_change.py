@@ -9,7 +9,9 @@ They are those of ``PartitionChangeBuilder`` in Apache Kafka 4.4 (KIP-966):
   leader, and the partition is ``recovering``.
 - While the ISR is smaller than ``min.insync.replicas``, no new record is committed. A replica that leaves the ISR then
   still has all committed records, and goes into the ELR.
-- A reassignment is complete when all target replicas are in the ISR.
+- A reassignment is complete when the new replicas are in the ISR, so a stopped broker that keeps its replica does not
+  delay it. One that lowers the replication factor waits for all target replicas. Unlike Kafka's, it also waits while
+  the remaining ISR would be smaller than ``min.insync.replicas``.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -79,7 +81,7 @@ def change(
     stays.
     """
     target = _Target(old, isr, replicas, adding, removing)
-    target.complete_reassignment()
+    target.complete_reassignment(rules.min_isr)
     if rules.elr:
         target.find_eligible(old, rules.min_isr, crashed)
     else:
@@ -128,12 +130,13 @@ class _Target:
         self.removing = old.removing if removing is None else tuple(removing)
         self.elr = old.elr
 
-    def complete_reassignment(self) -> None:
+    def complete_reassignment(self, min_isr: int) -> None:
         if not self.adding and not self.removing:
             return
         isr = tuple(replica for replica in self.isr if replica not in self.removing)
         replicas = tuple(replica for replica in self.replicas if replica not in self.removing)
-        if isr and replicas and set(replicas) <= set(isr):
+        required = replicas if len(self.adding) < len(self.removing) else self.adding
+        if isr and set(required) <= set(isr) and len(isr) >= min(min_isr, len(replicas)):
             self.isr, self.replicas, self.adding, self.removing = isr, replicas, (), ()
 
     def find_eligible(self, old: PartitionState, min_isr: int, crashed: Collection[int]) -> None:

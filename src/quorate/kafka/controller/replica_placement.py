@@ -4,6 +4,9 @@ The rules are those of Kafka's ``StripedReplicaPlacer``. A partition's replicas 
 through the brokers of each rack. Both starting points advance by one with every partition. A fenced broker gets
 replicas only after the unfenced brokers of its rack, and is never the initial leader. After every broker has been a
 leader once, the order is shuffled.
+
+A broker in a controlled shutdown counts as fenced, which it will be in a moment. Kafka skips it until then, and so
+refuses a topic that needs all brokers at each step of a rolling restart.
 """
 
 from collections.abc import Iterable
@@ -64,18 +67,18 @@ class StripedReplicaPlacer:
     """Places the partitions of one request."""
 
     def __init__(self, brokers: Iterable[BrokerRegistration], random: Random) -> None:
-        """Start from all registered ``brokers``, skipping those that shut down or have all directories cordoned."""
+        """Start from all registered ``brokers``, skipping those that have all directories cordoned."""
         self._random = random
         self._racks: dict[str, _Rack] = {}
         self._usable = 0
         self._unfenced = 0
         for broker in brokers:
-            if broker.shutting_down or (broker.cordoned and set(broker.directories) <= set(broker.cordoned)):
+            if broker.cordoned and set(broker.directories) <= set(broker.cordoned):
                 continue
             rack = self._racks.setdefault(broker.rack or "", _Rack())
-            (rack.fenced if broker.fenced else rack.unfenced).add(broker.id)
+            (rack.unfenced if broker.active else rack.fenced).add(broker.id)
             self._usable += 1
-            self._unfenced += not broker.fenced
+            self._unfenced += broker.active
         for rack in self._racks.values():
             rack.fenced.begin(random)
             rack.unfenced.begin(random)

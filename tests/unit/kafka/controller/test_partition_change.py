@@ -4,7 +4,7 @@ from tests.unit.kafka.controller.metadata_bench import Metadata, alter_isr
 
 from quorate.kafka.controller import alter_partition, brokers, leader_election, reassignment
 from quorate.kafka.controller.result_builder import ELR_FEATURE, ResultBuilder
-from quorate.kafka.metadata.partition_state import DAMAGED
+from quorate.kafka.metadata.partition_state import DAMAGED, LOST
 from quorate.kafka.protocol import ErrorCode
 
 NO_LEADER = -1
@@ -186,3 +186,22 @@ def test_damaged_leader_stays_if_eligible_replicas_were_disabled() -> None:
     )
     state = metadata.partition()
     assert (state.leader, state.isr, state.elr) == (1, (1,), ())
+
+
+def test_replica_leads_when_its_lost_directory_is_replaced_by_a_working_one() -> None:
+    """The broker's report can arrive after it was unfenced, so no other event would elect it."""
+    metadata = Metadata(1)
+    metadata.create("t", [1])
+    broker = metadata.image.brokers[1]
+    topics = [{"topic_id": metadata.image.topics["t"].id, "partitions": [{"partition_index": 0}]}]
+    for directory, leader in ((LOST, -1), (broker.directories[0], 1)):
+        request = {"broker_id": 1, "broker_epoch": broker.epoch, "directories": [{"id": directory, "topics": topics}]}
+        metadata.execute(brokers.assign_directories, request)
+        assert metadata.partition().leader == leader
+
+
+def test_broker_in_a_controlled_shutdown_gets_replicas_outside_the_isr() -> None:
+    metadata = Metadata()
+    metadata.execute(brokers.begin_shutdown, metadata.image.brokers[3])
+    assert metadata.create("t", num_partitions=4, replication_factor=3)["error_code"] == ErrorCode.NONE
+    assert {(state.replicas[2], *sorted(state.isr)) for state in metadata.image.topics["t"].partitions} == {(3, 1, 2)}
