@@ -44,7 +44,8 @@ _ZSTD_FROM: Final = 7
 """Clients that use an older version cannot read zstd (KIP-110)."""
 _ATTRIBUTES_AT: Final = 22
 """The position of the low byte of a batch's attributes."""
-_PRODUCER: Final = Struct(">qh")
+_PRODUCER: Final = Struct(">qhi")
+"""A batch's producer id, producer epoch and first sequence number."""
 _PRODUCER_AT: Final = 43
 
 
@@ -162,23 +163,30 @@ class ProduceApi:
         if not self._validate(operation, batch, until):
             return False
 
+        def finish(outcome: LogAppendInfo | KafkaError) -> None:
+            retried = isinstance(outcome, KafkaError) and outcome.code == ErrorCode.NOT_ENOUGH_REPLICAS
+            if retried and len(records) >= HEADER_SIZE:
+                replica.current().log.producers.reject(*_PRODUCER.unpack_from(records, _PRODUCER_AT))
+            operation.stored(result, outcome)
+
         def append() -> None:
-            timeout = requested.timeout_ms * MILLISECOND
-            replica.current().append(
-                batch, requested.acks, timeout, lambda appended: operation.stored(result, appended)
-            )
+            replica.current().append(batch, requested.acks, requested.timeout_ms * MILLISECOND, finish)
 
         if not transactional:
             append()
             return True
 
         def verified(code: ErrorCode) -> None:
-            if code == ErrorCode.NONE:
-                append()
+            known = replica.current().log.producers.states.get(producer_id)
+            if code != ErrorCode.NONE:
+                finish(self._verifier.produce_error(code, version))
+            elif version >= _TV2_FROM and sequence and not (known is not None and known.batches):
+                # Each such transaction begins at 0, so the log lacks a part of this one. It must not commit.
+                finish(KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
             else:
-                operation.stored(result, self._verifier.produce_error(code, version))
+                append()
 
-        producer_id, epoch = _PRODUCER.unpack_from(records, _PRODUCER_AT)
+        producer_id, epoch, sequence = _PRODUCER.unpack_from(records, _PRODUCER_AT)
         self._verifier.verify_partition(
             replica, requested.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
         )

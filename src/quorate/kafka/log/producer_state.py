@@ -124,7 +124,7 @@ class ProducerStateEntry:
 class ProducerStateManager:
     """The states of all producers of a log. ``states`` is keyed by producer id."""
 
-    __slots__ = ("_completed", "_open", "forgotten", "last_marker", "states")
+    __slots__ = ("_completed", "_open", "forgotten", "last_marker", "rejected", "states")
 
     def __init__(self) -> None:
         self.forgotten = False
@@ -132,6 +132,8 @@ class ProducerStateManager:
         self.last_marker = -1
         """No transaction marker comes after this offset. It is -1 if no marker is known."""
         self.states: dict[int, ProducerStateEntry] = {}
+        self.rejected: dict[int, tuple[int, int]] = {}
+        """The epoch and the earliest sequence number that this leader has told a producer without batches to retry."""
         self._open: dict[int, int] = {}
         """The producer of each open transaction, keyed and ordered by the transaction's first offset."""
         self._completed: dict[int, int] = {}
@@ -144,10 +146,8 @@ class ProducerStateManager:
     ) -> BatchMetadata | None:
         """Check a client's batch with the sequence numbers ``first`` to ``last``.
 
-        An unknown producer may start at any sequence number if its state may have been lost, by the deletion of its
-        records or by expiration. Otherwise its first batch is missing: it was rejected, or is still in flight. Kafka
-        accepts the second batch anyway, and then never accepts the first. A known producer may skip sequence numbers
-        only if its state may be ``outdated``.
+        See ``_check_first_batch`` for an unknown producer. A known producer may skip sequence numbers only if its state
+        may be ``outdated``.
 
         A batch that is older than the retained ones is still in the log: after a restart, only the last batch is
         retained. The error is DUPLICATE_SEQUENCE_NUMBER, which clients treat as success. Kafka returns
@@ -157,12 +157,12 @@ class ProducerStateManager:
             The batch in the log that this one duplicates, or None if it is new.
 
         Raises:
-            KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER or DUPLICATE_SEQUENCE_NUMBER.
+            KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER, DUPLICATE_SEQUENCE_NUMBER, or
+                NOT_ENOUGH_REPLICAS if the producer has to retry.
         """
         state = self.states.get(producer_id)
         if state is None:
-            if first and not log_start and not self.forgotten:
-                raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+            self._check_first_batch(producer_id, epoch, first, bool(log_start) or self.forgotten)
             return None
         if epoch == state.epoch and state.batches:
             for batch in state.batches:
@@ -178,9 +178,42 @@ class ProducerStateManager:
                 )
         elif epoch < state.epoch:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
+        elif epoch == state.epoch:
+            # The log has only a marker, as when the topic was created again during a transaction.
+            self._check_first_batch(producer_id, epoch, first, outdated)
         elif first != 0 and not outdated:
             raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
         return None
+
+    def _check_first_batch(self, producer_id: int, epoch: int, first: int, forgotten: bool) -> None:
+        """Check the first batch of a producer in this log. Raises KafkaError if the producer has to retry.
+
+        A sequence number other than 0 has two causes. Either the earlier batches are gone: deleted, expired, or in an
+        earlier topic of this name. Or one of them was rejected, and the producer will retry it. Kafka 4.4 accepts the
+        batch in both cases, and then never accepts the rejected one (KAFKA-15591).
+
+        A producer retries its batches in order. So a batch that returns without an earlier one before it is the
+        oldest that the producer has. If the log may have ``forgotten`` the producer, the first attempt is enough,
+        unless this leader has rejected an earlier batch. The error is one that every client retries.
+        """
+        known = self.rejected.get(producer_id)
+        retried = known is not None and known[0] == epoch
+        if not first or (known == (epoch, first) if retried else forgotten):
+            return
+        self.reject(producer_id, epoch, first)
+        raise KafkaError(
+            ErrorCode.NOT_ENOUGH_REPLICAS,
+            f"Producer {producer_id} begins at sequence {first}; its earlier batches, if any, must be retried first.",
+        )
+
+    def reject(self, producer_id: int, epoch: int, first: int) -> None:
+        """Record that the batch with the sequence number ``first`` got a retriable error."""
+        state, known = self.states.get(producer_id), self.rejected.get(producer_id)
+        if producer_id < 0 or (state is not None and state.batches):
+            return
+        earlier = known is not None and (known[1] - first) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE
+        if known is None or epoch > known[0] or (epoch == known[0] and earlier):
+            self.rejected[producer_id] = (epoch, first)
 
     def add(
         self,
@@ -198,6 +231,8 @@ class ProducerStateManager:
             state = self.states[producer_id] = ProducerStateEntry(epoch)
         elif state.epoch != epoch:
             state.update_epoch(epoch)
+        if self.rejected:
+            self.rejected.pop(producer_id, None)
         if first_sequence != state.next_sequence:
             state.contiguous_from = first_sequence
         last = (first_sequence + last_offset - first_offset) & 0x7FFFFFFF
@@ -303,6 +338,7 @@ class ProducerStateManager:
 
     def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
         """Remove the producers that have been idle for too long. Call it periodically, with a monotonic ``now_ms``."""
+        self.rejected.clear()
         idle = []
         for producer_id, state in self.states.items():
             if state.idle_since < 0:

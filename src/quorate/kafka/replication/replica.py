@@ -297,6 +297,7 @@ class PartitionReplica:
             own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
         if partition.state_changed(self._manager.env.now(), state, self._manager.image.broker_epoch):
             self.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            own.producers.rejected.clear()  # Other leaders may reject earlier batches from now on.
             if partition.recovering:
                 log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
         if own.set_aside and partition.broker in state.isr and not own.damaged:

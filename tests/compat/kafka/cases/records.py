@@ -94,8 +94,12 @@ def _old_duplicates(harness: Harness) -> Any:
 
 
 def _unknown_producer(harness: Harness) -> Any:
-    """Apache Kafka lets a producer that is unknown to the partition start at any sequence number."""
-    return harness.produce("idempotent", batch(b"x", producer=(_producer_id(harness), 0, 7)))
+    """Apache Kafka lets a producer that is unknown to the partition start at any sequence number.
+
+    Quorate does so when the producer retries the batch.
+    """
+    data = batch(b"x", producer=(_producer_id(harness), 0, 7))
+    return harness.produce("idempotent", data), harness.produce("idempotent", data)
 
 
 def _fetch_by_id(harness: Harness, id: UUID | None = None) -> Any:
@@ -200,7 +204,7 @@ CASES = [
     ),
     Case("produce: idempotent", (45, 47, 45), _idempotent),
     Case("produce: idempotent, older than five", (45, 45), _old_duplicates, (46, 46)),
-    Case("produce: idempotent, unknown producer", (), _unknown_producer, (45,)),
+    Case("produce: idempotent, unknown producer", (), _unknown_producer, (19,)),
     Case("fetch: records", (), fetched("events")),
     Case("fetch: from within a batch", (), fetched("events", 2)),
     Case("fetch: at the end", (), fetched("events", 4)),

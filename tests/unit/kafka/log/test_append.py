@@ -250,7 +250,7 @@ def test_producer_known_only_by_a_marker_continues_only_if_expired(bench: LogBen
         log.append_as_follower(at_offset(data, offset, 0), 0)
     with pytest.raises(KafkaError) as raised:
         append(log, batch(producer_id=8, producer_epoch=0, base_sequence=sequence))
-    assert raised.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert raised.value.code == ErrorCode.NOT_ENOUGH_REPLICAS
     assert append(log, batch(producer_id=7, producer_epoch=0, base_sequence=sequence)) == 3
 
 

@@ -14,8 +14,31 @@ def test_second_batch_is_rejected_while_the_first_is_missing() -> None:
     states = ProducerStateManager()
     with pytest.raises(KafkaError) as caught:
         states.check(7, 0, 5, 9, 0)
-    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert caught.value.code == ErrorCode.NOT_ENOUGH_REPLICAS
     assert states.check(7, 0, 0, 4, 0) is None
+
+
+def accepts(states: ProducerStateManager, first: int, epoch: int = 0, log_start: int = 0) -> bool:
+    try:
+        states.check(7, epoch, first, first, log_start)
+    except KafkaError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("first", [5, 0x7FFFFFFE])
+def test_unknown_producer_continues_with_the_oldest_batch_that_it_retries(first: int) -> None:
+    states = ProducerStateManager()
+    sent = (first + 1, first, first + 1, first + 1, first)
+    assert [accepts(states, sequence) for sequence in sent] == [False, False, False, False, True]
+
+
+def test_rejected_batch_holds_back_later_ones_of_its_epoch_in_a_shortened_log() -> None:
+    states = ProducerStateManager()
+    states.reject(7, 0, 3)
+    assert not accepts(states, 4, log_start=9)
+    assert accepts(states, 3, log_start=9)
+    assert accepts(states, 4, epoch=1, log_start=9)
 
 
 def test_possibly_expired_producer_can_continue() -> None:
