@@ -1,8 +1,11 @@
 """Runs the Kafka simulation, with whole nodes under faults, on fixed seeds."""
 
+import pytest
 from tests.support.simulation_seeds import found_again, passed
 
-from quorate.simulation.kafka.run import SIMULATION
+from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.kafka import options
+from quorate.simulation.kafka.run import SIMULATION, Run
 
 FIXED = 12
 
@@ -29,8 +32,25 @@ def test_fixed_seeds_pass_and_hit_every_probe() -> None:
     assert totals.operations > 100 * FIXED
 
 
+@pytest.mark.parametrize("seed", [1, 2])
+def test_seeds_pass_with_separate_controllers(seed: int) -> None:
+    """One seed in five draws this topology, but none of the fixed ones does."""
+    result = SIMULATION.run(seed, {"apart": True, "enabled": ["crash", "rolling", "reassign"], "faults": 8})
+    assert not result.failure
+
+
 def test_regression_seeds_pass() -> None:
     found_again("kafka")
+
+
+@pytest.mark.parametrize("apart", [False, True], ids=["combined", "separate"])
+def test_cluster_without_faults_logs_no_warning(apart: bool, caplog: pytest.LogCaptureFixture) -> None:
+    load = {"producers": 3, "consumers": 1, "transactors": 1, "members": 1, "assigned": 1, "duration": 3 * SECOND}
+    run = Run(3, options.complete(3, {**load, "apart": apart, "enabled": [], "faults": 0}), False)
+    run.execute()
+    assert not run.world.failure
+    assert run.world.commits
+    assert caplog.text == ""
 
 
 def test_same_seed_gives_the_same_run() -> None:

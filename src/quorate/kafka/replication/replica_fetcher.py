@@ -53,7 +53,7 @@ class _PartitionFetchState:
         self.replica = replica
         self.position: FetchPosition | None = None
         self.moved_in = 0
-        """The sequence number of the first request that had the offset of ``position``."""
+        """The sequence number of the first request that had ``position``."""
         self.backoff = 0
         """The current backoff after errors, in nanoseconds."""
         self.diverged: tuple[int, tuple[int, int]] | None = None
@@ -249,7 +249,8 @@ class ReplicaFetcher:
                 if own.durable_offset < own.end_offset:
                     return  # ``stored`` is called when the records are stored.
                 continue
-            if fetch_state.position is None or fetch_state.position.offset != position.offset:
+            known = fetch_state.position
+            if known is None or known.offset != position.offset or known.leader_epoch != position.leader_epoch:
                 fetch_state.moved_in = self._sent + 1
             fetch_state.position = position
             wanted.append(
@@ -323,8 +324,12 @@ class ReplicaFetcher:
                 # This is a second response with the same records.
                 self._changed[key] = self._forgotten[key] = None
                 continue
-            if row.records and self._sent - self._in_flight < fetch_state.moved_in:
-                # Also a duplicate, but the next request was already sent. Its response has the records that follow.
+            if self._sent - self._in_flight < fetch_state.moved_in and (
+                row.records or row.error_code or row.diverging is not None
+            ):
+                # This belongs to an earlier position. The response to the current one follows.
+                if row.high_watermark > fetch_state.replica.log.high_watermark:
+                    self._changed[key] = self._forgotten[key] = None  # The leader has to send it again.
                 continue
             start = fetch_state.replica.log.start_offset
             try:

@@ -8,7 +8,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import write_fetch_request
+from quorate.kafka.protocol.fetch import FetchedPartition, FetchResponse, write_fetch_request
 from quorate.kafka.replication import replica_fetcher
 from quorate.simulation.engine.scheduler import MILLISECOND
 
@@ -71,6 +71,22 @@ def test_follower_sends_no_fetch_while_all_partitions_back_off() -> None:
     assert produce(client, "first", batch("y"))["error_code"] == 0
 
 
+def test_divergence_in_the_response_to_an_earlier_fetch_is_ignored(caplog: pytest.LogCaptureFixture) -> None:
+    """Two fetches get the same divergence. The follower has truncated and fetches again before the second response."""
+    nodes, _ = three_nodes()
+    leader = leader_of(nodes, "first")
+    assert produce(Client(nodes, leader), "first", batch("x"))["error_code"] == 0
+    broker = nodes.nodes[leader % 3 + 1].broker
+    assert broker is not None
+    fetcher, replica = broker.fetchers._by_leader[leader], broker.replicas.all["first", 0]
+    nodes.advance(1)
+    row = FetchedPartition(replica.log.topic_id, 0)
+    row.diverging = (0, 0)
+    with patch.object(fetcher._partitions[replica.log.topic_id, 0], "moved_in", fetcher._sent + 1):
+        fetcher._handle_response(FetchResponse([row]))
+    assert (replica.log.truncating, replica.log.end_offset, caplog.text) == (False, 1, "")
+
+
 def test_records_for_a_stale_fetch_offset_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     """Two fetches are in flight and get the same records. The follower sends a third before the second response."""
     nodes, client = three_nodes()
@@ -89,4 +105,4 @@ def test_records_for_a_stale_fetch_offset_are_ignored(caplog: pytest.LogCaptureF
             client.begin(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)
             for _ in range(5):
                 assert produce(leader, "first", batch("x"))["error_code"] == 0
-    assert "the leader sent offset" not in caplog.text
+    assert caplog.text == ""
