@@ -94,6 +94,7 @@ class Kafka(Workload):
     EXPECTED_AT_START = (
         "its session has expired",
         "this leader may have lost records; it compares logs",
+        "after an incomplete write",
     )
 
     def start(self) -> None:

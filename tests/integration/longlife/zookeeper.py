@@ -47,7 +47,8 @@ class ZooKeeper(Workload):
         *("snapshot", "snapshot purge", "log roll", "log purge"),
         *("session expiry", "TTL node expiry", "container removal", "watch"),
     )
-    EXPECTED_AT_START = (OPEN_PORT,)
+    # A crash may leave one member with a proposal that was never committed.
+    EXPECTED_AT_START = (OPEN_PORT, r"truncating the log after \w+, as the leader requests")
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS] * 3, self.folder, SETTINGS))

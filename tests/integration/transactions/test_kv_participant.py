@@ -158,18 +158,19 @@ def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvCluster, key:
 
 def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvCluster) -> None:
     """This prevents write skew between two transactions that each read the key that the other writes."""
-    steps: list[Steps] = []
+    refused: list[LockedError] = []
 
     def between(when: str, point: str) -> None:
-        if (when, point) == ("after", f"{STORE}: prepare") and not steps:
-            steps.append(Steps(kv))
-            with pytest.raises(LockedError):
+        # The shards prepare concurrently, so only now are both known to hold their locks.
+        if (when, point) == ("before", "log: commit"):
+            with pytest.raises(LockedError) as raised:
                 kv.put("n", b"theirs", timeout=3.0)
+            refused.append(raised.value)
 
     with coordinator(cluster, watch=between) as co, co.transaction() as tx:
         tx.kv.get("n")
         tx.kv.put("a", b"mine")
-    assert steps
+    assert refused
     assert values(kv, "a", "n") == [b"mine", b"old"]
 
 
