@@ -20,7 +20,7 @@ class Client:
 
     certificate = b""
 
-    def __init__(self, connections: SocketServer, host: str = "127.0.0.1") -> None:
+    def __init__(self, connections: SocketServer, host: str = "127.0.0.1", listener: str = "PLAINTEXT") -> None:
         self.peer = (host, 50000)
         self.local = ("127.0.0.1", 9092)
         self.sent = b""
@@ -30,7 +30,7 @@ class Client:
         self.unread = 0
         """The number of bytes that the client has not read."""
         self._env = connections.env
-        self.handler: ClientConnection = connections.accept("PLAINTEXT")()
+        self.handler: ClientConnection = connections.accept(listener)()
         self.handler.connected(self)
 
     def write(self, data: bytes) -> None:
