@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.common.disk import Piece
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.apis.fetch_session import FINAL_EPOCH, CachedPartition, FetchSession, FetchSessionCache
+from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.read_committed import read_committed
@@ -49,7 +50,6 @@ _COPY_MAX_BYTES: Final = 1 << 15
 
 Each file slice takes two more sends, and each send wakes the client.
 """
-_RACK_AWARE_SELECTOR: Final = "RackAwareReplicaSelector"
 
 
 class FetchApi:
@@ -64,7 +64,7 @@ class FetchApi:
         self.deadlines: Purgatory = replicas.deadlines
         self.max_bytes: int = config.get("fetch.max.bytes")
         """The maximum size of a response to a consumer, whatever it requests."""
-        self._by_rack = (config.get("replica.selector.class") or "").endswith(_RACK_AWARE_SELECTOR)
+        self._by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
         self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
 

@@ -29,6 +29,8 @@ TYPES: Final = {
 _REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
 LISTENER_LIMIT: Final = re.compile(r"listener\.name\.[^.]+\.max\.connections")
 """The name of one listener's ``max.connections``."""
+RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+"""The only supported value of ``replica.selector.class``."""
 OVERRIDES: Final = "max.connections.per.ip.overrides"
 _OVERRIDE: Final = re.compile(r"\s*([0-9a-zA-Z%._:-]+?)\s*:\s*([0-9]{1,10})\s*")
 _ASSIGNORS: Final = {
@@ -262,9 +264,14 @@ def check_topic(settings: Mapping[str, str]) -> None:
         )
 
 
+def broker_key(name: str) -> ConfigKey | None:
+    """Return the definition of a broker setting, or of one listener's ``max.connections``. None if it is unknown."""
+    return broker().get("max.connections" if LISTENER_LIMIT.fullmatch(name) else name)
+
+
 def parse_broker(name: str, value: str) -> Any:
     """Parse a broker setting. A topic default must be valid for topics too. Raises KafkaError (INVALID_CONFIG)."""
-    parsed = broker()["max.connections" if LISTENER_LIMIT.fullmatch(name) else name].parse(value)
+    parsed = (broker_key(name) or broker()[name]).parse(value)
     if name == OVERRIDES:
         parse_overrides(parsed)
     elif name == "group.consumer.assignors":

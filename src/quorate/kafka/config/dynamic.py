@@ -65,7 +65,7 @@ class DynamicBrokerConfig:
 
     def _set(self, name: str, text: str) -> None:
         """Take over a new value, or warn that it has no effect. Raises KafkaError if it is invalid."""
-        definition = definitions.broker().get("max.connections" if definitions.LISTENER_LIMIT.fullmatch(name) else name)
+        definition = definitions.broker_key(name)
         if needs_restart(name):
             log.warning("the dynamic setting %s has no effect here: only the configuration file can set it", name)
         elif definition is not None and definition.update and definition.name in SUPPORTED_SETTINGS:

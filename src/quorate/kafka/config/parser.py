@@ -154,6 +154,8 @@ def _review(settings: StaticSettings, setting: Setting, name: str, ignored: Igno
     """Refuse or report a setting that has no effect. ``name`` is its key without the prefix for a listener."""
     key, known = setting.key, definitions.broker()
     unsafe.check_value(settings, key, name, settings.get("process.roles"))
+    if key == "replica.selector.class" and settings.text(key) not in ("", definitions.RACK_AWARE_SELECTOR):
+        ignored.add(setting, f"a custom class has no effect here, expected {definitions.RACK_AWARE_SELECTOR}")
     if key in SUPPORTED_SETTINGS or (key.startswith(security.PREFIXES) and security.is_supported(key)):
         return
     if name in known:

@@ -177,7 +177,7 @@ def _check_broker(builder: ResultBuilder, name: str, changes: _Changes) -> None:
         if int(name) not in builder.image.brokers:
             raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No node with id {name} found.")
     for key, value in changes.items():
-        if value is not None and (key in definitions.broker() or definitions.LISTENER_LIMIT.fullmatch(key)):
+        if value is not None and definitions.broker_key(key) is not None:
             definitions.parse_broker(key, value)
     if MIN_ISR in changes and builder.image.features.get(ELR_FEATURE, 0):
         # All controllers must agree on which replicas are eligible.

@@ -99,6 +99,8 @@ def test_lower_limit_refuses_new_connections_only(client: Client, name: str) -> 
     second = Client(client.nodes, 1)
     client.nodes.advance(0.1)
     assert second.close_reason
+    resources = [{"resource_type": BROKER, "resource_name": "1", "configuration_keys": [name]}]
+    assert client.request(Api.DESCRIBE_CONFIGS, 4, resources=resources)["results"][0]["configs"][0]["value"] == "1"
     assert alter(client, BROKER, "1", name, "2") == 0
     assert Client(client.nodes, 1).request(Api.API_VERSIONS, 0)["error_code"] == 0
 
@@ -135,3 +137,8 @@ def test_other_resources_without_effect_are_logged(client: Client, caplog: pytes
 def test_invalid_file_is_refused_with_the_line(line: str, message: str) -> None:
     with pytest.raises(ConfigError, match=f"^server.properties:6: .*{message}"):
         parse(FILE + line, "server.properties", "host")
+
+
+def test_custom_replica_selector_is_reported() -> None:
+    [warning] = parse(f"{FILE}replica.selector.class=com.example.Selector", "server.properties", "host").warnings
+    assert warning.startswith("server.properties:6: replica.selector.class: a custom class has no effect")

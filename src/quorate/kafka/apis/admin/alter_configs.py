@@ -117,7 +117,7 @@ class AlterConfigsApis:
         if fixed:
             raise _invalid_configs("Cannot update these configs dynamically", fixed)
         for key, value in settings.items():
-            if key in known or definitions.LISTENER_LIMIT.fullmatch(key):
+            if definitions.broker_key(key) is not None:
                 try:
                     definitions.parse_broker(key, value)
                 except KafkaError as error:
