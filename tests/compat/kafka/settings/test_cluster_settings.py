@@ -32,6 +32,8 @@ from quorate.kafka.protocol.fetch import read_fetch_request
 UNREACHABLE = "localhost:1"
 """The advertised address of the client listeners. Replication works only if it uses another listener."""
 SETTINGS = {
+    "config.providers": "file",
+    "config.providers.file.class": "org.apache.kafka.common.config.provider.FileConfigProvider",
     "controller.listener.names": "QUORUM",
     "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,INSIDE:PLAINTEXT,LIMITED:PLAINTEXT,QUORUM:PLAINTEXT",
     "inter.broker.listener.name": "INSIDE",
@@ -73,6 +75,8 @@ class Pair(Cluster):
         self.ports = {
             node: dict(zip(("INSIDE", "LIMITED", "metrics"), free_ports(3), strict=True)) for node in self.nodes
         }
+        racks = folder / "racks.properties"
+        racks.write_text("1=rack1\n2=rack2\n")
         for node in self.controllers:
             configure(node, {"listeners": f"QUORUM://{node.host}:{node.controller_port}"})
         for node, ports in self.ports.items():
@@ -83,7 +87,7 @@ class Pair(Cluster):
             own = {
                 "listeners": ",".join(f"{name}://{node.host}:{port}" for name, port in bound.items()),
                 "advertised.listeners": f"PLAINTEXT://{UNREACHABLE},INSIDE://{node.host}:{inside}",
-                "broker.rack": f"rack{node.number}",
+                "broker.rack": f"${{file:{racks}:{node.number}}}",
                 "quorate.metrics.address": f"{node.host}:{ports['metrics']}",
             }
             configure(node, own)
@@ -108,7 +112,7 @@ def test_no_setting_is_reported_as_ineffective(pair: Pair) -> None:
         assert not [line for line in node.log().splitlines() if node.config.name in line and "no effect" in line]
 
 
-@pytest.mark.setting("node.id", "process.roles", "listeners", "advertised.listeners", "broker.rack")
+@pytest.mark.setting("node.id", "process.roles", "listeners", "advertised.listeners", "broker.rack", "config.providers")
 @pytest.mark.setting("controller.listener.names", "controller.quorum.voters", "listener.security.protocol.map")
 def test_nodes_have_their_roles_and_addresses(pair: Pair, node: Node) -> None:
     brokers = send_request(node, "Metadata", 9, topics=[])["brokers"]

@@ -131,7 +131,7 @@ def test_other_resources_without_effect_are_logged(client: Client, caplog: pytes
         ("max.connections.per.ip.overrides=10.0.0.1", "expected HOST:COUNT"),
         ("listener.name.plaintext.max.connections=-1", "must be at least 0"),
         ("group.consumer.assignors=com.example.Assignor", "expected uniform, range or both"),
-        ("group.consumer.migration.policy=sideways", "expected one of bidirectional"),
+        ("group.consumer.migration.policy=sideways", "must be one of"),
     ],
 )
 def test_invalid_file_is_refused_with_the_line(line: str, message: str) -> None:

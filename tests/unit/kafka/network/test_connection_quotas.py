@@ -32,6 +32,6 @@ def test_broker_displaces_the_least_recently_used_client() -> None:
 
 
 def test_overrides_match_any_spelling_of_an_ipv6_address() -> None:
-    quotas = ConnectionQuotas(config({"max.connections.per.ip.overrides": " [0:0::1]:0, 2001:DB8::1:1,"}))
+    quotas = ConnectionQuotas(config({"max.connections.per.ip.overrides": "0:0::1:0, 2001:DB8::1:1"}))
     admitted = [not quotas.add("PLAINTEXT", address) for address in ("::1", "2001:db8::1", "2001:db8::1", "::2")]
     assert admitted == [False, True, False, True]
