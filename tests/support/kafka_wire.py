@@ -7,6 +7,7 @@ with Wire("127.0.0.1", 9092) as wire:
 import importlib
 import pkgutil
 import socket
+import ssl
 import struct
 from functools import cache
 from types import TracebackType
@@ -47,8 +48,10 @@ def _filled(container: Any, fields: Fields, version: int) -> Any:
 class Wire:
     """A connection to a broker. Requests may be pipelined, and responses arrive in request order."""
 
-    def __init__(self, host: str, port: int, timeout: float = TIMEOUT_S) -> None:
+    def __init__(self, host: str, port: int, timeout: float = TIMEOUT_S, tls: ssl.SSLContext | None = None) -> None:
         self._socket = socket.create_connection((host, port), timeout)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=host)
         self._correlation = 0
         self._stream = self._socket.makefile("rb")
 

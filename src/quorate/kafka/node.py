@@ -85,7 +85,7 @@ class KafkaNode:
     ) -> None:
         self.env = env
         self.transports = transports or Transports(env)
-        self.transports.enable_sasl(config)
+        self.transports.configure(config)
         self.config = config
         self._failed = failed
         self._ready = ready
@@ -205,7 +205,6 @@ class Broker:
         self.connections = SocketServer(env, config, self.dispatcher.run)
         self.connections.serving = False
         self.connections.login_max_bytes = sasl.max_bytes
-        self.connections.principals = config.security.principals()
         if authorizing:
             # Imported here, so that the many nodes without an authorizer start faster.
             from quorate.kafka.apis.authorization.rules import guard

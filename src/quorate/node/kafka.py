@@ -54,17 +54,17 @@ class KafkaProcess:
         self._disks: list[FileDisk] = []
         self._unusable: dict[str, str] = {}
         """Log directories that cannot be created or locked, with the reasons."""
+        env.socket_options = _socket_options(config)
+        # The certificates are loaded first, so that a bad one leaves the disk unchanged.
+        self._transports = _transports(env, config)
         self._locks = self._lock_folders()
         shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
         self._serves = False
         self._metrics: Listener | None = None
-        self._transports = Transports(env)
         config.security.key_source = self._keys
         config.resolve = self._resolve
         self._lookups: set[asyncio.Task[resolver.Resolved]] = set()
-        env.socket_options = _socket_options(config)
         try:
-            self._transports = _transports(env, config)
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
@@ -178,7 +178,7 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
         *((listener, "read and write all topics") for listener in brokers),
         *((listener, "change all metadata") for listener in controllers),
     ):
-        certified = config.security.get(listener.name, "ssl.client.auth", "none") == "required"
+        certified = config.security.get(listener.name, "ssl.client.auth").lower() == "required"
         if listener.protocol == "PLAINTEXT" or (listener.protocol == "SSL" and not certified):
             closed_by = f"{listener.name}:SASL_SSL in listener.security.protocol.map"
             yield OpenPort(listener.host, listener.port, may, closed_by)

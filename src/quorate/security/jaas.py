@@ -1,4 +1,4 @@
-"""A parser for JAAS login configuration files, from which Apache ZooKeeper takes SASL users and passwords.
+"""A parser for JAAS login configuration files, from which ZooKeeper and Kafka take SASL users and passwords.
 
     Server {
         org.apache.zookeeper.server.auth.DigestLoginModule required
@@ -6,10 +6,11 @@
     };
 
 The syntax is that of sun.security.provider.ConfigFile: names and values with or without quotes, and Java comments.
-References to Java system properties, such as ``${user.home}``, are rejected because there is no JVM to resolve them.
+A reference to a Java system property, such as ``${user.home}``, is rejected unless the caller has its value.
 """
 
 import re
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from quorate.common import properties
@@ -20,11 +21,12 @@ _FLAGS: Final = ("required", "requisite", "sufficient", "optional")
 _TOKEN = re.compile(
     r"""(?P<space>\s+|/\*.*?\*/|/[^\n]*)
     |"(?P<quoted>(?:[^"\\\n]|\\[^\n])*)"
+    |'(?P<single>(?:[^'\\\n]|\\[^\n])*)'
     |(?P<word>[\w.$*-]+)
     |(?P<mark>[{}=;])""",
     re.DOTALL | re.VERBOSE,
 )
-_PROPERTY = re.compile(r"\$\{.*\}")
+_PROPERTY = re.compile(r"\$\{(.*?)\}")
 _ESCAPE = re.compile(r"\\([0-7]{1,3}|.)")
 _ESCAPE_CHARACTERS: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "v": "\v"}
 _USER: Final = "user_"
@@ -43,13 +45,22 @@ class LoginModule(NamedTuple):
         return {name.removeprefix(_USER): value for name, value in self.options.items() if name.startswith(_USER)}
 
 
-def parse(data: bytes, file: str) -> dict[str, list[LoginModule]]:
-    """Return the login modules by section name. Raises ConfigError."""
-    return _Parser(properties.decode(data, file), file).parse()
+def parse(data: bytes, file: str, system: Mapping[str, str] | None = None) -> dict[str, list[LoginModule]]:
+    """Return the login modules by section name. ``system`` has Java's system properties. Raises ConfigError."""
+    return _Parser(properties.decode(data, file), file, system or {}).parse()
+
+
+def parse_module(text: str) -> LoginModule:
+    """Parse Kafka's ``sasl.jaas.config``: one module, in which ``${…}`` is plain text. Raises ConfigError."""
+    parser = _Parser(text, "", None)
+    module = parser.module()
+    parser.expect("end")
+    return module
 
 
 class _Parser:
-    def __init__(self, text: str, file: str) -> None:
+    def __init__(self, text: str, file: str, system: Mapping[str, str] | None) -> None:
+        self.system = system
         self.text = text
         self.file = file
         self.at = 0
@@ -67,7 +78,8 @@ class _Parser:
     def advance(self) -> None:
         while self.at < len(self.text):
             match = _TOKEN.match(self.text, self.at)
-            if match is None:
+            # Only Kafka's own parser, which expands no properties, allows single quotes.
+            if match is None or (match["single"] is not None and self.system is not None):
                 raise self.fail(
                     f"unexpected {self.text[self.at]!r}; a value with special characters needs double quotes"
                 )
@@ -76,7 +88,7 @@ class _Parser:
             self.counted = match.start()
             if match["space"] is None:
                 self.mark = match["mark"] or ""
-                self.word = match["word"] or _ESCAPE.sub(_unescaped, match["quoted"] or "")
+                self.word = match["word"] or _ESCAPE.sub(_unescaped, match["quoted"] or match["single"] or "")
                 return
         self.mark, self.word = "end", ""
 
@@ -122,11 +134,17 @@ class _Parser:
             key = self.take("an option or ';'")
             self.expect("=")
             value = self.take(f"the value of {key}")
-            if _PROPERTY.search(value):
-                raise self.fail(f"{key} refers to a Java system property (${{…}}), expected the value itself")
-            options[key] = value
+            options[key] = self.expanded(key, value)
         self.expect(";")
         return LoginModule(name, options, line)
+
+    def expanded(self, key: str, value: str) -> str:
+        system = self.system
+        if system is None:
+            return value
+        if not all(name in system for name in _PROPERTY.findall(value)):
+            raise self.fail(f"{key} refers to a Java system property (${{…}}), expected the value itself")
+        return _PROPERTY.sub(lambda match: system[match[1]], value)
 
 
 def _unescaped(match: re.Match[str]) -> str:

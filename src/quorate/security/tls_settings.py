@@ -25,6 +25,12 @@ class StoreFile(NamedTuple):
     password: str = ""
     password_file: str = ""
     """A file that contains the password. If set, it overrides ``password``."""
+    key_password: str = ""
+    """The password of the private key, if it differs from the store's."""
+    text: str = ""
+    """The content in PEM, if it is in the configuration. ``path`` then only names the setting in error messages."""
+    trusts_own: bool = False
+    """Whether a trust store also trusts the certificates of its private keys, as Java's default trust manager does."""
 
 
 class PemFiles(NamedTuple):
@@ -61,6 +67,8 @@ class TlsSettings(NamedTuple):
     ciphers: str = ""
     """An OpenSSL cipher list, as an alternative to ``suites``."""
     prefer_server_ciphers: bool = False
+    system_authorities: bool = False
+    """Whether the operating system's CAs are trusted."""
 
 
 def openssl_suite(name: str) -> str:

@@ -146,8 +146,9 @@ def test_java_suite_names_map_to_openssl() -> None:
 def test_suite_restriction_applies_to_tls_1_3() -> None:
     old, new = "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"
     every = ["TLS_AES_128_GCM_SHA256", new, "TLS_CHACHA20_POLY1305_SHA256"]
-    assert restricted(accepting(), PROTOCOLS, [old, new]).maximum_version == ssl.TLSVersion.TLSv1_2
+    assert restricted(accepting(), PROTOCOLS, [old, every[0]]).maximum_version == ssl.TLSVersion.TLSv1_2
+    assert restricted(accepting(), PROTOCOLS, [old, new]).maximum_version == ssl.TLSVersion.TLSv1_3
     assert restricted(accepting(), PROTOCOLS, [old, *every]).maximum_version == ssl.TLSVersion.TLSv1_3
     assert restricted(accepting(), PROTOCOLS, every).minimum_version == ssl.TLSVersion.TLSv1_3
     with pytest.raises(UsageError, match=r"leave none for TLSv1\.2 and TLSv1\.3"):
-        restricted(accepting(), PROTOCOLS, [new])
+        restricted(accepting(), PROTOCOLS, [every[0]])

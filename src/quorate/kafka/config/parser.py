@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import constraints, definitions, listeners, providers, security, unsafe
+from quorate.kafka.config import constraints, definitions, listeners, providers, security, security_checks, unsafe
 from quorate.kafka.config.listeners import Listeners
 from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, ServerConfig
 from quorate.kafka.config.static_settings import StaticSettings
@@ -43,7 +43,7 @@ def build(
         found: The settings. As in Java, the last occurrence of a key wins.
         file: The origin to report for a setting that is missing.
         hostname: The host to advertise for listeners that name none.
-        environ: The environment variables, for config providers.
+        environ: The environment variables, for config providers and ``KAFKA_OPTS``.
         ignored: Receives the settings that have no effect.
 
     Raises:
@@ -91,12 +91,12 @@ def build(
             rack=settings.get("broker.rack"),
             values=values,
             file=file,
-            warnings=ignored.warnings,
             security=security.SecurityConfig(texts, file),
             metrics=_metrics(settings),
             trust_batch_headers=_validation(settings) == "headers",
         )
-        config.logins()
+        security_checks.check(config, settings.found.values(), environ, ignored)
+        config.warnings = list(ignored.warnings)
     except ConfigError as error:
         raise settings.locate(error) from None
     config.locate = settings.locate

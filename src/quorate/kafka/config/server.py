@@ -171,11 +171,12 @@ class ServerConfig:
         if self.controller_protocol.startswith("SASL"):
             setting = "sasl.mechanism.controller.protocol"
             controllers = self.security.login(self.controller_listener, setting)
-            if controllers.mechanism != "PLAIN":
-                raise ConfigError(
-                    f"{setting}: expected PLAIN, because SCRAM credentials are in the metadata, "
+            if controllers.mechanism != "PLAIN" and self.controller and set(self.voters) != {self.node_id}:
+                raise self.security.error(
+                    "",
+                    setting,
+                    "expected PLAIN, because SCRAM credentials are in the metadata, "
                     "which is not available before the controllers have a quorum",
-                    self.file,
                 )
         return brokers, controllers
 

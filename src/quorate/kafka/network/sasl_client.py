@@ -7,14 +7,14 @@ any other protocol. A ``NodeConnection`` re-authenticates before its session exp
 import hmac
 from base64 import b64decode, b64encode
 from collections.abc import Generator
+from functools import partial
 from hashlib import new, pbkdf2_hmac
 from logging import getLogger
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Timer
-from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.network_client import SASL_CORRELATION_ID, NodeConnection
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request
+from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
 from quorate.kafka.security.login import REAUTHENTICATION_INTERVAL_MIN, SCRAM_HASHES, Login
 
@@ -70,31 +70,21 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
         raise PermissionError("SCRAM: invalid server signature; the server does not know the password")
 
 
-class SaslClientEnvironment:
-    """An ``Environment`` like ``env`` whose outgoing connections authenticate before their handlers see them."""
+class SaslClientAuthenticator:
+    """A ``Handler`` that authenticates one connection, and then passes its events to ``handler``.
 
-    def __init__(self, env: Environment, login: Login) -> None:
-        self.random = env.random
-        self.now = env.now
-        self.wall_ms = env.wall_ms
-        self.secret = env.secret
-        self.call_soon = env.call_soon
-        self.call_at = env.call_at
-        self.listen = env.listen
-        self._env = env
-        self._login = login
+    If the authentication fails, ``handler.closed`` gets the reason. ``client`` is the sender of the connection's
+    requests, if it carries Kafka's protocol and can therefore re-authenticate.
+    """
 
-    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        self._env.connect(host, port, _SaslClientAuthenticator(self._env, handler, self._login, timeout_ms), timeout_ms)
-
-
-class _SaslClientAuthenticator:
-    """A ``Handler`` that authenticates one connection, and then passes its events to ``handler``."""
-
-    def __init__(self, env: Environment, handler: Handler, login: Login, timeout_ms: int) -> None:
+    def __init__(
+        self, env: Environment, handler: Handler, login: Login, timeout_ms: int, client: NodeConnection | None
+    ) -> None:
         self._env = env
         self._handler = handler
         self._login = login
+        self._client = client
+        self._failure = ""
         self._exchange: ClientExchange
         self._timeout = max(timeout_ms * MILLISECOND, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)
@@ -106,7 +96,7 @@ class _SaslClientAuthenticator:
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
-        self._timer = self._env.call_at(self._env.now() + self._timeout, connection.abort)
+        self._timer = self._env.call_at(self._env.now() + self._timeout, partial(self._fail, "no response in time"))
         self._begin()
 
     def _begin(self) -> None:
@@ -116,8 +106,8 @@ class _SaslClientAuthenticator:
     def _send(self, api: Api, message: Message) -> None:
         assert self._connection is not None
         self._pending_api = api
-        if self._authenticated and isinstance(self._handler, NodeConnection):
-            self._handler.expect_sasl_response(self._handle_frame)
+        if self._authenticated and self._client is not None:
+            self._client.expect_sasl_response(self._handle_frame)
         self._connection.write(encode_request(api, _VERSIONS[api], SASL_CORRELATION_ID, "", message))
 
     def received(self, data: bytes) -> None:
@@ -134,12 +124,18 @@ class _SaslClientAuthenticator:
         try:
             self._handle_response(response)
         except PermissionError as error:
-            assert self._connection is not None
-            host, port = self._connection.peer
-            log.warning("%s:%d: cannot log in as %s: %s", host, port, self._login.user, error)
-            raise RemoteProtocolError(f"cannot log in: {error}") from None
+            self._fail(str(error))
+
+    def _fail(self, reason: str) -> None:
+        assert self._connection is not None
+        self._failure = f"cannot log in as {self._login.user}: {reason}"
+        if self._authenticated:
+            log.warning("%s:%d: %s", *self._connection.peer, self._failure)
+        self._connection.abort()
 
     def _handle_response(self, response: Message) -> None:
+        if response["error_code"] == ErrorCode.ILLEGAL_SASL_STATE and not self._authenticated:
+            raise PermissionError("the listener does not use SASL")
         if response["error_code"]:
             known = f"the server supports {', '.join(response.get('mechanisms') or ['no mechanism'])}"
             raise PermissionError(response.get("error_message") or f"{self._login.mechanism} is not accepted, {known}")
@@ -157,9 +153,9 @@ class _SaslClientAuthenticator:
         assert self._connection is not None
         assert self._timer is not None
         self._timer.cancel()
-        if isinstance(self._handler, NodeConnection):
+        if self._client is not None:
             delay = max(lifetime * _RENEWAL_PERCENT // 100, REAUTHENTICATION_INTERVAL_MIN)
-            self._handler.set_authenticated(self._begin if lifetime > 0 else None, self._env.now() + delay)
+            self._client.set_authenticated(self._begin if lifetime > 0 else None, self._env.now() + delay)
         if not self._authenticated:
             self._authenticated = True
             self._handler.connected(self._connection)
@@ -175,4 +171,4 @@ class _SaslClientAuthenticator:
     def closed(self, reason: str) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._handler.closed(reason)
+        self._handler.closed(self._failure or reason)

@@ -100,7 +100,7 @@ class SaslServerAuthenticator:
         self.max_bytes = {name: min(config.security.login_max_bytes(name), request_max) for name in self._listeners}
         """The request size limit before authentication, by listener."""
         self._validators = {
-            name: config.security.token_validator(name)
+            name: config.security.token_validator(name)()
             for name, (mechanisms, _) in self._listeners.items()
             if BEARER in mechanisms
         }

@@ -52,6 +52,7 @@ class ClientConnection:
         "_frames",
         "_in_flight",
         "_muted_until",
+        "_principals",
         "_producing",
         "_reading",
         "_scheduled",
@@ -67,8 +68,9 @@ class ClientConnection:
         "unsent",
     )
 
-    def __init__(self, server: "SocketServer", listener: str) -> None:
+    def __init__(self, server: "SocketServer", listener: str, principals: SslPrincipalMapper) -> None:
         self._server = server
+        self._principals = principals
         self.listener = listener
         self.principal = ANONYMOUS
         """The client's authenticated identity."""
@@ -105,7 +107,7 @@ class ClientConnection:
     def connected(self, connection: Connection) -> None:
         self._connection = connection
         self.host = connection.peer[0]
-        self.principal = self._server.principals.principal(connection.certificate)
+        self.principal = self._principals.principal(connection.certificate)
         self.last_active_at = self._server.env.now()
         reason = self._server.admit(self)
         if reason:
@@ -352,7 +354,7 @@ class SocketServer:
         """Whether requests are run. A broker that has just started holds them until it can serve them."""
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
-        self.principals = SslPrincipalMapper()
+        self._security = config.security
         self.request_max_bytes: int = config.get("socket.request.max.bytes")
         self.login_max_bytes: dict[str, int] = {}
         """The request size limit before authentication, for each SASL listener."""
@@ -390,7 +392,7 @@ class SocketServer:
 
     def accept(self, listener: str) -> Callable[[], ClientConnection]:
         """Return the handler factory that ``Environment.listen`` needs for a listener."""
-        return lambda: ClientConnection(self, listener)
+        return partial(ClientConnection, self, listener, self._security.principals(listener))
 
     def serve(self) -> None:
         """Start to run requests, including those that were held."""

@@ -1,8 +1,21 @@
 """The environments in which a node listens and connects, with TLS and SASL as its listeners require."""
 
-from quorate.common.environment import Environment
+from collections.abc import Callable
+from functools import partial
+from logging import INFO, WARNING, getLogger
+from typing import Final
+
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.network.sasl_client import SaslClientEnvironment
+from quorate.kafka.network.network_client import NodeConnection
+from quorate.kafka.network.sasl_client import SaslClientAuthenticator
+from quorate.kafka.security.login import Login
+
+log = getLogger(__name__)
+
+_REPORT_INTERVAL: Final = 60_000 * MILLISECOND
+"""The same failure of the same address is logged at most this often."""
+_CLOSED_HERE: Final = ("closed here", "dropped here")
 
 
 class Transports:
@@ -16,13 +29,11 @@ class Transports:
         self.brokers = env
         self.controllers = env
 
-    def enable_sasl(self, config: ServerConfig) -> None:
-        """Authenticate outgoing connections to listeners that require SASL. Raises ConfigError."""
+    def configure(self, config: ServerConfig) -> None:
+        """Make outgoing connections log their failures, and authenticate if they must. Raises ConfigError."""
         brokers, controllers = config.logins()
-        if brokers is not None:
-            self.brokers = SaslClientEnvironment(self.brokers, brokers)
-        if controllers is not None:
-            self.controllers = SaslClientEnvironment(self.controllers, controllers)
+        self.brokers = _PeerEnvironment(self.brokers, config.inter_broker_listener, brokers)
+        self.controllers = _PeerEnvironment(self.controllers, config.controller_listener, controllers)
 
     def listener(self, listener: Listener) -> Environment:
         """Return the environment in which a client listener is opened."""
@@ -30,3 +41,68 @@ class Transports:
 
     def close(self) -> None:
         """Stop watching certificates for changes. There are none without TLS."""
+
+
+class _PeerEnvironment:
+    """An ``Environment`` like ``env`` for connections to one listener of the other nodes."""
+
+    def __init__(self, env: Environment, listener: str, login: Login | None) -> None:
+        self.random = env.random
+        self.now = env.now
+        self.wall_ms = env.wall_ms
+        self.secret = env.secret
+        self.call_soon = env.call_soon
+        self.call_at = env.call_at
+        self.listen = env.listen
+        self._env = env
+        self._listener = listener
+        self._login = login
+        self._reported: dict[tuple[str, int, str], int] = {}
+        """The time at which each recent failure was logged, by host, port and reason."""
+
+    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+        watched: Handler = _WatchedHandler(handler, partial(self._report, host, port))
+        if self._login is not None:
+            client = handler if isinstance(handler, NodeConnection) else None
+            watched = SaslClientAuthenticator(self._env, watched, self._login, timeout_ms, client)
+        self._env.connect(host, port, watched, timeout_ms)
+
+    def _report(self, host: str, port: int, reason: str) -> None:
+        now = self.now()
+        self._reported = {failure: at for failure, at in self._reported.items() if now - at < _REPORT_INTERVAL}
+        if (host, port, reason) in self._reported:
+            return
+        self._reported[host, port, reason] = now
+        # A node that is down is normal during a restart. Other failures usually need an operator.
+        level = INFO if reason == "connection refused" else WARNING
+        if reason in ("closed by the peer", "connection reset by peer"):
+            reason += "; its log may say why, or the nodes differ in listener.security.protocol.map"
+        log.log(level, "cannot connect to the listener %s at %s:%d: %s", self._listener, host, port, reason)
+
+
+class _WatchedHandler:
+    """A ``Handler`` that calls ``failed`` with the reason if the connection ends before the peer has responded.
+
+    A completed handshake proves nothing: with TLS 1.3, a server refuses the client's certificate only after it.
+    """
+
+    __slots__ = ("_failed", "_handler", "_responded", "writing_paused", "writing_resumed")
+
+    def __init__(self, handler: Handler, failed: Callable[[str], None]) -> None:
+        self._handler = handler
+        self._failed = failed
+        self._responded = False
+        self.writing_paused = handler.writing_paused
+        self.writing_resumed = handler.writing_resumed
+
+    def connected(self, connection: Connection) -> None:
+        self._handler.connected(connection)
+
+    def received(self, data: bytes) -> None:
+        self._responded = True
+        self._handler.received(data)
+
+    def closed(self, reason: str) -> None:
+        if not self._responded and reason not in _CLOSED_HERE:
+            self._failed(reason)
+        self._handler.closed(reason)

@@ -56,7 +56,6 @@ class AuthenticatingEnvironment:
         dispatcher.check = self._sasl.check
         self._connections = SocketServer(self._env, config, dispatcher.run)
         self._connections.login_max_bytes = self._sasl.max_bytes
-        self._connections.principals = config.security.principals()
         self.quotas = self._connections.quotas
         self.accept_login = self._connections.accept(config.controller_listeners[0].name)
 

@@ -7,6 +7,9 @@ from quorate.errors import UsageError
 from quorate.runtime.tls.context import PemSource, Source, Tls, accepting, connecting
 from quorate.security.tls_settings import SUITES_1_3, TLS_1_2, TLS_1_3, PemFiles, TlsSettings, openssl_suite
 
+_PREFERRED_1_3 = "TLS_AES_256_GCM_SHA384"
+"""The first of OpenSSL's TLS 1.3 suites."""
+
 
 class ContextBuilder(Tls):
     """Builds contexts that share one set of certificates and reload them together.
@@ -41,6 +44,8 @@ class ContextBuilder(Tls):
     def _configure(self, context: ssl.SSLContext) -> ssl.SSLContext:
         settings = self._settings
         restricted(context, settings.protocols, settings.suites)
+        if settings.system_authorities:
+            context.set_default_verify_paths()
         if settings.ciphers:
             context.set_ciphers(settings.ciphers)
         if settings.prefer_server_ciphers:
@@ -57,6 +62,20 @@ def _source(settings: TlsSettings) -> Source:
     return KeyStoreSource(settings.keys, settings.trusted)
 
 
+class _Restricted(ssl.SSLObject):
+    """A TLS connection whose handshake fails if it ends in a TLS 1.3 suite that is not one of ``suites``."""
+
+    suites: frozenset[str]
+
+    def do_handshake(self) -> None:
+        super().do_handshake()
+        cipher = self.cipher()
+        if cipher is not None and cipher[0] in SUITES_1_3 - self.suites:
+            rejection = ssl.SSLError(f"the cipher suite {cipher[0]} is not enabled")
+            rejection.reason = rejection.args[0]
+            raise rejection
+
+
 def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequence[str]) -> ssl.SSLContext:
     """Restrict ``context`` to ``protocols`` and ``suites`` (Java names; empty for OpenSSL's defaults), and return it.
 
@@ -65,8 +84,11 @@ def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequen
     allowed = list(protocols)
     if suites:
         others = [openssl_suite(suite) for suite in suites if suite not in SUITES_1_3]
-        # Python cannot select individual TLS 1.3 suites, so TLS 1.3 is offered only if all of them are listed.
-        if not SUITES_1_3.issubset(suites) and TLS_1_3 in allowed:
+        # Python cannot select TLS 1.3 suites. A server picks its preferred one, and any other is checked afterwards.
+        if _PREFERRED_1_3 in suites:
+            context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
+            context.sslobject_class = type("_Restricted", (_Restricted,), {"suites": frozenset(suites)})
+        elif TLS_1_3 in allowed:
             allowed.remove(TLS_1_3)
         try:
             context.set_ciphers(":".join(others) or "!ALL")
@@ -75,8 +97,7 @@ def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequen
                 allowed.remove(TLS_1_2)
     if not allowed:
         raise UsageError(
-            f"the cipher suites (ssl.ciphersuites) leave none for {' and '.join(protocols)}; TLS 1.3 needs all of "
-            f"{', '.join(sorted(SUITES_1_3))}"
+            f"the configured cipher suites leave none for {' and '.join(protocols)}; TLS 1.3 needs {_PREFERRED_1_3}"
         )
     context.minimum_version = ssl.TLSVersion.TLSv1_2 if TLS_1_2 in allowed else ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3 if TLS_1_3 in allowed else ssl.TLSVersion.TLSv1_2

@@ -85,7 +85,8 @@ class Tls:
             context = make()
             self._source.load(context)
             if context.protocol == ssl.PROTOCOL_TLS_SERVER:
-                context.sslobject_class = type("_Accepted", (_Accepted,), {"port": self, "clients": clients})
+                bases = (_Accepted, context.sslobject_class)
+                context.sslobject_class = type("_Accepted", bases, {"port": self, "clients": clients})
             return context
 
         context = _Context(filled)

@@ -1,4 +1,4 @@
-"""Java key stores and trust stores, of type JKS, PKCS12 or PEM.
+"""Java key stores and trust stores, of type JKS, PKCS12 or PEM. PEM may also be given as text.
 
 Like Java, this module reads JKS and PKCS12 under either type name, because ``keytool`` writes PKCS12 into files named
 ``.jks``. PKCS12 needs the package ``cryptography``.
@@ -10,7 +10,7 @@ and PemReader.
 import hmac
 import re
 import ssl
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from hashlib import sha1
 from typing import NamedTuple
 
@@ -22,6 +22,9 @@ from quorate.security.tls_settings import PEM, StoreFile
 _JKS_MAGIC = b"\xfe\xed\xfe\xed"
 _MAX_BYTES = 16 << 20
 _SHA1_BYTES = 20
+_PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+_PEM_SEPARATOR = re.compile(rb"\\[nr]|[\s\\]")
+"""The forms of a line break in a properties file or an environment variable."""
 
 
 class _Content(NamedTuple):
@@ -29,6 +32,8 @@ class _Content(NamedTuple):
     """The private key and its certificate chain in PEM, or empty if there is no key."""
     trusted: bytes
     """The trusted certificates in DER, concatenated."""
+    own: bytes = b""
+    """The certificates of the private keys, in the same form."""
 
 
 class KeyStoreSource:
@@ -38,16 +43,18 @@ class KeyStoreSource:
         self._keys = keys
         self._trusted = trusted
         files = [keys] if trusted is None else [keys, trusted]
-        self.paths = [path for file in files for path in (file.path, file.password_file) if path]
+        self.paths = [path for file in files if not file.text for path in (file.path, file.password_file) if path]
 
     def load(self, context: ssl.SSLContext) -> None:
         password = _password(self._keys)
-        key = _read(self._keys, password).key
+        key_password = self._keys.key_password or password
+        key = _read(self._keys, password, key_password).key
         if not key:
             raise UsageError(f"{self._keys.path}: holds no private key")
-        _load_key(context, key, password, self._keys.path)
+        _load_key(context, key, key_password, self._keys.path)
         if self._trusted is not None:
-            trusted = _read(self._trusted, _password(self._trusted)).trusted
+            content = _read(self._trusted, _password(self._trusted), None)
+            trusted = content.trusted + content.own * self._trusted.trusts_own
             if not trusted:
                 raise UsageError(f"{self._trusted.path}: holds no trusted certificate")
             try:
@@ -64,6 +71,8 @@ def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> 
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
             context.load_cert_chain(chain, key, lambda: password)
     except OSError as error:
+        if isinstance(error, ssl.SSLError) and error.reason is None and b"ENCRYPTED" in pem:
+            raise UsageError(f"{path}: the password of the key is missing or wrong") from None
         raise load_error(error, path) from None
     except ValueError:
         raise UsageError(f"{path}: the password is too long for OpenSSL") from None
@@ -84,25 +93,39 @@ def _password(file: StoreFile) -> str:
     return _bytes(file.password_file).decode("utf-8", "replace").removesuffix("\n")
 
 
-def _read(file: StoreFile, password: str) -> _Content:
-    """Read a store of any type. Raises UsageError."""
-    data = _bytes(file.path)
+def _read(file: StoreFile, password: str, key_password: str | None) -> _Content:
+    """Read a store of any type. ``key_password`` is None if only the certificates are needed. Raises UsageError."""
+    data = file.text.encode() or _bytes(file.path)
     if file.kind == PEM:
-        return _Content(data, _certificates(data, file.path))
+        return _read_pem(data, file.path)
     if not data.startswith(_JKS_MAGIC):
         return _read_pkcs12(data, password, file.path)
     try:
-        return _read_jks(data, password)
+        return _read_jks(data, password, key_password)
     except (ValueError, IndexError) as error:
         raise UsageError(f"{file.path}: {error}") from None
 
 
-def _certificates(pem: bytes, path: str) -> bytes:
-    blocks = re.findall(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", pem, re.DOTALL)
-    try:
-        return b"".join([ssl.PEM_cert_to_DER_cert(block.decode("ascii")) for block in blocks])
-    except ValueError:
-        raise UsageError(f"{path}: holds a certificate that is not valid PEM") from None
+def _read_pem(data: bytes, path: str) -> _Content:
+    """Read PEM blocks whose line breaks may be missing or replaced. Other text between them is skipped."""
+    key, certificates = b"", []
+    for block in _PEM_BLOCK.finditer(data):
+        label = block[1].decode()
+        if label != "CERTIFICATE" and not label.endswith("PRIVATE KEY"):
+            continue
+        if label != "CERTIFICATE" and b"Proc-Type:" in block[2]:
+            key += block[0] + b"\n"  # OpenSSL's traditional encryption has header lines
+            continue
+        try:
+            der = b64decode(_PEM_SEPARATOR.sub(b"", block[2]), validate=True)
+        except ValueError:
+            raise UsageError(f"{path}: holds a {label.lower()} that is not valid PEM") from None
+        if label == "CERTIFICATE":
+            certificates.append(der)
+        else:
+            key += _pem(label, der)
+    chain = b"".join([_pem("CERTIFICATE", certificate) for certificate in certificates])
+    return _Content(key and key + chain, b"".join(certificates))
 
 
 def _pem(label: str, der: bytes) -> bytes:
@@ -131,12 +154,19 @@ def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
     if store.key is None or store.cert is None:
         return _Content(b"", b"".join([other.certificate.public_bytes(der) for other in others]))
     key = store.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    # The certificates of the key's chain have no alias. They are presented to peers, but not trusted.
-    chain = [store.cert, *[other for other in others if other.friendly_name is None]]
-    named = [other for other in others if other.friendly_name is not None]
+    chain, issuers = [store.cert.certificate], {other.certificate.subject: other.certificate for other in others}
+    while chain[-1].issuer != chain[-1].subject and chain[-1].issuer in issuers:
+        chain.append(issuers.pop(chain[-1].issuer))
+    # Certificates that are only part of the chain have no alias, or their subject as one. They are not trusted.
+    named = [
+        other.certificate
+        for other in others
+        if other.friendly_name not in (None, other.certificate.subject.rfc4514_string().encode())
+    ]
     return _Content(
-        key + b"".join([each.certificate.public_bytes(pem) for each in chain]),
-        b"".join([each.certificate.public_bytes(der) for each in named]),
+        key + b"".join([each.public_bytes(pem) for each in chain]),
+        b"".join([each.public_bytes(der) for each in named]),
+        chain[0].public_bytes(der),
     )
 
 
@@ -168,16 +198,17 @@ class _JksReader:
         return self.take(self.number())
 
 
-def _read_jks(data: bytes, password: str) -> _Content:
-    """Parse a JKS file. Raises ValueError."""
+def _read_jks(data: bytes, password: str, key_password: str | None) -> _Content:
+    """Parse a JKS file. As in Java, a trust store without a password is read unchecked. Raises ValueError."""
     secret = password.encode("utf-16-be")
     content, digest = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
-    if not hmac.compare_digest(sha1(secret + b"Mighty Aphrodite" + content).digest(), digest):
+    checked = password or key_password is not None
+    if checked and not hmac.compare_digest(sha1(secret + b"Mighty Aphrodite" + content).digest(), digest):
         raise ValueError("the password is wrong, or the file is damaged")
     reader = _JksReader(content)
     reader.take(len(_JKS_MAGIC))
     version = reader.number()
-    key, trusted = b"", b""
+    key = trusted = own = b""
     for _ in range(reader.number()):
         is_key = reader.number() == 1
         reader.text()  # the alias
@@ -187,10 +218,11 @@ def _read_jks(data: bytes, password: str) -> _Content:
             continue
         protected = reader.take(reader.number())
         chain = [reader.certificate(version) for _ in range(reader.number())]
-        if not key:
-            key = _pem("PRIVATE KEY", _unprotected(protected, secret))
+        own += b"".join(chain[:1])
+        if not key and key_password is not None:
+            key = _pem("PRIVATE KEY", _unprotected(protected, key_password.encode("utf-16-be")))
             key += b"".join([_pem("CERTIFICATE", certificate) for certificate in chain])
-    return _Content(key, trusted)
+    return _Content(key, trusted, own)
 
 
 def _unprotected(protected: bytes, secret: bytes) -> bytes:
@@ -204,5 +236,5 @@ def _unprotected(protected: bytes, secret: bytes) -> bytes:
     size = len(hidden)
     key = (int.from_bytes(hidden) ^ int.from_bytes(stream[:size])).to_bytes(size)
     if not hmac.compare_digest(sha1(secret + key).digest(), check):
-        raise ValueError("the private key has a different password than the store")
+        raise ValueError("the password of the key is wrong; it may differ from the store's")
     return key

@@ -119,7 +119,9 @@ class SecuredNodes(Nodes):
             {
                 "super.users": self.super_users,
                 "sasl.enabled.mechanisms": "PLAIN",
-                "listener.name.clients.plain.sasl.jaas.config": 'x required user_alice="a" user_root="r";',
+                "listener.name.clients.plain.sasl.jaas.config": (
+                    'org.apache.kafka.common.security.plain.PlainLoginModule required user_alice="a" user_root="r";'
+                ),
             }
         )
         return config

@@ -117,7 +117,8 @@ def test_controllers_cannot_authenticate_with_scram() -> None:
     texts = {"sasl.mechanism.controller.protocol": "SCRAM-SHA-256", "sasl.jaas.config": module("scram", "secret")}
     config = ServerConfig(
         1,
-        voters={},
+        controller_listeners=[Listener("CONTROLLER", "a", CONTROLLER_PORT, "SASL_SSL")],
+        voters={1: ("a", CONTROLLER_PORT), 2: ("b", CONTROLLER_PORT)},
         log_dirs=["data"],
         controller_protocol="SASL_SSL",
         security=SecurityConfig(texts, "server.properties"),

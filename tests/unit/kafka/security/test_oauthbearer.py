@@ -153,7 +153,7 @@ def test_last_key_can_be_withdrawn() -> None:
 
 
 SIGNED = {
-    "sasl.jaas.config": MODULE,
+    "sasl.jaas.config": f"{MODULE};",
     "sasl.server.callback.handler.class": HANDLER,
     "sasl.oauthbearer.jwks.endpoint.url": "https://us/keys",
     "sasl.oauthbearer.expected.audience": "kafka",

@@ -1,0 +1,49 @@
+"""The Java system properties in ``KAFKA_OPTS`` that concern security. Kafka's start script passes them to the JVM."""
+
+from typing import Final
+
+from quorate.common import properties
+from quorate.common.settings import Setting
+from quorate.security import jaas
+
+VARIABLE: Final = "KAFKA_OPTS"
+JAAS_FILE: Final = "java.security.auth.login.config"
+TRUST_STORE: Final = "javax.net.ssl.trustStore"
+"""The trust store of listeners that name none. ``Password`` and ``Type`` are appended for its other properties."""
+SUPPORTED: Final = frozenset((JAAS_FILE, TRUST_STORE, f"{TRUST_STORE}Password", f"{TRUST_STORE}Type"))
+CHECK_REVOCATION: Final = "com.sun.net.ssl.checkRevocation"
+SECURITY_PREFIXES: Final = (
+    "com.sun.net.ssl.",
+    "com.sun.security.",
+    "https.",
+    "java.security.",
+    "javax.net.ssl.",
+    "javax.security.",
+    "jdk.certpath.",
+    "jdk.security.",
+    "jdk.tls.",
+    "jsse.",
+    "org.apache.kafka.",
+    "sun.security.",
+)
+
+
+def system_properties(options: str) -> dict[str, Setting]:
+    """Return the ``-Dname=value`` options by name. As in the start script, spaces separate them, even in quotes."""
+    pairs = (word[2:].partition("=")[::2] for word in options.split() if word.startswith("-D"))
+    return {name: Setting(name, value, VARIABLE) for name, value in pairs}
+
+
+def read_jaas(found: dict[str, Setting]) -> dict[str, list[jaas.LoginModule]]:
+    """Return the login modules of the JAAS file by section, or nothing if no file is named. Raises ConfigError."""
+    setting = found.get(JAAS_FILE)
+    if setting is None:
+        return {}
+    # A second "=" tells Java to read no other file. The value may also be a URL.
+    path = setting.value.removeprefix("=").removeprefix("file://").removeprefix("file:")
+    try:
+        with open(path, "rb") as file:
+            data = file.read(properties.MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise setting.error(f"{path}: {(error.strerror or str(error)).lower()}") from None
+    return jaas.parse(data, path, {name: each.value for name, each in found.items()})

@@ -1,0 +1,131 @@
+"""Tests for the checks of TLS and SASL settings, and for the JAAS file and Java properties of ``KAFKA_OPTS``."""
+
+from pathlib import Path
+
+import pytest
+
+from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.errors import ConfigError
+from quorate.kafka.config.parser import build
+from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.tls import tls_settings
+from quorate.kafka.security.login import Login
+from quorate.security.tls_settings import StoreFile, TlsSettings
+
+PACKAGE = "org.apache.kafka.common.security"
+PLAIN = f"{PACKAGE}.plain.PlainLoginModule required"
+BASE = """\
+process.roles=broker
+node.id=2
+controller.quorum.voters=1@a:9093
+controller.listener.names=CONTROLLER
+listeners=PLAINTEXT://:9092,SASL-SSL://:9094
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL-SSL:SASL_SSL,CONTROLLER:PLAINTEXT
+sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256
+ssl.keystore.location=/node.jks
+"""
+OWN = "listener.name.sasl-ssl"
+
+
+def read(*lines: str, options: str = "") -> ServerConfig:
+    found = from_properties(BASE + "\n".join(lines), "file")
+    return build(found, "file", "here", {"KAFKA_OPTS": options}, IgnoredSettings())
+
+
+def tls(*lines: str, options: str = "") -> TlsSettings:
+    return tls_settings(read(*lines, options=options).security, "SASL-SSL", "SASL_SSL")
+
+
+def jaas_option(folder: Path, text: str) -> str:
+    (folder / "jaas.conf").write_text(text)
+    return f"-Xmx1g -Djava.security.auth.login.config={folder / 'jaas.conf'}"
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("ssl.enabled.protocols=TLSv1.1", "expected a list with TLSv1.2 or TLSv1.3"),
+        (f"{OWN}.ssl.enabled.protocols=TLSv1.2,TLSv2", "expected a list with"),
+        ("ssl.cipher.suites=ECDHE-RSA-AES128-GCM-SHA256", "expected Java's names"),
+        ("ssl.endpoint.identification.algorithm=none", "expected https or an empty value"),
+        ("ssl.keystore.type=", "expected one of JKS, PKCS12 or PEM"),
+        ("ssl.keystore.key=secret", "needs ssl.keystore.certificate.chain too"),
+        ("ssl.truststore.certificates=secret", "needs ssl.truststore.type=PEM"),
+        ("ssl.trustmanager.algorithm=SPIFFE", "ignoring it would be unsafe"),
+        (f"{OWN}.ssl.principal.mapping.rules=RULE:a", "invalid rule"),
+        (f"{OWN}.plain.sasl.server.callback.handler.class=com.example.Ldap", "ignoring it would be unsafe"),
+        (f"{OWN}.scram-sha-256.sasl.server.callback.handler.class=com.example.Own", "ignoring it would be unsafe"),
+        ("sasl.server.callback.handler.class=com.example.Ldap", "ignoring it would be unsafe"),
+        (f'{OWN}.plain.sasl.jaas.config={PLAIN} user_a="secret"', "expected one MODULE required"),
+        (f"{OWN}.plain.sasl.jaas.config={PLAIN} user_a=a secret;", "expected one MODULE required"),
+        (f"{OWN}.sasl.enabled.mechanisms=", "is empty"),
+    ],
+)
+def test_error_names_the_line_and_shows_no_secret(line: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message) as caught:
+        read(line)
+    assert str(caught.value).startswith(f"file:9: {line.partition('=')[0]}: ")
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("ssl.enabled.protocols=TLSv1.2,TLSv1.1,TLSv1", "TLSv1.1, TLSv1 will not be negotiated"),
+        ("ssl.client.auth=required", f"does not apply to the SASL_SSL listener SASL-SSL; set {OWN}.ssl.client.auth"),
+        (f"{OWN}.super.users=User:a", "no effect"),
+        (f"{OWN}.plain.ssl.keystore.location=/other.jks", "no effect"),
+        (f"{OWN}.sasl.mechanism.inter.broker.protocol=PLAIN", "no effect"),
+    ],
+)
+def test_setting_without_its_apparent_effect_is_reported(line: str, message: str) -> None:
+    (warning,) = read(line).warnings
+    assert warning.startswith("file:9: ")
+    assert message in warning
+
+
+def test_listeners_empty_value_overrides_the_general_one() -> None:
+    general = {
+        "ssl.endpoint.identification.algorithm": "https",
+        "ssl.cipher.suites": "TLS_AES_256_GCM_SHA384",
+        "ssl.enabled.protocols": "TLSv1.3",
+        "ssl.key.password": "a",
+    }
+    found = tls(*map("=".join, general.items()), *(f"{OWN}.{name}=" for name in general))
+    assert found == tls()._replace(server_names=False)
+
+
+def test_default_trust_store_is_the_jvms_property_or_else_the_systems() -> None:
+    assert tls().system_authorities
+    found = tls(options="-Djavax.net.ssl.trustStore=/ca.jks -Djavax.net.ssl.trustStorePassword=a")
+    assert (found.trusted, found.system_authorities) == (StoreFile("/ca.jks", "JKS", "a", trusts_own=True), False)
+
+
+def test_other_security_properties_are_reported_or_refused() -> None:
+    config = read(options="-Djdk.tls.namedGroups=secret -Dfile.encoding=UTF-8 -javaagent:/jmx.jar")
+    assert config.warnings == ["KAFKA_OPTS: jdk.tls.namedGroups: is a Java property that has no effect here"]
+    with pytest.raises(ConfigError, match=r"^KAFKA_OPTS: com\.sun\.net\.ssl\.checkRevocation: .* would be accepted"):
+        read(options="-Dcom.sun.net.ssl.checkRevocation=true")
+
+
+def test_each_mechanism_uses_its_own_modules_of_the_jaas_file(tmp_path: Path) -> None:
+    text = f"""
+        KafkaServer {{ {PLAIN} user_general="g"; }};
+        sasl-ssl.KafkaServer {{
+            {PLAIN} username="plain" password="p" user_a="first";
+            {PLAIN} user_a="second" user_b="b";
+            {PACKAGE}.scram.ScramLoginModule required username="scram" password="s" user_c="c";
+        }};
+    """
+    lines = "inter.broker.listener.name=SASL-SSL", "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256"
+    config = read(*lines, f'sasl.jaas.config={PLAIN} user_d="d";', options=jaas_option(tmp_path, text))
+    assert config.security.users("SASL-SSL") == {"a": "first", "b": "b"}
+    assert config.logins() == (Login("SCRAM-SHA-256", "scram", "s"), None)
+    assert "file:11: sasl.jaas.config: the JAAS file takes precedence" in config.warnings[0]
+
+
+def test_unusable_jaas_file_is_an_error(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"^KAFKA_OPTS: java\.security\.auth\.login\.config: /none: no such file"):
+        read(options="-Djava.security.auth.login.config=/none")
+    with pytest.raises(ConfigError, match=r"jaas\.conf:2: "):
+        read(options=jaas_option(tmp_path, f"KafkaServer {{\n {PLAIN} user_a }};"))
