@@ -13,11 +13,20 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.kafka import CLUSTER_ID, OURS, java
 from tests.support.kafka_wire import Wire
+from tests.support.key_stores import replaced
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 180.0
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
+
+
+def publish_key(path: Path) -> rsa.RSAPrivateKey:
+    """Replace a JWKS file with a new key whose ID is always ``k``, and return the key."""
+    key = rsa.generate_private_key(65537, 2048)
+    public = jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
+    replaced(path, json.dumps({"keys": [{**public, "kid": "k", "use": "sig", "alg": "RS256"}]}).encode())
+    return key
 
 
 class Issuer:

@@ -33,7 +33,7 @@ class TlsTransports(Transports):
         try:
             secured = self._process.secured(tls.server(), tls.client())
         except UsageError as error:
-            raise self._config.locate(ConfigError(str(error), self._config.file)) from None
+            raise ConfigError(str(error), self._config.file) from None
         self._tls.append(tls)
         tls.watch(self._process)
         return secured

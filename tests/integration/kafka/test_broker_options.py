@@ -1,6 +1,5 @@
 """The settings of server.properties take effect in real processes. See also tests/compat/kafka/settings."""
 
-import json
 import socket
 import struct
 import urllib.request
@@ -13,7 +12,6 @@ import jwt
 import pytest
 import trustme
 from confluent_kafka import Producer
-from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.integration.kafka.raw_requests import (
     HOUR,
     TIMEOUT_S,
@@ -29,7 +27,7 @@ from tests.integration.kafka.raw_requests import (
     when_loaded,
 )
 from tests.support.kafka import OURS, Cluster, Node
-from tests.support.kafka_tokens import PACKAGE
+from tests.support.kafka_tokens import PACKAGE, publish_key
 from tests.support.kafka_wire import Fields
 from tests.support.key_stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 from tests.support.processes import free_ports, wait_until
@@ -284,7 +282,7 @@ class TestSecurity:
             "sasl.oauthbearer.allow.unverified.issuer": "true",
             "sasl.oauthbearer.sub.claim.name": "user",
         }
-        cls.publish_key(folder)
+        publish_key(folder / "keys.json")
         cluster = Cluster(OURS, folder, 2, settings)
         internal_ports = free_ports(2)
         cls.TOKENS = free_ports(2)
@@ -294,15 +292,6 @@ class TestSecurity:
             configure(node, {"listeners": f"{own},{controller}", "advertised.listeners": own})
         with cluster:
             yield cluster.nodes[0], internal_ports[0]
-
-    @staticmethod
-    def publish_key(folder: Path) -> rsa.RSAPrivateKey:
-        """Replace the identity provider's key with a new one that has the same key ID."""
-        key = rsa.generate_private_key(65537, 2048)
-        public = jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
-        keys = {"keys": [{**public, "kid": "k", "use": "sig", "alg": "RS256"}]}
-        replaced(folder / "keys.json", json.dumps(keys).encode())
-        return key
 
     def test_replication_uses_configured_tls_protocol_and_cipher(self, folder: Path, secure: tuple[Node, int]) -> None:
         node, port = secure
@@ -319,7 +308,9 @@ class TestSecurity:
         node, _ = secure
         Topic(node, "open").create()
         expires = now_ms() // 1000 + 3600
-        token = jwt.encode({"user": "carol", "iat": 1, "exp": expires}, self.publish_key(folder), "RS256", {"kid": "k"})
+        token = jwt.encode(
+            {"user": "carol", "iat": 1, "exp": expires}, publish_key(folder / "keys.json"), "RS256", {"kid": "k"}
+        )
         producer = Producer(
             {
                 "bootstrap.servers": f"{node.host}:{self.TOKENS[0]}",

@@ -64,6 +64,7 @@ def test_valid_keys_are_reloaded_and_invalid_ones_ignored(tmp_path: Path) -> Non
         ('decisions = "zookeeper://bob:x@a:2181"\n', 0o644, True),
         ('password_file = "x"\n', 0o644, False),
         ("sentinel auth-pass master secret\n", 0o644, True),
+        ("ssl.keystore.key=…\n", 0o644, True),
         ("listener.name.inside.plain.sasl.jaas.config=org…\n", 0o644, True),
         ('[acl.tokens.web]\nsecret = "0c8e1d7a"\n', 0o644, True),
         ('[acl.tokens.web]\nrules = "x"\n', 0o644, False),

@@ -18,7 +18,8 @@ KEY_MIN = 32
 _FILE_MAX = 1 << 16
 _KEY = re.compile(r"[!-~]+")
 _SECRET = re.compile(
-    rb"^[^#\n]*?(?:(?:requirepass|masterauth|-pass\b|password|jaas\.config|secret|token|initial_management|credentials)"
+    rb"^[^#\n]*?(?:(?:requirepass|masterauth|-pass\b|password|jaas\.config|keystore\.key\b|secret|token"
+    rb"|initial_management|credentials)"
     rb"(?!path|_file)[^\s=]*[ \t]*[ \t=][ \t]*\S|://[^\s:/]+:[^\s/]+@)|^user\b.*[ \t]>",
     re.IGNORECASE | re.MULTILINE,
 )

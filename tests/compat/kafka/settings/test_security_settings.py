@@ -4,7 +4,6 @@ One broker has a listener for each case. Its certificates are for another host, 
 """
 
 import hashlib
-import json
 import logging
 import socket
 import ssl
@@ -20,11 +19,11 @@ import pytest
 import trustme
 from confluent_kafka import Producer
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509 import load_pem_x509_certificates
 from kafka.net.sasl.scram import ScramClient
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, java, why_no_apache
+from tests.support.kafka_tokens import publish_key
 from tests.support.kafka_wire import Fields, Wire
 from tests.support.key_stores import PASSWORD, Holder, keytool, replaced, trust_store
 from tests.support.processes import SMALL_JAVA, free_ports, wait_until
@@ -82,16 +81,10 @@ class Files:
         self.clients = trustme.CA()
         trust_store(self.clients, folder / "clients.jks", "JKS")
         self.jaas = replaced(folder / "jaas.conf", JAAS_FILE.encode())
-        self.token_key = self.publish_key("keys.json")
-
-    def publish_key(self, name: str) -> rsa.RSAPrivateKey:
-        key = rsa.generate_private_key(65537, 2048)
-        public = jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
-        replaced(self.folder / name, json.dumps({"keys": [{**public, "kid": "k", "alg": "RS256"}]}).encode())
-        return key
+        self.token_key = publish_key(folder / "keys.json")
 
 
-def settings_of(files: Files, keys: Path) -> dict[str, str]:
+def settings_of(files: Files) -> dict[str, str]:
     folder = files.folder
     signed = {
         "oauthbearer.sasl.jaas.config": f"{BEARER};",
@@ -154,8 +147,7 @@ def settings_of(files: Files, keys: Path) -> dict[str, str]:
         },
         "lenient": {
             **signed,
-            "sasl.oauthbearer.jwks.endpoint.url": keys.as_uri(),
-            "sasl.oauthbearer.jwks.endpoint.refresh.ms": "1000",
+            "sasl.oauthbearer.jwks.endpoint.url": (folder / "keys.json").as_uri(),
             "sasl.oauthbearer.allow.unverified.audience": "true",
             "sasl.oauthbearer.allow.unverified.issuer": "true",
             "sasl.oauthbearer.clock.skew.seconds": "100000",
@@ -182,17 +174,14 @@ class Broker:
     """The running broker, and connections to its listeners."""
 
     def __init__(self, kind: str, controllers: int, files: Files, folder: Path) -> None:
-        self.kind = kind
         self.files = files
-        self.keys = replaced(files.folder / f"{folder.name}.json", (files.folder / "keys.json").read_bytes())
-        urls = f"{(files.folder / 'keys.json').as_uri()},{self.keys.as_uri()}"
         options = [
             f"-Djava.security.auth.login.config={files.jaas}",
             "-Dnode.password=hidden",
-            f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={urls}",
+            f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={(files.folder / 'keys.json').as_uri()}",
         ]
         host = (HOST, ["env", f"KAFKA_OPTS={' '.join(options)}"])
-        settings = settings_of(files, self.keys)
+        settings = settings_of(files)
         self.cluster = Cluster(kind, folder, 1, settings, [host], (*SMALL_JAVA, *options), controllers=controllers)
         (self.node,) = self.cluster.nodes
         self.ports = dict(zip(LISTENERS, [self.node.port, *free_ports(len(LISTENERS) - 1)], strict=True))
@@ -224,10 +213,10 @@ class Broker:
         with self.wire(listener) as wire:
             return not log_in(wire, user, password)["error_code"]
 
-    def token_response(self, listener: str, key: rsa.RSAPrivateKey | None = None, **claims: object) -> Fields:
+    def token_response(self, listener: str, **claims: object) -> Fields:
         """Return the response to a token. Its ``auth_bytes`` are empty if the token is accepted."""
         payload = {"iat": 1, "exp": int(time.time()) + 50_000, **claims}
-        token = jwt.encode(payload, key or self.files.token_key, "RS256", {"kid": "k"})
+        token = jwt.encode(payload, self.files.token_key, "RS256", {"kid": "k"})
         with self.wire(listener) as wire:
             wire.request("SaslHandshake", 1, mechanism="OAUTHBEARER")
             return wire.request("SaslAuthenticate", 2, auth_bytes=f"n,,\x01auth=Bearer {token}\x01\x01".encode())
