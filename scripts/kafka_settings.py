@@ -30,6 +30,9 @@ _REFUSED = {
     **{name: ("another Java class", f"without it, {result}") for name, result in unsafe.PLUGINS.items()},
     **{name: ("`true`", why) for name, why in unsafe.FEATURES.items()},
     "authorizer.class.name": ("any but `StandardAuthorizer`", "without it, every client would have full access"),
+    "sasl.oauthbearer.jwt.validator.class": ("another Java class", "without it, other tokens would be accepted"),
+    "sasl.server.callback.handler.class": ("any but Kafka's own", "without it, other credentials would be accepted"),
+    "ssl.trustmanager.algorithm": ("any but `PKIX` and `SunX509`", "without it, other certificates would be accepted"),
 }
 
 

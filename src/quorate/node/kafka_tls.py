@@ -29,11 +29,18 @@ class TlsTransports(Transports):
 
     def _secured(self, listener: str, protocol: str) -> Environment:
         """Return an environment that listens and connects with the listener's TLS settings."""
-        tls = ContextBuilder(tls_settings(self._config.security, listener, protocol))
+        config = self._config
+        settings = tls_settings(config.security, listener, protocol)
+        if settings.keys is None and any(
+            own.name == listener for own in (*config.listeners, *config.controller_listeners)
+        ):
+            message = f"is missing, and the listener {listener} needs a certificate"
+            raise config.security.error(listener, "ssl.keystore.location", message)
+        tls = ContextBuilder(settings)
         try:
             secured = self._process.secured(tls.server(), tls.client())
         except UsageError as error:
-            raise ConfigError(str(error), self._config.file) from None
+            raise ConfigError(str(error), config.file) from None
         self._tls.append(tls)
         tls.watch(self._process)
         return secured

@@ -52,7 +52,8 @@ class PemFiles(NamedTuple):
 class TlsSettings(NamedTuple):
     """The certificates, protocols and verification rules of a port and of the connections made to its peers."""
 
-    keys: StoreFile | PemFiles
+    keys: StoreFile | PemFiles | None
+    """The own key and certificate. A process that only connects may have none."""
     trusted: StoreFile | None = None
     """The trust store, if there is one. ``PemFiles`` name their CAs themselves."""
     client_certificates: str = REQUIRED

@@ -215,6 +215,9 @@ NO_EFFECT = {
 """The reasons why the other broker, topic and group settings have no effect. The first matching pattern applies."""
 
 NOTES = {
+    "connections.max.reauth.ms": "Also per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls).",
+    "ssl.cipher.suites": "TLS 1.3 is offered if `TLS_AES_256_GCM_SHA384` is listed.",
+    "ssl.client.auth": "As in Kafka, `SASL_SSL` listeners use only their own `listener.name.NAME.ssl.client.auth`.",
     "compression.type": "See [Compression](kafka.md#compression).",
     "compression.zstd.level": "Levels above 19 act as 19, which bounds the compressor's memory.",
     "controller.quorum.bootstrap.servers": (

@@ -75,16 +75,14 @@ def _suites(security: SecurityConfig, listener: str) -> tuple[str, ...]:
     return suites
 
 
-def _key_store(security: SecurityConfig, listener: str) -> StoreFile:
+def _key_store(security: SecurityConfig, listener: str) -> StoreFile | None:
     key, chain = "ssl.keystore.key", "ssl.keystore.certificate.chain"
     for name, other in ((key, chain), (chain, key)):
         if security.get(listener, name) and not security.get(listener, other):
             raise security.error(listener, name, f"needs {other} too")
     store = _store(security, listener, "ssl.keystore", key)
     if store is None:
-        raise security.error(
-            listener, "ssl.keystore.location", f"is missing, and the listener {listener} needs a certificate"
-        )
+        return None
     text = store.text and f"{store.text}\n{security.get(listener, chain)}"
     return store._replace(key_password=security.get(listener, "ssl.key.password"), text=text)
 

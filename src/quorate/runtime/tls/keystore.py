@@ -39,19 +39,20 @@ class _Content(NamedTuple):
 class KeyStoreSource:
     """A :class:`quorate.runtime.tls.context.Source` that reads a key store and a trust store."""
 
-    def __init__(self, keys: StoreFile, trusted: StoreFile | None) -> None:
+    def __init__(self, keys: StoreFile | None, trusted: StoreFile | None) -> None:
         self._keys = keys
         self._trusted = trusted
-        files = [keys] if trusted is None else [keys, trusted]
-        self.paths = [path for file in files if not file.text for path in (file.path, file.password_file) if path]
+        files = [file for file in (keys, trusted) if file is not None and not file.text]
+        self.paths = [path for file in files for path in (file.path, file.password_file) if path]
 
     def load(self, context: ssl.SSLContext) -> None:
-        password = _password(self._keys)
-        key_password = self._keys.key_password or password
-        key = _read(self._keys, password, key_password).key
-        if not key:
-            raise UsageError(f"{self._keys.path}: holds no private key")
-        _load_key(context, key, key_password, self._keys.path)
+        if self._keys is not None:
+            password = _password(self._keys)
+            key_password = self._keys.key_password or password
+            key = _read(self._keys, password, key_password).key
+            if not key:
+                raise UsageError(f"{self._keys.path}: holds no private key")
+            _load_key(context, key, key_password, self._keys.path)
         if self._trusted is not None:
             content = _read(self._trusted, _password(self._trusted), None)
             trusted = content.trusted + content.own * self._trusted.trusts_own

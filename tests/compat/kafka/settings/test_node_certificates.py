@@ -68,6 +68,17 @@ def test_broker_says_that_its_own_certificate_is_rejected(tmp_path: Path) -> Non
         cluster.close()
 
 
+def test_broker_needs_no_key_to_connect_to_its_controller(tmp_path: Path) -> None:
+    authority = trustme.CA()
+    settings = {**inline(Holder(authority, tmp_path, "node"), authority), "ssl.client.auth": "none"}
+    cluster = Cluster(OURS, tmp_path, 1, settings, controllers=1)
+    (node,) = cluster.nodes
+    lines = node.config.read_text().splitlines(keepends=True)
+    node.config.write_text("".join(line for line in lines if not line.startswith("ssl.key")))
+    with cluster:
+        assert node.known_brokers() == {node.number}
+
+
 def test_wrong_key_password_names_the_line_and_changes_nothing(tmp_path: Path) -> None:
     settings = {**inline(Holder(trustme.CA(), tmp_path, "node"), None), "ssl.key.password": "wrong"}
     (node,) = Cluster(OURS, tmp_path, 1, settings).nodes
@@ -101,7 +112,7 @@ def test_replaced_signing_key_is_loaded(controllers: int, tmp_path: Path) -> Non
     node.config.write_text(node.config.read_text().replace("listeners=", f"listeners=TOKENS://{node.host}:{port},"))
 
     def accepted() -> bool:
-        time.sleep(0.05)
+        time.sleep(0.25)
         with Wire(node.host, port, TIMEOUT_S) as wire:
             wire.request("SaslHandshake", 1, mechanism="OAUTHBEARER")
             return not wire.request("SaslAuthenticate", 2, auth_bytes=first.encode())["auth_bytes"]
