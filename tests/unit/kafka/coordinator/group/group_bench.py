@@ -23,6 +23,7 @@ DEFAULTS = {
     "offsets.commit.timeout.ms": 5_000,
     "offsets.retention.minutes": 10_080,
     "offsets.retention.check.interval.ms": 600_000,
+    "offsets.topic.compression.codec": 0,
     "offsets.topic.num.partitions": 50,
     "offsets.topic.replication.factor": 3,
     "offsets.topic.segment.bytes": 104_857_600,
