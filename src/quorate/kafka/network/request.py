@@ -90,7 +90,7 @@ class Request:
         self.on_cancel: Callable[[], None] | None = None
         """Called if the client disconnects before the response. Handlers that may wait for a long time set it."""
         self.force_complete: Callable[[], None] | None = None
-        """Called once if another request is queued behind this one. Handlers that only wait for more data set it."""
+        """Ends the wait and responds with the data found so far. Handlers that only wait for more data set it."""
         self.response_hooks: list[Callable[[Message], None]] | None = None
         self.received_at = connection.last_active_at
         """The arrival time, in nanoseconds."""

@@ -2,7 +2,8 @@
 
 As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
 own writes. Produce requests are the exception: they are appended in order anyway, so one need not wait until the
-previous one is replicated.
+previous one is replicated. A follower's waiting Fetch ends when its next request arrives, because that is how a
+follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to.
 
 Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
 most one read of requests, plus one incomplete request of up to ``socket.request.max.bytes``. Memory is allocated as
@@ -19,7 +20,7 @@ from quorate.common.internal_errors import Watchdog
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.connection_quotas import ConnectionQuotas
-from quorate.kafka.network.counters import RequestTimes
+from quorate.kafka.network.counters import FETCH_FOLLOWER, RequestTimes
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, UnsupportedVersionError, read_header
 from quorate.kafka.protocol.frames import FrameReader
@@ -248,8 +249,9 @@ class ClientConnection:
                 frame = frames[0]
                 is_produce = frame.startswith(_PRODUCE)
                 if in_flight and not (is_produce and self._producing and len(in_flight) < IN_FLIGHT_MAX):
-                    force_complete, in_flight[0].force_complete = in_flight[0].force_complete, None
-                    if force_complete is not None:
+                    waiting = in_flight[0]
+                    if waiting.kind == FETCH_FOLLOWER and waiting.force_complete is not None:
+                        force_complete, waiting.force_complete = waiting.force_complete, None
                         force_complete()
                     if in_flight:
                         break

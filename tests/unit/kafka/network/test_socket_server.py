@@ -7,6 +7,7 @@ from tests.unit.kafka.network.fake_client import Client, frame
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER
 from quorate.kafka.network.request import Request
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api
@@ -76,11 +77,28 @@ def test_produce_requests_are_pipelined_and_responses_stay_in_order() -> None:
     assert ids(bench.take_dispatched()) == [4]
 
 
-def test_delayed_fetch_completes_when_another_request_arrives() -> None:
+def test_consumer_fetch_keeps_waiting_when_another_request_arrives() -> None:
     bench = Bench()
     client = bench.client()
     client.handler.received(frame(Api.FETCH, 4, 1))
     (fetch,) = bench.take_dispatched()
+    fetch.kind = FETCH_CONSUMER
+    fetch.force_complete = lambda: fetch.send((b"nothing",))
+    client.handler.received(frame(Api.METADATA, 1, 2))
+    assert client.take_sent() == b""
+    assert bench.take_dispatched() == []
+    fetch.send((b"records",))
+    bench.env.go()
+    assert client.take_sent() == b"records"
+    assert ids(bench.take_dispatched()) == [2]
+
+
+def test_follower_fetch_completes_when_another_request_arrives() -> None:
+    bench = Bench()
+    client = bench.client()
+    client.handler.received(frame(Api.FETCH, 4, 1))
+    (fetch,) = bench.take_dispatched()
+    fetch.kind = FETCH_FOLLOWER
     fetch.force_complete = lambda: fetch.send((b"nothing",))
     client.handler.received(frame(Api.METADATA, 1, 2))
     assert client.take_sent() == b"nothing"
