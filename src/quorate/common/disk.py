@@ -136,6 +136,9 @@ class Disk(Protocol):
     def free_bytes(self) -> int:
         """Return the free space in bytes. Raises StorageError."""
 
+    def total_bytes(self) -> int:
+        """Return the size of the file system in bytes. Raises StorageError."""
+
     def make_folder(self, folder: str) -> None:
         """Durably create a directory and its parents, if missing. Raises StorageError."""
 

@@ -193,9 +193,7 @@ class Broker:
             self.coordinators.handlers(),
             DescribeConfigsApis(config, metadata.image).handlers(),
             AlterConfigsApis(config, metadata.image, metadata.controllers).handlers(),
-            LogDirApis(
-                self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.free_bytes()
-            ).handlers(),
+            LogDirApis(self.replicas, config.log_dirs, [folder.disk for folder in node.folders.logs]).handlers(),
             QuotaAndCredentialApis(metadata.image).handlers(),
         ):
             self.dispatcher.add(handlers)

@@ -221,7 +221,7 @@ class Disks(RuleBasedStateMachine):
         self.same(lambda world: world.disk.exists(path))
         self.same(lambda world: world.disk.list(path))
         self.same(lambda world: world.disk.read(path, offset, length))
-        self.same(lambda world: world.disk.free_bytes() > 0)
+        self.same(lambda world: world.disk.total_bytes() >= world.disk.free_bytes() > 0)
         if path not in self.simulated.files.folders:  # a folder's size and time depend on the file system
             self.same(lambda world: world.disk.size(path))
             self.same(lambda world: world.disk.modified_ms(path) > 0)

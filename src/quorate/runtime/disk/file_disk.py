@@ -229,11 +229,18 @@ class FileDisk:
             raise failure(full, error) from None
 
     def free_bytes(self) -> int:
+        volume = self._volume()
+        return volume.f_bavail * volume.f_frsize
+
+    def total_bytes(self) -> int:
+        volume = self._volume()
+        return volume.f_blocks * volume.f_frsize
+
+    def _volume(self) -> os.statvfs_result:
         try:
-            volume = os.statvfs(self.root)
+            return os.statvfs(self.root)
         except OSError as error:
             raise failure(self.root, error) from None
-        return volume.f_bavail * volume.f_frsize
 
     def make_folder(self, folder: str) -> None:
         full = self._files.full(folder)

@@ -1,7 +1,8 @@
 """DescribeLogDirs (versions 1 to 5), AlterReplicaLogDirs (1 and 2, KIP-113) and DeleteRecords (0 to 2, KIP-107)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
+from quorate.common.disk import Disk
 from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.network.request import Handler, Request
@@ -18,14 +19,13 @@ HIGH_WATERMARK = -1
 class LogDirApis:
     """The handlers for log directories and record deletion.
 
-    ``paths`` are the log directories, in the order of ``LogDirManager.all``. ``usable_bytes(index)`` returns the free
-    bytes on a directory's disk, or raises StorageError.
+    ``paths`` are the log directories, in the order of ``LogDirManager.all``. ``disks`` are their disks.
     """
 
-    def __init__(self, replicas: ReplicaManager, paths: Sequence[str], usable_bytes: Callable[[int], int]) -> None:
+    def __init__(self, replicas: ReplicaManager, paths: Sequence[str], disks: Sequence[Disk]) -> None:
         self._replicas = replicas
         self._paths = paths
-        self._usable_bytes = usable_bytes
+        self._disks = disks
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -41,11 +41,8 @@ class LogDirApis:
         wanted = None if topics is None else {(row["topic"], each) for row in topics for each in row["partitions"]}
         results = []
         for number, path in enumerate(self._paths):
-            try:
-                usable_bytes = None if self._replicas.log_dirs.all[number].offline else self._usable_bytes(number)
-            except StorageError:
-                usable_bytes = None
-            if usable_bytes is None:
+            sizes = self._sizes(number)
+            if sizes is None:
                 results.append({"error_code": ErrorCode.KAFKA_STORAGE_ERROR, "log_dir": path, "topics": []})
                 continue
             by_topic: dict[str, list[Message]] = {}
@@ -66,11 +63,20 @@ class LogDirApis:
                 {
                     "log_dir": path,
                     "topics": [{"name": name, "partitions": rows} for name, rows in by_topic.items()],
-                    "total_bytes": _UNKNOWN,
-                    "usable_bytes": usable_bytes,
+                    **sizes,
                 }
             )
         request.respond({"results": results})
+
+    def _sizes(self, number: int) -> Message | None:
+        """Return the total and the free bytes of a directory's disk, or None if the directory has failed."""
+        if self._replicas.log_dirs.all[number].offline:
+            return None
+        disk = self._disks[number]
+        try:
+            return {"total_bytes": disk.total_bytes(), "usable_bytes": disk.free_bytes()}
+        except StorageError:
+            return None
 
     # ---- AlterReplicaLogDirs
 

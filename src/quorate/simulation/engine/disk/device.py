@@ -203,6 +203,10 @@ class VirtualDisk:
     def free_bytes(self) -> int:
         return self.files.free_bytes()
 
+    def total_bytes(self) -> int:
+        """Return the same constant as ``free_bytes``, because virtual files take no space."""
+        return self.files.free_bytes()
+
     def make_folder(self, folder: str) -> None:
         self.files.make_folder(folder)
 
