@@ -33,6 +33,8 @@ _BATCHED_FROM = 4
 """From this version of AddPartitionsToTxn on, partition leaders send the request, for several transactions."""
 _TV2_FROM = 5
 """From this version of EndTxn on, the producer uses ``transaction.version`` 2."""
+_TRANSIENT_STATES = ("Dead", "PrepareEpochFence")
+"""States that Kafka has but never stores. They are valid filters that match nothing."""
 
 ResultCallback = Callable[[ErrorCode], None]
 
@@ -371,8 +373,8 @@ class TransactionCoordinator:
             for transaction in shard.transactions.values()
             if (not wanted or STATE_NAMES[transaction.state.status] in wanted)
             and (not producers or transaction.state.producer_id in producers)
-            and (duration < 0 or (transaction.state.status == ONGOING and now - transaction.state.started > duration))
+            and (duration < 0 or now - transaction.state.started > duration)
             and (matches is None or matches(transaction.id))
         ]
-        unknown = [name for name in wanted if name not in STATE_NAMES]
+        unknown = [name for name in wanted if name not in (*STATE_NAMES, *_TRANSIENT_STATES)]
         request.respond({"unknown_state_filters": unknown, "transaction_states": rows})

@@ -63,7 +63,7 @@ class TransactionMetadata:
         self.started = started
         self.updated = updated
         self.version = version
-        """The ``transaction.version`` of the last transaction's producer. With 2, every EndTxn bumps the epoch."""
+        """The ``transaction.version`` of the last transaction. With 2, its end has bumped the epoch, or will."""
         self.last_epoch = last_epoch
         """The previous epoch, with which the same producer may retry. -1 if another one has taken over. Not stored."""
         self.previous_producer_id = previous_producer_id

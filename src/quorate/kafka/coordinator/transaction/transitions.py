@@ -109,9 +109,12 @@ def end(
 ) -> TransactionMetadata | None:
     """Return the state after EndTxn, or None for a retry of a request whose transaction has completed.
 
+    ``version`` is the ``transaction.version`` that the request's version implies, whichever the producer has used.
     ``fresh_id`` is needed with ``version`` 2 if the state is ``exhausted``.
     """
-    bumps_epoch = state.version >= 2
+    # Only a request of version 2 expects a bumped epoch. And only an end that has bumped the epoch can be retried with
+    # the epoch before it: otherwise that epoch belongs to a producer that was replaced.
+    bumps_epoch = version >= 2 and state.version >= 2
     bumped_once = bumps_epoch and state.producer_id == producer_id and state.epoch == epoch + 1
     replaced = bumps_epoch and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
     # An ongoing transaction is the producer's next one, so a late request must not end it.
@@ -149,14 +152,13 @@ def _prepare(state: TransactionMetadata, now: int, commit: bool, version: int, f
 
 
 def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
-    """Abort an ongoing transaction that has timed out or whose producer is replaced, and bump the epoch."""
+    """Abort an ongoing transaction that has timed out or whose producer is replaced, and bump the epoch.
+
+    This is an abort of version 2, whichever version the producer uses. Until another producer has taken over, the
+    producer can get the new epoch with InitProducerId, or with an abort of version 2.
+    """
     assert state.status == ONGOING
-    return state.replace(
-        status=PREPARE_ABORT,
-        updated=now,
-        epoch=state.epoch + 1,
-        last_epoch=state.epoch if state.version >= 2 else NONE,
-    )
+    return state.replace(status=PREPARE_ABORT, updated=now, epoch=state.epoch + 1, last_epoch=state.epoch, version=2)
 
 
 def complete(state: TransactionMetadata, now: int) -> TransactionMetadata:

@@ -6,7 +6,7 @@ The error codes are Kafka's. The rows for ``transaction.version`` 2 were observe
 import pytest
 from tests.unit.kafka.coordinator.transaction.transaction_states import PARTITIONS, error_code, state
 
-from quorate.kafka.coordinator.transaction import transitions
+from quorate.kafka.coordinator.transaction import timeouts, transitions
 from quorate.kafka.coordinator.transaction.metadata import (
     COMPLETE_ABORT,
     COMPLETE_COMMIT,
@@ -114,10 +114,33 @@ def test_end_txn_transitions(version: int, status: int, epoch: int, commit: bool
 
 
 def test_producer_continues_after_the_coordinator_aborts_its_transaction() -> None:
-    """With ``transaction.version`` 2, the producer gets the epoch of the abort. This was observed with Kafka 4.4."""
+    """The producer gets the epoch of the abort, whichever version it uses. This was observed with Kafka 4.4."""
     aborted = transitions.complete(transitions.fence(state(ONGOING, version=2), 50), 60)
     assert (aborted.status, aborted.epoch) == (COMPLETE_ABORT, 4)
     assert transitions.initialize(aborted, 70, 1000, 7, 3, -1).epoch == 4
     assert transitions.initialize(aborted, 70, 1000, -1, -1, -1).epoch == 5
     old = transitions.complete(transitions.fence(state(ONGOING), 50), 60)
-    assert error_code(transitions.initialize, old, 70, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED
+    assert transitions.initialize(old, 70, 1000, 7, 3, -1).epoch == 4
+    replaced = transitions.initialize(old, 70, 1000, -1, -1, -1)
+    assert error_code(transitions.initialize, replaced, 80, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED
+
+
+@pytest.mark.parametrize("producer_version", [0, 2])
+def test_request_version_decides_the_error_after_a_timeout(producer_version: int) -> None:
+    aborted = transitions.complete(transitions.fence(state(ONGOING, version=producer_version), 50), 60)
+    for commit in (True, False):
+        assert error_code(transitions.end, aborted, 70, 7, 3, commit, 0) == ErrorCode.PRODUCER_FENCED
+    assert error_code(transitions.end, aborted, 70, 7, 3, True, 2) == ErrorCode.INVALID_TXN_STATE
+    assert transitions.end(aborted, 70, 7, 3, False, 2) is None
+
+
+@pytest.mark.parametrize(("status", "commit"), [(COMPLETE_COMMIT, True), (COMPLETE_ABORT, False)])
+def test_replaced_producer_cannot_claim_the_outcome_of_its_successor(status: int, commit: bool) -> None:
+    """The successor has epoch 3, and has ended a transaction without bumping it."""
+    assert error_code(transitions.end, state(status), 70, 7, 2, commit, 2) == ErrorCode.PRODUCER_FENCED
+
+
+def test_largest_timeout_means_never() -> None:
+    largest, ongoing, much_later = (1 << 31) - 1, state(ONGOING), 1 << 40
+    assert timeouts.has_timed_out(ongoing.replace(timeout=largest - 1), much_later)
+    assert not timeouts.has_timed_out(ongoing.replace(timeout=largest), much_later)
