@@ -1,10 +1,11 @@
 """DescribeProducers (version 0, KIP-664): a partition's idempotent producers, and their open transactions."""
 
+from quorate.kafka.controller.topics import check_name
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
-_MESSAGES = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "This server does not host this topic-partition."}
+_UNKNOWN_TOPIC = "This server does not host this topic-partition."
 
 
 class DescribeProducersApi:
@@ -28,10 +29,12 @@ class DescribeProducersApi:
 
     def _producers(self, topic: str, partition: int) -> Message:
         try:
+            if topic not in self._replicas.image.topics:
+                check_name(topic)
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, _UNKNOWN_TOPIC)
             states = self._replicas.any(topic, partition).log.producers.states
         except KafkaError as error:
-            text = error.message or _MESSAGES.get(error.code)
-            return {"partition_index": partition, "error_code": error.code, "error_message": text}
+            return {"partition_index": partition, "error_code": error.code, "error_message": error.message}
         producers = [
             {
                 "producer_id": producer_id,

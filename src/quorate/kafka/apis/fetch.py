@@ -1,4 +1,4 @@
-"""Fetch (versions 4 to 17; KIP-227, KIP-320, KIP-392), by which consumers read and followers replicate.
+"""Fetch (versions 4 to 17; KIP-227, KIP-320, KIP-392, KIP-951), by which consumers read and followers replicate.
 
 A fetch polls the partitions that may have changed, and locates their batches in the files. It sends large results
 directly from the files, and copies small ones into a single write with the rest of the response. If there are fewer
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.common.disk import Piece
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.apis.fetch_session import FINAL_EPOCH, CachedPartition, FetchSession, FetchSessionCache
+from quorate.kafka.apis.metadata import add_current_leaders
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 
 _FOLLOWER_READS_FROM: Final = 11
 """From this version on, a consumer may read from any replica (KIP-392)."""
+_CURRENT_LEADER_FROM: Final = 16
+"""From this version on, a response names the leader of a partition that has moved (KIP-951)."""
 _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors for which the list of aborted transactions is empty instead of null."""
@@ -420,7 +423,10 @@ class DelayedFetch:
             if part is not None or found.error_code:
                 session.ready[cached] = None
             rows.append(found)
-        frame = write_fetch_response(self._request.header, FetchResponse(rows, 0, session.id))
+        header = self._request.header
+        redirects = self._must_respond and not session.follower and header.version >= _CURRENT_LEADER_FROM
+        nodes = add_current_leaders(self._api.replicas.image, self._request.listener, rows) if redirects else ()
+        frame = write_fetch_response(header, FetchResponse(rows, 0, session.id), nodes)
         parts: list[Part] = []
         for index, piece in enumerate(frame):
             assert isinstance(piece, bytes)

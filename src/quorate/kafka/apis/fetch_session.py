@@ -186,6 +186,10 @@ class FetchSessionCache:
         if session.id and (len(session.cached_partitions) > PARTITIONS_MAX or not cacheable):
             self._end(session.id)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+        if epoch > 0 and not (session.cached_partitions or session.follower):
+            # The consumer has removed its last partition. The id 0 in the response tells it that the session is over.
+            self._end(session.id)
+            session.id = 0
         return session, epoch > 0
 
     def _next(self, request: FetchRequest, by_id: bool) -> FetchSession:

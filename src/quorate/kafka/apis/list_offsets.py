@@ -9,6 +9,7 @@ from typing import Final
 from quorate.kafka.log import TimestampAndOffset
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.apis import NEVER
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
@@ -22,6 +23,15 @@ EARLIEST_PENDING_UPLOAD: Final = -6
 
 Without tiered storage, the earliest local offset is the earliest offset, and the last two have no offset.
 """
+_SUPPORTED_FROM: Final = {
+    LATEST: 1,
+    EARLIEST: 1,
+    MAX_TIMESTAMP: 7,
+    EARLIEST_LOCAL: 8,
+    LATEST_TIERED: 9,
+    EARLIEST_PENDING_UPLOAD: 11,
+}
+"""The first version that has each special timestamp."""
 _CONSUMER: Final = -1
 """The ``replica_id`` of a client that is not a broker. It sees only committed records."""
 _READ_COMMITTED: Final = 1
@@ -51,7 +61,10 @@ class ListOffsetsApis:
             pending.topics.append({"name": topic["name"], "partitions": rows})
             for row in topic["partitions"]:
                 key = (topic["name"], row["partition_index"])
-                (duplicates if key in seen else seen).add(key)
+                if key in seen:
+                    duplicates.add(key)
+                    continue
+                seen.add(key)
                 response: Message = {"partition_index": row["partition_index"]}
                 rows.append(response)
                 lookups.append((topic["name"], row, response))
@@ -63,6 +76,8 @@ class ListOffsetsApis:
             try:
                 if (name, row["partition_index"]) in duplicates:
                     raise KafkaError(ErrorCode.INVALID_REQUEST)
+                if row["timestamp"] < 0 and request.header.version < _SUPPORTED_FROM.get(row["timestamp"], NEVER):
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
                 replica = self._replicas.get(name, row["partition_index"])
                 replica.partition.check_leader(row.get("current_leader_epoch", -1))
                 consumer = message["replica_id"] == _CONSUMER

@@ -6,6 +6,7 @@ With ``auto.create.topics.enable``, a requested topic is created before the resp
 UNKNOWN_TOPIC_OR_PARTITION, and the client retries. Quorate saves the client that delay.
 """
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
@@ -15,6 +16,9 @@ from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.current_leader import NodeEndpoint
+from quorate.kafka.protocol.fetch import FetchedPartition
+from quorate.kafka.protocol.produce import ProduceResult
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -26,6 +30,9 @@ OPERATIONS_OMITTED = -(1 << 31)
 CLUSTER_OPERATIONS = 8096
 TOPIC_OPERATIONS = 3576
 """The bits of all operations on a cluster and on a topic. Without an authorizer, every operation is allowed."""
+BROKER_ENDPOINT, CONTROLLER_ENDPOINT = 1, 2
+"""The endpoint types of DescribeCluster."""
+_ENDPOINT_NAMES = {BROKER_ENDPOINT: "BROKER", CONTROLLER_ENDPOINT: "CONTROLLER"}
 _BY_ID = 12
 """From this version on, a request can identify a topic by its id."""
 _NO_TOPIC_ID = bytes(16)
@@ -58,8 +65,8 @@ class MetadataApis:
             return
         if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in requested):
             # Versions 10 and 11 have the id field, but no broker supports it there.
-            rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in requested]
-            self._respond(request, rows)
+            rows = [{**row, "name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in requested]
+            request.respond({"topics": rows})
             return
         missing = {row["name"] for row in requested if row["name"] and row["name"] not in self._image.topics}
         if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
@@ -102,12 +109,7 @@ class MetadataApis:
             return self._topic(request, topic)
         if name is None:
             return {"error_code": ErrorCode.UNKNOWN_TOPIC_ID, "name": None, "topic_id": topic_id, "partitions": []}
-        try:
-            check_name(name)
-            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        except KafkaError as error:
-            code = error.code
-        return {"error_code": code, "name": name, "partitions": []}
+        return _missing_topic(name, request.message["include_topic_authorized_operations"])
 
     def _topic(self, request: Request, topic: TopicImage) -> Message:
         operations = request.message.get("include_topic_authorized_operations", False)
@@ -144,18 +146,7 @@ class MetadataApis:
 
     def describe_cluster(self, request: Request) -> None:
         message = request.message
-        endpoint_type = message.get("endpoint_type", 1)
-        if endpoint_type != 1:
-            request.respond(
-                {
-                    "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE
-                    if endpoint_type == 2
-                    else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
-                    "error_message": (
-                        "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another type"
-                    ),
-                }
-            )
+        if reject_endpoint_type(request, BROKER_ENDPOINT):
             return
         image = self._image
         operations = message.get("include_cluster_authorized_operations", False)
@@ -168,7 +159,7 @@ class MetadataApis:
             {
                 "cluster_id": image.cluster_id,
                 "controller_id": self._controller(),
-                "endpoint_type": 1,
+                "endpoint_type": BROKER_ENDPOINT,
                 "brokers": rows,
                 "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else OPERATIONS_OMITTED,
             }
@@ -184,6 +175,11 @@ class MetadataApis:
         message, image = request.message, self._image
         cursor = message.get("cursor")
         named = sorted({row["name"] for row in message["topics"]}) or sorted(image.topics)
+        if cursor is not None and (
+            cursor["partition_index"] < 0 or (message["topics"] and cursor["topic_name"] not in named)
+        ):
+            request.respond({"topics": [{"name": name, "error_code": ErrorCode.INVALID_REQUEST} for name in named]})
+            return
         left = min(max(message.get("response_partition_limit", 2000), 1), self._page_size)
         rows: list[Message] = []
         next_cursor: Message | None = None
@@ -192,7 +188,7 @@ class MetadataApis:
                 continue
             topic = image.topics.get(name)
             if topic is None:
-                rows.append({"error_code": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "name": name, "partitions": []})
+                rows.append(_missing_topic(name, operations=True))
                 continue
             first = cursor["partition_index"] if cursor is not None and name == cursor["topic_name"] else 0
             if not left:
@@ -213,6 +209,36 @@ class MetadataApis:
         request.respond({"topics": rows, "next_cursor": next_cursor})
 
 
+def reject_endpoint_type(request: Request, own: int) -> bool:
+    """Respond with an error, and return True, if a DescribeCluster request is meant for another kind of listener."""
+    wanted = request.message["endpoint_type"]
+    if wanted == own:
+        return False
+    code, text = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"Unsupported endpoint type {wanted}"
+    if wanted in _ENDPOINT_NAMES:
+        code = ErrorCode.MISMATCHED_ENDPOINT_TYPE
+        text = (
+            f"The request was sent to an endpoint of type {_ENDPOINT_NAMES[own]}, "
+            f"but we wanted an endpoint of type {_ENDPOINT_NAMES[wanted]}"
+        )
+    # Version 0 predates both error codes.
+    request.respond(
+        {"error_code": code if request.header.version else ErrorCode.INVALID_REQUEST, "error_message": text}
+    )
+    return True
+
+
+def _missing_topic(name: str, operations: bool) -> Message:
+    """Return the entry of a topic that does not exist. ``operations`` adds the authorized operations."""
+    try:
+        check_name(name)
+        code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    except KafkaError as error:
+        code = error.code
+    allowed = TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED
+    return {"error_code": code, "name": name, "partitions": [], "topic_authorized_operations": allowed}
+
+
 def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[Message]:
     """Return the Metadata entries of the brokers that have ``listener``."""
 
@@ -227,10 +253,23 @@ def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[M
     ]
 
 
-def endpoint(broker: BrokerRegistration, listener: str) -> tuple[int, str, int, str | None]:
-    """Return a broker's id, host, port and rack, as Produce and Fetch responses name a leader."""
-    address = broker.listeners[listener]
-    return broker.id, address.host, address.port, broker.rack
+def add_current_leaders(
+    image: MetadataImage, listener: str, results: Iterable[ProduceResult | FetchedPartition]
+) -> list[NodeEndpoint]:
+    """Name the leader in each result that the client must retry elsewhere (KIP-951). Return the leaders' endpoints."""
+    nodes: dict[int, NodeEndpoint] = {}
+    for result in results:
+        if result.error_code not in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH):
+            continue
+        key = result.topic
+        topic = image.topic_ids.get(key) if isinstance(key, bytes) else image.topics.get(key)
+        state = None if topic is None else image.partition(topic.name, result.partition)
+        broker = None if state is None else image.brokers.get(state.leader)
+        if state is not None and broker is not None and listener in broker.listeners:
+            result.leader = (state.leader, state.leader_epoch)
+            address = broker.listeners[listener]
+            nodes[broker.id] = (broker.id, address.host, address.port, broker.rack)
+    return list(nodes.values())
 
 
 def _offline(image: MetadataImage, state: PartitionState) -> list[int]:

@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.apis.metadata import INTERNAL, endpoint
+from quorate.kafka.apis.metadata import INTERNAL, add_current_leaders
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.log import ClientBatch, LogAppendInfo
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
@@ -243,19 +243,7 @@ class _DelayedProduce:
                 request.connection.close()
             request.send(())
             return
-        nodes = self._leaders() if request.header.version >= _CURRENT_LEADER_FROM else None
+        nodes = None
+        if request.header.version >= _CURRENT_LEADER_FROM:
+            nodes = add_current_leaders(self._api.replicas.image, request.listener, self.results) or None
         request.send((write_produce_response(request.header, self.results, wait // MILLISECOND, nodes),))
-
-    def _leaders(self) -> list[tuple[int, str, int, str | None]] | None:
-        """Add the current leader to the results of partitions that are led elsewhere, and return those endpoints."""
-        nodes: dict[int, tuple[int, str, int, str | None]] = {}
-        for result in self.results:
-            if result.error_code != ErrorCode.NOT_LEADER_OR_FOLLOWER or isinstance(result.topic, bytes):
-                continue
-            image = self._api.replicas.image
-            state = image.partition(result.topic, result.partition)
-            broker = image.brokers.get(state.leader) if state is not None else None
-            if state is not None and broker is not None and self.request.listener in broker.listeners:
-                result.leader = (state.leader, state.leader_epoch)
-                nodes[broker.id] = endpoint(broker, self.request.listener)
-        return list(nodes.values()) or None

@@ -137,7 +137,7 @@ def unregister(builder: ResultBuilder, request: Message) -> Message:
     # A broker that later registers with this id may have another disk.
     builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
     builder.add("UnregisterBrokerRecord", {"broker_id": id_, "broker_epoch": broker.epoch})
-    return {"error_code": ErrorCode.NONE, "error_message": None}
+    return {"error_code": ErrorCode.NONE}
 
 
 def assign_directories(builder: ResultBuilder, request: Message) -> Message:

@@ -90,6 +90,6 @@ class FindCoordinatorApi:
 
     def _failed(self, request: Request, row: Message, code: ErrorCode) -> Message:
         row["error_code"] = code
-        if request.header.version < _BATCHED_FROM:
+        if request.header.version < _BATCHED_FROM or code == ErrorCode.INVALID_REQUEST:
             row["error_message"] = _MESSAGES[code]
         return row

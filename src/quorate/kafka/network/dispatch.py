@@ -64,12 +64,13 @@ class Dispatcher:
     """The table of API handlers.
 
     Args:
-        node: This node's id. ApiVersions 5 compares it with the id that the client expects.
+        node: This broker's id, which ApiVersions 5 compares with the id that the client expects. It is None on a
+            controller listener, where Kafka checks neither this id nor the cluster's.
         image: The metadata, for the cluster id and the finalized features.
         features: The range of levels that this node supports for each feature.
     """
 
-    def __init__(self, node: int, image: MetadataImage, features: Features) -> None:
+    def __init__(self, node: int | None, image: MetadataImage, features: Features) -> None:
         self._node = node
         self._image = image
         self._features = features
@@ -161,6 +162,6 @@ class Dispatcher:
         """Check that the client is connected to the cluster and node that it expects."""
         if (cluster_id is None) != (node_id == -1):
             return ErrorCode.INVALID_REQUEST
-        if cluster_id is None or (cluster_id == self._image.cluster_id and node_id == self._node):
+        if cluster_id is None or self._node is None or (cluster_id == self._image.cluster_id and node_id == self._node):
             return ErrorCode.NONE
         return ErrorCode.REBOOTSTRAP_REQUIRED

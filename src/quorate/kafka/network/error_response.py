@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, RequestHeader, decode_request
 from quorate.kafka.protocol.messages import schemas_of
-from quorate.kafka.protocol.schema import Field
+from quorate.kafka.protocol.schema import ZERO_UUID, Field
 
 _SAFE_DOWNGRADE: Final = 2
 _ALIASES: Final = {"partition_index": "partition", "topic_name": "name"}
@@ -94,7 +94,7 @@ def controller_error_response(api: Api, request: Message, error: KafkaError) -> 
 def upgrade_request(api: Api, message: Message) -> None:
     """Convert the fields of older request versions to those of the newest, in which the controller is called."""
     if api is Api.DELETE_TOPICS and message["topic_names"]:
-        message["topics"] = [{"name": name} for name in message["topic_names"]]
+        message["topics"] = [{"name": name, "topic_id": ZERO_UUID} for name in message["topic_names"]]
         message["topic_names"] = []
     elif api is Api.UPDATE_FEATURES:
         for row in message["feature_updates"]:

@@ -182,7 +182,8 @@ class SaslServerAuthenticator:
         connection = request.connection
         session = self._sessions.get(connection)
         if session is None or session.exchange is None:
-            when = "before a SaslHandshake" if session is None else "after successful authentication"
+            early = session is None and connection.listener in self.max_bytes
+            when = "before a SaslHandshake" if early else "after successful authentication"
             message = f"SaslAuthenticate request received {when}"
             request.respond({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "error_message": message})
             return
@@ -195,7 +196,6 @@ class SaslServerAuthenticator:
         request.respond(
             {
                 "error_code": ErrorCode.NONE,
-                "error_message": None,
                 "auth_bytes": response,
                 "session_lifetime_ms": lifetime_ms if self._renewable else 0,
             }

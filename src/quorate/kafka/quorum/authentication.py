@@ -51,7 +51,7 @@ class AuthenticatingEnvironment:
         config = self._config
         self.authorizer = Authorizer(image, *config.security.authorizer_settings())
         self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image, renewable=False)
-        dispatcher = Dispatcher(config.node_id, image, SUPPORTED)
+        dispatcher = Dispatcher(None, image, SUPPORTED)
         dispatcher.add(self._sasl.handlers())
         dispatcher.check = self._sasl.check
         self._connections = SocketServer(self._env, config, dispatcher.run)

@@ -7,6 +7,12 @@ from quorate.kafka.apis.admin.acls import AclApis
 from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
 from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
 from quorate.kafka.apis.forwarding import ForwardingManager
+from quorate.kafka.apis.metadata import (
+    CLUSTER_OPERATIONS,
+    CONTROLLER_ENDPOINT,
+    OPERATIONS_OMITTED,
+    reject_endpoint_type,
+)
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.dispatch import HANDLERS
 from quorate.kafka.controller.node_ids import node_of
@@ -14,17 +20,13 @@ from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import BROKER_LOGGER
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.error_response import controller_error_response
+from quorate.kafka.network.error_response import controller_error_response, upgrade_request
 from quorate.kafka.network.request import Request, RequestChannel
 from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol import Api, KafkaError, Message
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
-
-
-_BROKERS, _CONTROLLERS = 1, 2
-"""The endpoint types of DescribeCluster."""
 
 
 class ControllerApis:
@@ -34,15 +36,15 @@ class ControllerApis:
         self, env: Environment, config: "ServerConfig", service: QuorumController, controllers: ControllerClient
     ) -> None:
         self._service = service
-        self.dispatcher = Dispatcher(config.node_id, service.image, SUPPORTED)
+        self.dispatcher = Dispatcher(None, service.image, SUPPORTED)
         apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.leader_handlers, *HANDLERS}
         self.dispatcher.add(dict.fromkeys(apis, self._run))
         self.dispatcher.add(service.fetch_apis.handlers())
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
-        self.dispatcher.add(DescribeConfigsApis(config, service.image).handlers())
         acls = AclApis(service.image, ForwardingManager(controllers), bool(config.get("authorizer.class.name")))
         self.dispatcher.add({Api.DESCRIBE_ACLS: acls.describe})
         self._local_configs = AlterConfigsApis(config, service.image, controllers).handlers()
+        self.dispatcher.add({Api.DESCRIBE_CONFIGS: DescribeConfigsApis(config, service.image).describe_configs})
         self._connections = SocketServer(env, config, self.dispatcher.run)
         self.quotas = self._connections.quotas
         self._brokers: dict[RequestChannel, int] = {}
@@ -51,20 +53,13 @@ class ControllerApis:
 
     def _describe(self, request: Request) -> None:
         """Handle DescribeCluster for tools with ``--bootstrap-controller`` (KIP-919). Any controller can respond."""
-        if request.message.get("endpoint_type", _BROKERS) != _CONTROLLERS:
-            request.respond(
-                {
-                    "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE,
-                    "error_message": (
-                        "The request was sent to an endpoint of type CONTROLLER, "
-                        "but we wanted an endpoint of type BROKER"
-                    ),
-                }
-            )
+        if reject_endpoint_type(request, CONTROLLER_ENDPOINT):
             return
+        operations = request.message["include_cluster_authorized_operations"]
         request.respond(
             {
-                "endpoint_type": _CONTROLLERS,
+                "endpoint_type": CONTROLLER_ENDPOINT,
+                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else OPERATIONS_OMITTED,
                 "cluster_id": self._service.image.cluster_id,
                 "controller_id": node_of(self._service.replica.leader),
                 "brokers": [
@@ -76,6 +71,7 @@ class ControllerApis:
 
     def _run(self, request: Request) -> None:
         api, message = request.header.api, request.message
+        upgrade_request(api, message)
         if api in (Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT):
             self._track_broker(request.connection, message["broker_id"])
         elif api is Api.INCREMENTAL_ALTER_CONFIGS and any(

@@ -167,7 +167,7 @@ class QuorumApis:
         """Describe the broker-only nodes as of their last heartbeat, because they may fetch from any controller."""
         rows = []
         for broker, (offset, age) in sorted(self._progress().items()):
-            if self._member(broker) is None:
+            if self._member(broker) is None and broker in self._image.brokers:
                 last_contact = self._host.env.wall_ms() - age // MILLISECOND
                 rows.append(
                     {

@@ -213,7 +213,7 @@ class ClassicGroupMember:
                 self._coordinator = -1
             self._on_heartbeat(row if row is not None and row["error_code"] in _STALE else None)
 
-        self._send(Api.OFFSET_COMMIT, 8, request, callback)
+        self._send(Api.OFFSET_COMMIT, 9, request, callback)
 
     def _leave(self) -> None:
         request = {"group_id": GROUP, "members": [{"member_id": self._id}]}

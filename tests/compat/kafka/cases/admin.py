@@ -8,6 +8,20 @@ from tests.support.processes import wait_until
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
 LONG = "x" * 250
+ACL = {
+    "resource_type": TOPIC,
+    "resource_name": "events",
+    "resource_pattern_type": 3,
+    "principal": "User:bob",
+    "host": "*",
+    "operation": 3,
+    "permission_type": 3,
+}
+ACL_FILTER: dict[str, Any] = {
+    **dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), 1),
+    **dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter")),
+}
+"""A filter that matches every ACL."""
 
 
 def create_topics(*topics: Any, version: int = 7, validate_only: bool = True) -> Any:
@@ -203,21 +217,9 @@ CASES = [
         (57,),
         request("AlterReplicaLogDirs", 2, dirs=[{"path": "/nope", "topics": [{"name": "events", "partitions": [0]}]}]),
     ),
-    Case(
-        "ACLs without an authorizer",
-        (54,),
-        request(
-            "DescribeAcls",
-            3,
-            resource_type_filter=1,
-            resource_name_filter=None,
-            pattern_type_filter=1,
-            principal_filter=None,
-            host_filter=None,
-            operation=1,
-            permission_type=1,
-        ),
-    ),
+    Case("ACLs without an authorizer", (54,), request("DescribeAcls", 3, **ACL_FILTER)),
+    Case("create ACLs without an authorizer", (54,), request("CreateAcls", 3, creations=[ACL])),
+    Case("delete ACLs without an authorizer", (54,), request("DeleteAcls", 3, filters=[ACL_FILTER])),
     Case("no quotas", (), request("DescribeClientQuotas", 1, components=[], strict=False)),
     Case("no SCRAM credentials", (), request("DescribeUserScramCredentials", 0, users=None)),
     Case("SASL handshake on a plaintext listener", (34,), request("SaslHandshake", 1, mechanism="PLAIN")),

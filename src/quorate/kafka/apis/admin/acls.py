@@ -12,10 +12,7 @@ from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
-_NO_AUTHORIZER: Final = {
-    "error_code": ErrorCode.SECURITY_DISABLED,
-    "error_message": "No Authorizer is configured on the broker",
-}
+_NO_AUTHORIZER: Final = {"error_code": ErrorCode.SECURITY_DISABLED, "error_message": "No Authorizer is configured."}
 
 
 class AclApis:
@@ -36,7 +33,7 @@ class AclApis:
         closes the connection then.
         """
         if not self._authorizing:
-            request.respond(_NO_AUTHORIZER)
+            request.respond({**_NO_AUTHORIZER, "error_message": "No Authorizer is configured on the broker"})
             return
         _check(request.message)
         found: dict[tuple[int, str, int], list[Message]] = {}

@@ -32,9 +32,11 @@ class QuotaAndCredentialApis:
             for row in message["components"]:
                 type_ = row["entity_type"]
                 if type_ not in _TYPES:
-                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Custom entity type '{type_}' not supported")
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unsupported entity type {type_}")
                 if type_ in wanted:
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"Duplicate filter component entity type '{type_}'")
+                    raise KafkaError(
+                        ErrorCode.INVALID_REQUEST, f"Entity type {type_} cannot appear more than once in the filter."
+                    )
                 if row["match_type"] not in (_EXACT, _DEFAULT, _ANY):
                     raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unexpected match type: {row['match_type']}")
                 wanted[type_] = row["match_type"], row["match"]
@@ -70,7 +72,7 @@ class QuotaAndCredentialApis:
         requested = [row["name"] for row in request.message["users"] or ()]
         results = []
         for user in dict.fromkeys(requested or by_user):
-            code, text = ErrorCode.NONE, None
+            code, text = ErrorCode.NONE, ""
             if requested.count(user) > 1:
                 code, text = (
                     ErrorCode.DUPLICATE_RESOURCE,

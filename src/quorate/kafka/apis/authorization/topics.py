@@ -84,7 +84,11 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
     message = request.message
     if not message["topics"]:
         # Filter before the handler runs. Otherwise its cursor could name a hidden topic.
-        message["topics"] = [{"name": name} for name in image.topics if request.authorize(DESCRIBE, TOPIC, name)]
+        first = message["cursor"]["topic_name"] if message["cursor"] else ""
+        names = [name for name in image.topics if name >= first and request.authorize(DESCRIBE, TOPIC, name)]
+        message["topics"] = [{"name": name} for name in names]
+        if first not in names:
+            message["cursor"] = None
         if not message["topics"]:
             request.respond({"topics": [], "next_cursor": None})
             return
@@ -92,8 +96,7 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
     def amend(response: Message) -> None:
         rows = response.get("topics") or []
         for row in rows:
-            if not row["error_code"]:
-                limit_operations(request, row, "topic_authorized_operations", TOPIC, row["name"])
+            limit_operations(request, row, "topic_authorized_operations", TOPIC, row["name"])
         response["topics"] = rows
 
     request.add_response_hook(amend)

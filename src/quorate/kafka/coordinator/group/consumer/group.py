@@ -354,6 +354,8 @@ class ConsumerGroup:
         changes.members = dict.fromkeys(names)
         changes.targets = {name: None for name in names if name in self.targets}
         changes.epoch = self.epoch + 1
+        if self.members.keys() <= changes.members.keys():
+            changes.assignment_epoch = changes.epoch  # No member is left to get a new assignment.
         changes.metadata_hash = self.metadata_hash
         return changes
 

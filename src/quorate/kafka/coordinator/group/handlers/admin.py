@@ -35,8 +35,6 @@ class GroupAdminApis:
 
     def _describe_one(self, group_id: str, version: int) -> Message:
         try:
-            if not group_id:
-                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
             group = self._shards.for_key(group_id).groups.get(group_id)
         except KafkaError as error:
             return {"group_id": group_id, "error_code": error.code}

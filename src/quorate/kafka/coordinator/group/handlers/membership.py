@@ -24,6 +24,8 @@ NAME_MAX = 249
 """The maximum characters of a ``group.instance.id``, as in Kafka's clients, and of a protocol's name and type."""
 CLIENT_ID_MAX = 255
 """The number of characters of a client id that are kept. They are the prefix of the member id."""
+_NULL_PROTOCOL_FROM = 7
+"""From this version of JoinGroup on, an error response has a null protocol name instead of an empty one."""
 _PROTOCOL_NAMED_FROM = 5
 """From this version of SyncGroup on, a member names the protocol that it expects (KIP-559)."""
 
@@ -64,6 +66,8 @@ class MembershipApis:
     def join(self, request: Request) -> None:
         message = request.message
         group_id, member_id = message["group_id"], message["member_id"]
+        if request.header.version >= _NULL_PROTOCOL_FROM:
+            request.add_response_hook(lambda response: response.setdefault("protocol_name", None))
         try:
             join = self._read_join(request)
             if member_id:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import Environment
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import GroupShard
@@ -13,8 +14,10 @@ from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
-_UNKNOWN_GROUP = 9
-"""From this version of OffsetCommit on, clients understand GROUP_ID_NOT_FOUND."""
+_CONSUMER_PROTOCOL_FROM = 9
+"""From this version of OffsetCommit on, clients understand member epochs and their errors (KIP-848)."""
+_UNKNOWN_GROUP_FROM = {Api.OFFSET_COMMIT: 9, Api.TXN_OFFSET_COMMIT: 6}
+"""From these versions on, clients understand GROUP_ID_NOT_FOUND."""
 _BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
 """From these versions on, requests identify topics by id."""
 _TV2_FROM = 5
@@ -59,8 +62,7 @@ class OffsetCommitApis:
             return
         try:
             shard = self._shards.for_key(message["group_id"])
-            unknown = ErrorCode.GROUP_ID_NOT_FOUND if request.header.version >= _UNKNOWN_GROUP else None
-            self._check(shard, message, unknown or ErrorCode.ILLEGAL_GENERATION, transactional=False)
+            self._check(shard, request)
         except KafkaError as error:
             respond(error.code)
         else:
@@ -87,7 +89,7 @@ class OffsetCommitApis:
                 known = shard.replica.log.producers.states.get(producer_id)
                 if known is not None and epoch < known.epoch:
                     raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
-                self._check(shard, message, ErrorCode.ILLEGAL_GENERATION, transactional=True)
+                self._check(shard, request)
             except KafkaError as error:
                 respond(error.code)
             else:
@@ -130,7 +132,7 @@ class OffsetCommitApis:
                 result = {"partition_index": number, "error_code": ErrorCode.NONE}
                 rows.append(result)
                 if topic is None or not 0 <= number < len(topic.partitions):
-                    result["error_code"] = unknown
+                    result["error_code"] = unknown if topic is None else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 elif len(metadata) > self._settings.max_metadata or len(metadata.encode()) > _METADATA_BYTES:
                     result["error_code"] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 else:
@@ -147,18 +149,25 @@ class OffsetCommitApis:
 
         return offsets, respond
 
-    def _check(self, shard: GroupShard, message: Message, unknown: ErrorCode, *, transactional: bool) -> None:
+    def _check(self, shard: GroupShard, request: Request) -> None:
         """Check that the client may commit offsets for the group. A commit without a generation creates the group.
 
         Raises:
-            KafkaError: The group's error, or ``unknown`` if there is no such group.
+            KafkaError: The group does not exist, or it rejects the member, the generation or the request's version.
         """
+        message, api, version = request.message, request.header.api, request.header.version
+        transactional = api is Api.TXN_OFFSET_COMMIT
         generation = message["generation_id_or_member_epoch"]
         group = shard.groups.get(message["group_id"])
         if group is None:
             if generation >= 0:
-                raise KafkaError(unknown)
+                understood = version >= _UNKNOWN_GROUP_FROM[api]
+                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND if understood else ErrorCode.ILLEGAL_GENERATION)
             group = shard.group(message["group_id"])
+        elif isinstance(group, ConsumerGroup) and not transactional and version < _CONSUMER_PROTOCOL_FROM:
+            member = group.members.get(message["member_id"])
+            if member is not None and member.classic is None:
+                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
         group.check_commit(
             self._env.now(),
             message["member_id"],
