@@ -27,6 +27,9 @@ class _Folder:
     def free_bytes(self) -> int:
         raise AssertionError("only for reading")
 
+    def total_bytes(self) -> int:
+        raise AssertionError("only for reading")
+
     def make_folder(self, folder: str) -> None:
         raise AssertionError("only for reading")
 

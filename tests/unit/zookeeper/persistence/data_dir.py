@@ -62,6 +62,7 @@ class CutOffDisk:
         self.read = disk.read
         self.file = disk.file
         self.free_bytes = disk.free_bytes
+        self.total_bytes = disk.total_bytes
         self.make_folder = disk.make_folder
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:

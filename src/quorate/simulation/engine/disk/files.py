@@ -423,6 +423,9 @@ class DurableView:
     def free_bytes(self) -> int:
         return _FREE_SPACE
 
+    def total_bytes(self) -> int:
+        return _FREE_SPACE
+
     def make_folder(self, folder: str) -> None:
         """Create the directory in this view only."""
         path = ""
