@@ -242,7 +242,8 @@ def settings_of(source: str) -> dict[str, object]:
 
 def cluster_with(folder: Path, controllers: int, settings: Mapping[str, object]) -> Cluster:
     """Return a cluster of one broker with these settings. A separate controller does not have them."""
-    cluster = Cluster(OURS, folder, controllers=controllers)
+    # The long session keeps the broker from being fenced while the machine stalls.
+    cluster = Cluster(OURS, folder, settings={"broker.session.timeout.ms": "120000"}, controllers=controllers)
     configure(cluster.nodes[0], settings)
     return cluster
 
