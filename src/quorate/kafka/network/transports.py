@@ -14,7 +14,9 @@ from quorate.kafka.security.login import Login
 log = getLogger(__name__)
 
 _REPORT_INTERVAL: Final = 60_000 * MILLISECOND
-"""The same failure of the same address is logged at most this often."""
+"""The failures of an address are counted for this long. The first with each reason is logged."""
+_PERSISTENT: Final = 5
+"""A failure that occurs this often is logged again as a warning. Fewer are normal when a node restarts."""
 _CLOSED_HERE: Final = ("closed here", "dropped here")
 
 
@@ -57,8 +59,8 @@ class _PeerEnvironment:
         self._env = env
         self._listener = listener
         self._login = login
-        self._reported: dict[tuple[str, int, str], int] = {}
-        """The time at which each recent failure was logged, by host, port and reason."""
+        self._reported: dict[tuple[str, int, str], tuple[int, int]] = {}
+        """The first time and the count of each recent failure, by host, port and reason."""
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         watched: Handler = _WatchedHandler(handler, partial(self._report, host, port))
@@ -69,12 +71,15 @@ class _PeerEnvironment:
 
     def _report(self, host: str, port: int, reason: str) -> None:
         now = self.now()
-        self._reported = {failure: at for failure, at in self._reported.items() if now - at < _REPORT_INTERVAL}
-        if (host, port, reason) in self._reported:
+        self._reported = {key: seen for key, seen in self._reported.items() if now - seen[0] < _REPORT_INTERVAL}
+        first, count = self._reported.get((host, port, reason), (now, 0))
+        self._reported[host, port, reason] = first, count + 1
+        if not count:
+            level = INFO
+        elif count + 1 == _PERSISTENT and reason != "connection refused":
+            level = WARNING
+        else:
             return
-        self._reported[host, port, reason] = now
-        # A node that is down is normal during a restart. Other failures usually need an operator.
-        level = INFO if reason == "connection refused" else WARNING
         if reason in ("closed by the peer", "connection reset by peer"):
             reason += "; its log may say why, or the nodes differ in listener.security.protocol.map"
         log.log(level, "cannot connect to the listener %s at %s:%d: %s", self._listener, host, port, reason)

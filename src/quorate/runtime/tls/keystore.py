@@ -72,7 +72,7 @@ def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> 
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
             context.load_cert_chain(chain, key, lambda: password)
     except OSError as error:
-        if isinstance(error, ssl.SSLError) and error.reason is None and b"ENCRYPTED" in pem:
+        if isinstance(error, ssl.SSLError) and not error.reason and b"ENCRYPTED" in pem:
             raise UsageError(f"{path}: the password of the key is missing or wrong") from None
         raise load_error(error, path) from None
     except ValueError:

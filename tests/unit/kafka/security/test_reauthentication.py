@@ -3,6 +3,7 @@
 import json
 import logging
 from base64 import urlsafe_b64encode
+from hashlib import pbkdf2_hmac
 
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
@@ -166,18 +167,44 @@ def test_nodes_keep_their_connections(controllers: int, caplog: pytest.LogCaptur
     assert {len(state.isr) for state in nodes.nodes[1].metadata.image.topics["t"].partitions} == {3}
 
 
-def test_failed_login_to_a_peer_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_brokers_stay_registered_while_their_scram_sessions_with_the_controller_end() -> None:
+    texts = {
+        "sasl.mechanism.controller.protocol": "SCRAM-SHA-256",
+        "listener.name.controller.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256",
+        "listener.name.controller.scram-sha-256.sasl.jaas.config": (
+            f'{PACKAGE}.scram.ScramLoginModule required username="node" password="n";'
+        ),
+    }
+    nodes = SecuredNodes(1, "", **texts)
+    nodes.until(lambda: 1 in nodes.ready)
+    admin = Client(nodes, 1, CONTROLLER_PORT)
+    log_in(admin)
+    salted = pbkdf2_hmac("sha256", b"n", b"salt", 4096)
+    user = {"name": "node", "mechanism": 1, "iterations": 4096, "salt": b"salt", "salted_password": salted}
+    admin.request(Api.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=[], upsertions=[user])
+    nodes.serve()
+    create_topic(nodes)
+    image = nodes.nodes[1].metadata.image
+    before = [(state.leader_epoch, len(state.isr)) for state in image.topics["t"].partitions]
+    nodes.advance(21)
+    assert [(state.leader_epoch, len(state.isr)) for state in image.topics["t"].partitions] == before
+    assert not nodes.stopped
+
+
+def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
     nodes = SecuredNodes(1, listener_name_controller_sasl_enabled_mechanisms="OAUTHBEARER")
     nodes.advance(10)
     message = (
         f"cannot connect to the listener CONTROLLER at 10.0.0.1:{CONTROLLER_PORT}: cannot log in as node: "
         "PLAIN is not accepted, the server supports OAUTHBEARER"
     )
-    assert caplog.messages.count(message) == len(nodes.brokers)
+    levels = [record.levelname for record in caplog.records if record.getMessage() == message]
+    assert sorted(levels) == ["INFO"] * len(nodes.brokers) + ["WARNING"] * len(nodes.brokers)
 
 
 def test_broker_that_the_controller_does_not_authorize_says_so(caplog: pytest.LogCaptureFixture) -> None:
-    SecuredNodes(1, AUTHORIZER).advance(2)
+    SecuredNodes(1, AUTHORIZER).advance(10)
     assert f"CONTROLLER at 10.0.0.1:{CONTROLLER_PORT}: connection reset by peer; its log may say why" in caplog.text
     assert "User:node from 10.0.0.2 is not authorized on the controller listener" in caplog.text
 
