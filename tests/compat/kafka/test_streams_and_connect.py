@@ -307,6 +307,7 @@ def test_connect(cluster: Cluster, tmp_path: Path) -> None:
             work.survive_kill(leader(cluster, "lines"), "connect-offsets")
             work.until_progress()
         # The new worker has only the compacted topics to tell it the connectors and their positions.
+        # If the old one left a transaction open, the new one starts when that has timed out, after 60 s.
         with running(worker.process):
             work.until_progress()
             work.finish()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strconv"
 
 	"github.com/confluentinc/confluent-kafka-go/kafka"
 )
@@ -126,22 +125,6 @@ func (c *librdkafkaClient) administer(command string, words []string) []string {
 		succeeded(must(admin.DeleteTopics(ctx, words))[0].Error)
 	default:
 		panic("unknown command " + command)
-	}
-	return nil
-}
-
-func (c *librdkafkaClient) run(command string, words []string) []string {
-	switch command {
-	case "connect":
-		c.connect(words[0], words[1:])
-	case "produce":
-		c.produce(words[0], words[1], words[2:])
-	case "transact":
-		c.transact(words[0], words[1])
-	case "consume":
-		return c.consume(words[0], words[1], must(strconv.Atoi(words[2])))
-	default:
-		return c.administer(command, words)
 	}
 	return nil
 }

@@ -8,12 +8,33 @@ import (
 	"bufio"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 )
 
-// A client runs one command. It may panic with an error, which becomes the response.
+// A client's methods may panic with an error, which becomes the response.
 type client interface {
-	run(command string, words []string) []string
+	connect(address string, login []string)
+	produce(topic, mode string, values []string)
+	transact(topic, group string)
+	consume(topic, group string, count int) []string
+	administer(command string, words []string) []string
+}
+
+func run(c client, command string, words []string) []string {
+	switch command {
+	case "connect":
+		c.connect(words[0], words[1:])
+	case "produce":
+		c.produce(words[0], words[1], words[2:])
+	case "transact":
+		c.transact(words[0], words[1])
+	case "consume":
+		return c.consume(words[0], words[1], must(strconv.Atoi(words[2])))
+	default:
+		return c.administer(command, words)
+	}
+	return nil
 }
 
 func check(err error) {
@@ -33,7 +54,7 @@ func respond(c client, words []string) {
 			fmt.Printf("error %q\n", fmt.Sprint(err))
 		}
 	}()
-	fmt.Println("ok", strings.Join(c.run(words[0], words[1:]), " "))
+	fmt.Println("ok", strings.Join(run(c, words[0], words[1:]), " "))
 }
 
 func main() {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/Shopify/sarama"
@@ -26,6 +25,10 @@ type scramClient struct {
 func (s *scramClient) Begin(user, password, authzID string) error {
 	s.ClientConversation = must(s.hash.NewClient(user, password, authzID)).NewConversation()
 	return nil
+}
+
+func (c *saramaClient) connect(address string, login []string) {
+	c.brokers, c.login = []string{address}, login
 }
 
 func (c *saramaClient) config() *sarama.Config {
@@ -149,22 +152,6 @@ func (c *saramaClient) administer(command string, words []string) []string {
 		check(admin.DeleteConsumerGroup(words[0]))
 	default:
 		panic("unknown command " + command)
-	}
-	return nil
-}
-
-func (c *saramaClient) run(command string, words []string) []string {
-	switch command {
-	case "connect":
-		c.brokers, c.login = words[:1], words[1:]
-	case "produce":
-		c.produce(words[0], words[1], words[2:])
-	case "transact":
-		c.transact(words[0], words[1])
-	case "consume":
-		return c.consume(words[0], words[1], must(strconv.Atoi(words[2])))
-	default:
-		return c.administer(command, words)
 	}
 	return nil
 }
