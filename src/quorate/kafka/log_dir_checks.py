@@ -15,7 +15,6 @@ from quorate.kafka.log.file_names import TEMPORARY, parse_folder
 from quorate.kafka.log.meta_properties import (
     PROPERTIES,
     MetaProperties,
-    id_from,
     id_text,
     pack_meta_properties,
     read_meta_properties,
@@ -82,19 +81,20 @@ class StorageDirectories:
                 " is unknown: restore the file, or move the partitions away"
             )
         self.cluster_id = self._cluster_id()
-        if config.controller and list(config.voters) == [config.node_id]:
+        from_zookeeper = any(identity.version == 0 for identity in self._found.values())
+        if config.controller and (from_zookeeper or list(config.voters) == [config.node_id]):
             self._require_metadata(disks)
         folders = {
-            path: StorageDirectory(path, disk, self._found.get(path) or self._new_identity(), failures.get(path, ""))
+            path: StorageDirectory(path, disk, self._identity(path), failures.get(path, ""))
             for path, disk in opened.items()
         }
         self.logs = [folders[path] for path in config.log_dirs]
         self.metadata = folders[config.metadata_dir] if config.controller else None
 
     def format_metadata_folder(self, failed: Callable[[str], None]) -> None:
-        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so as a log directory."""
+        """Write ``meta.properties`` to ``metadata.log.dir`` if needed, unless the broker does so as a log directory."""
         folder = self.metadata
-        if folder is None or folder.path in self._found or (self._config.broker and folder in self.logs):
+        if folder is None or not folder.identity.changed or (self._config.broker and folder in self.logs):
             return
         temporary = PROPERTIES + TEMPORARY
         write = Write(temporary, 0, [pack_meta_properties(folder.identity, self._env.wall_ms())])
@@ -120,10 +120,10 @@ class StorageDirectories:
             self._with_partitions.append(path)
         if identity is None:
             return
-        if identity.node_id != config.node_id:
+        if identity.node_id != config.node_id and (identity.version or identity.node_id >= 0):
             raise UsageError(f"{path}: it belongs to node {identity.node_id}, but node.id is {config.node_id}")
         for other, known in self._found.items():
-            if known.directory_id == identity.directory_id:
+            if identity.directory_id and known.directory_id == identity.directory_id:
                 raise UsageError(
                     f"{other} and {path} have the same directory.id {id_text(known.directory_id)} in {PROPERTIES};"
                     " expected a different id for each folder"
@@ -141,29 +141,39 @@ class StorageDirectories:
             raise UsageError(
                 f"{clusters[cluster_id]} belongs to the cluster {cluster_id}, and not to {config.cluster_id}"
             )
-        try:
-            id_from(cluster_id)
-        except ValueError as error:
-            raise UsageError(f"invalid cluster id: {error}") from None
+        if not cluster_id or cluster_id != cluster_id.strip() or not cluster_id.isprintable():
+            raise UsageError(f"invalid cluster id {cluster_id!r}, expected printable text without surrounding spaces")
         return cluster_id
 
     def _require_metadata(self, disks: Disks) -> None:
-        """Raise UsageError if the only controller has partitions but no metadata.
+        """Raise UsageError if this controller has partitions but no metadata.
 
-        It cannot get the metadata from another node, and would start an empty cluster.
+        The only controller cannot get the metadata from another node, nor can the nodes of a cluster whose metadata is
+        still in ZooKeeper. They would start an empty cluster.
         """
         root = self._config.metadata_dir
         if not self._with_partitions or disks(f"{root}/{member.FOLDER}").list(""):
             return
         if not _apache_files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
+            if any(identity.version == 0 for identity in self._found.values()):
+                raise UsageError(
+                    f"{self._with_partitions[0]} holds partitions whose metadata is in ZooKeeper ({PROPERTIES} has"
+                    " version 0): migrate the cluster to KRaft with Apache Kafka 3.9 first"
+                )
             raise UsageError(
                 f"{self._with_partitions[0]} holds partitions, but the only controller finds no metadata in"
                 f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the "
                 "partitions away"
             )
 
-    def _new_identity(self) -> MetaProperties:
-        return MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
+    def _identity(self, path: str) -> MetaProperties:
+        """Return a directory's identity. As in Kafka, a directory that has no id yet gets a random one."""
+        found = self._found.get(path)
+        if found is not None and found.directory_id:
+            return found
+        identity = MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
+        identity.changed = True
+        return identity
 
 
 def _holds_metadata(disk: Disk) -> bool:

@@ -39,8 +39,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster-id",
         metavar="ID",
         default=os.environ.get("CLUSTER_ID", ""),
-        help="the cluster ID for unformatted folders, in Kafka's format (default: $CLUSTER_ID, or derived from the "
-        "controllers' addresses)",
+        help="the cluster ID for unformatted folders (default: $CLUSTER_ID, or derived from the controllers' "
+        "addresses)",
     )
     parser.add_argument(
         "--export",

@@ -17,6 +17,7 @@ from quorate.kafka.config.listeners import (
     VOTERS,
 )
 from quorate.kafka.config.server import PLAINTEXT, ScramUser
+from quorate.kafka.security.login import SCRAM_HASHES
 
 PREFIX = "KAFKA_CFG_"
 VOLUME_DIR = "/bitnami"
@@ -198,7 +199,7 @@ class Variables:
         }
         if password := self._get("KAFKA_INTER_BROKER_PASSWORD"):
             passwords[_text(found, "sasl.mechanism.inter.broker.protocol"), self._user("INTER_BROKER")] = password
-        return [ScramUser(*key, password) for key, password in passwords.items() if key[0].startswith("SCRAM")]
+        return [ScramUser(*key, password) for key, password in passwords.items() if key[0] in SCRAM_HASHES]
 
 
 def _protocols(found: Mapping[str, Setting]) -> dict[str, str]:

@@ -7,6 +7,7 @@ dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` has the vari
 import os
 import re
 from collections.abc import Mapping
+from itertools import chain
 from typing import NamedTuple
 
 from quorate.common import properties
@@ -146,11 +147,11 @@ def _add_single_node(found: dict[str, Setting]) -> None:
 
 
 def _log_dir(is_bitnami: bool) -> str:
-    """Return the images' log directory that is formatted, or else the first that exists, such as a mounted volume."""
+    """Return the images' log directory that is formatted, or else one that is mounted, or else one that exists."""
     candidates = [bitnami.DATA_DIR, *LOG_DIRS] if is_bitnami else LOG_DIRS
     for path in candidates:
         if os.path.exists(f"{path}/meta.properties"):
             return path
     if is_bitnami and os.path.isdir(bitnami.VOLUME_DIR):
         return bitnami.DATA_DIR
-    return next((path for path in candidates if os.path.isdir(path)), candidates[-1])
+    return next(chain(filter(os.path.ismount, reversed(LOG_DIRS)), filter(os.path.isdir, LOG_DIRS)), LOG_DIRS[-1])

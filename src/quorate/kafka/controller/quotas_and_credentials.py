@@ -5,6 +5,7 @@ import hmac
 import math
 from logging import getLogger
 
+from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
@@ -68,6 +69,15 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
                 log.warning("the quota %s is stored, but has no effect here", key)
     if reason:
         raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
+
+
+def add_scram_user(builder: ResultBuilder, user: ScramUser) -> None:
+    """Add the credential for a password, with the iteration count that ``kafka-storage format --add-scram`` uses."""
+    number, hash_name = next((key, hashed) for key, (name, hashed) in MECHANISMS.items() if name == user.mechanism)
+    salt = builder.random.randbytes(32)
+    salted = hashlib.pbkdf2_hmac(hash_name, user.password.encode(), salt, ITERATIONS_MIN)
+    row = {"name": user.name, "mechanism": number, "iterations": ITERATIONS_MIN}
+    _alter_credential(builder, {**row, "salt": salt, "salted_password": salted})
 
 
 def alter_scram(builder: ResultBuilder, request: Message) -> Message:

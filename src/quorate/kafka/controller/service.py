@@ -10,19 +10,21 @@ and nothing has to be rolled back.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller import brokers, leader_election
 from quorate.kafka.controller.bootstrap import first_records
 from quorate.kafka.controller.broker_heartbeats import NEVER, BrokerHeartbeatManager
 from quorate.kafka.controller.dispatch import handle
 from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
+from quorate.kafka.controller.quotas_and_credentials import add_scram_user
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
@@ -71,6 +73,7 @@ class QuorumController:
         voters: Callable[[], Mapping[int, tuple[str, int]]],
         initial_state: Callable[[Callable[[bytes], None]], None],
         role_changed: Callable[[], None],
+        scram_users: Sequence[ScramUser] = (),
     ) -> None:
         """Create the controller with an empty image.
 
@@ -84,6 +87,7 @@ class QuorumController:
             voters: Returns the controllers' addresses by node id. There can be only one process for each of these ids.
             initial_state: Finds the snapshot that a new cluster begins with (``InitialState.find``).
             role_changed: Called when the leadership changes.
+            scram_users: The users that a new cluster begins with.
         """
         self.env = env
         self.replica = replica
@@ -94,6 +98,7 @@ class QuorumController:
         self._missing = missing
         self.voters = voters
         self._initial_state = initial_state
+        self._scram_users = scram_users
         self._role_changed = role_changed
         self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
@@ -390,6 +395,8 @@ class QuorumController:
         else:
             builder = self._new_builder()
             first_records(builder, found)
+            for user in self._scram_users:
+                add_scram_user(builder, user)
             self._submit(builder, _ignore)
         self._role_changed()
 

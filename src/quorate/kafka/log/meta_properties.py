@@ -5,6 +5,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from datetime import UTC, datetime
 from typing import Final
 
+from quorate.common import properties
 from quorate.common.disk import Disk
 from quorate.errors import UsageError
 from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
@@ -16,15 +17,18 @@ class MetaProperties:
     """The identity of a log directory.
 
     ``cluster_id`` is the text from the file. ``directory_id`` has 16 bytes, which the file holds as 22 characters of
-    URL-safe Base64.
+    URL-safe Base64. It is empty if Kafka before 3.7 wrote the file. ``version`` is 0 if a broker with ZooKeeper wrote
+    it; ``node_id`` may then be -1 for unknown. ``changed`` says that the file must be replaced with this identity.
     """
 
-    __slots__ = ("cluster_id", "directory_id", "node_id")
+    __slots__ = ("changed", "cluster_id", "directory_id", "node_id", "version")
 
-    def __init__(self, node_id: int, cluster_id: str, directory_id: bytes) -> None:
+    def __init__(self, node_id: int, cluster_id: str, directory_id: bytes, version: int = 1) -> None:
         self.node_id = node_id
         self.cluster_id = cluster_id
         self.directory_id = directory_id
+        self.version = version
+        self.changed = False
 
 
 def read_meta_properties(disk: Disk) -> MetaProperties | None:
@@ -36,18 +40,17 @@ def read_meta_properties(disk: Disk) -> MetaProperties | None:
     """
     if not disk.exists(PROPERTIES):
         return None
-    values: dict[str, str] = {}
-    for line in disk.read(PROPERTIES).decode("utf-8", "replace").splitlines():
-        name, sign, value = line.partition("=")
-        if sign and not line.startswith(("#", "!")):
-            values[name.strip()] = value.strip().replace("\\", "")
-    if values.get("version") != "1":
-        raise UsageError(
-            f"{PROPERTIES}: version is {values.get('version')}, expected 1 (a folder of Kafka with ZooKeeper has 0)"
-        )
+    text = disk.read(PROPERTIES).decode("latin-1")
+    values = {found.key: found.value for found in properties.parse(text, PROPERTIES)}
+    version = values.get("version", "0")
+    if version not in ("0", "1"):
+        raise UsageError(f"{PROPERTIES}: version is {version}, expected 0 or 1")
     try:
-        directory = id_from(values["directory.id"])
-        return MetaProperties(int(values["node.id"]), values["cluster.id"], directory)
+        node_id = int(values["node.id"] if version == "1" else values.get("broker.id", "-1"))
+        directory = id_from(values["directory.id"]) if "directory.id" in values else b""
+        # Kafka replaces the reserved ids, which are the numbers below 100.
+        directory = directory if int.from_bytes(directory) >= 100 else b""
+        return MetaProperties(node_id, values["cluster.id"], directory, int(version))
     except KeyError as error:
         raise UsageError(f"{PROPERTIES}: {error.args[0]} is missing") from None
     except ValueError as error:
@@ -58,7 +61,7 @@ def pack_meta_properties(identity: MetaProperties, now_ms: int) -> bytes:
     date = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%a %b %d %H:%M:%S UTC %Y")
     return (
         f"#\n#{date}\nnode.id={identity.node_id}\ndirectory.id={id_text(identity.directory_id)}\n"
-        f"version=1\ncluster.id={identity.cluster_id}\n"
+        f"version=1\ncluster.id={properties.escape(identity.cluster_id)}\n"
     ).encode()
 
 

@@ -142,6 +142,7 @@ class ControllerMember:
             self.voters,
             self._initial_state.find,
             self._role_changed,
+            config.scram_users,
         )
         self._services.append(service)
         return service

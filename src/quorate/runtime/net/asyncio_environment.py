@@ -247,8 +247,14 @@ def _set_buffer(sock: socket.socket, option: int, size: int) -> None:
         sock.setsockopt(socket.SOL_SOCKET, option, size)
 
 
-def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """Return listening sockets for all addresses of ``host``, on the same port. Raises UsageError."""
+def check_address(host: str, port: int) -> None:
+    """Raise the UsageError that ``listen`` would raise now, without accepting a connection."""
+    for sock in _bind(host, port, None):
+        sock.close()
+
+
+def _bind(host: str, port: int, backlog: int | None) -> list[socket.socket]:
+    """Return sockets for all addresses of ``host``, on one port. With a backlog, they listen. Raises UsageError."""
     shown = f"[{host}]:{port}" if ":" in host else f"{host or '*'}:{port}"
     if not 0 <= port <= 65535:
         raise UsageError(f"cannot listen on {shown}: a port is a number from 0 to 65535")
@@ -262,7 +268,8 @@ def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if address == "::" else 1)
             sock.setblocking(False)
             sock.bind((address, port))
-            sock.listen(backlog)
+            if backlog is not None:
+                sock.listen(backlog)
             if port == 0:
                 port = sock.getsockname()[1]
     except (OSError, UnicodeError) as error:
