@@ -1,6 +1,7 @@
 """A Kafka node as a process: it locks the log directories and runs a ``KafkaNode`` on them."""
 
 import asyncio
+import contextlib
 import errno
 import fcntl
 import logging
@@ -9,9 +10,10 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from pathlib import Path
 
 from quorate.common.environment import Listener
-from quorate.errors import UnavailableError, UsageError
+from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
@@ -23,7 +25,7 @@ from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net import resolver
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, SocketOptions
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, SocketOptions, check_address
 from quorate.runtime.process import allocator
 from quorate.runtime.process.sd_notify import ELECTING
 
@@ -57,48 +59,79 @@ class KafkaProcess:
         env.socket_options = _socket_options(config)
         # The certificates are loaded first, so that a bad one leaves the disk unchanged.
         self._transports = _transports(env, config)
-        self._locks = self._lock_folders()
-        shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
+        self._locks: list[int] = []
+        self._created: list[Path] = []
+        """The directories and lock files that this start has created, each after its parent."""
         self._serves = False
         self._metrics: Listener | None = None
         config.security.key_source = self._keys
         config.resolve = self._resolve
         self._lookups: set[asyncio.Task[resolver.Resolved]] = set()
         try:
+            self._lock_folders()
+            self._check_addresses()
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
+            shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
+            self._created.clear()
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self.node.start()
             exposure.warn(open_ports(config))
             env.advanced.append(self._age)
         except BaseException:
+            self._remove_created()
             self._close()
             raise
 
-    def _lock_folders(self) -> list[int]:
+    def _check_addresses(self) -> None:
+        """Raise UsageError if a port is unavailable. The broker opens its ports only after it has written to disk."""
+        config = self._config
+        for listener in (*config.listeners, *config.controller_listeners[:1]):
+            try:
+                check_address(listener.host, listener.port)
+            except UnavailableError:
+                raise
+            except UsageError as error:
+                raise ConfigError(f"listeners: {error}", config.file) from None
+        if config.metrics is not None:
+            check_address(*config.metrics)
+
+    def _note_missing(self, folder: str) -> None:
+        path = Path(folder).absolute()
+        self._created += [each for each in (*reversed(path.parents), path) if not os.path.lexists(each)]
+
+    def _remove_created(self) -> None:
+        """Leave the disk as it was before a start that was refused. Directories that hold files stay."""
+        for path in reversed(self._created):
+            with contextlib.suppress(OSError):
+                path.unlink() if path.name == _LOCK else path.rmdir()
+
+    def _lock_folders(self) -> None:
         """Lock all directories. Raises UsageError if one is listed twice, is in use, or is required but unusable."""
         config = self._config
         names: dict[str, str] = {}
         for folder in config.log_dirs:
             path = os.path.realpath(folder)
             if path in names:
-                raise UsageError(f"{config.file}: log.dirs names one folder twice: {names[path]} and {folder}")
+                raise ConfigError(f"log.dirs: names one folder twice: {names[path]} and {folder}", config.file)
             names[path] = folder
         config.metadata_dir = names.setdefault(os.path.realpath(config.metadata_dir), config.metadata_dir)
-        locks = []
         for folder in names.values():
+            self._note_missing(folder)
+            is_new = not os.path.lexists(f"{folder}/{_LOCK}")
             try:
-                locks.append(lock(folder))
+                self._locks.append(lock(folder))
+                self._created += [Path(folder, _LOCK)] * is_new
             except UsageError as error:
                 self._unusable[folder] = str(error)
                 needed = config.controller and folder == config.metadata_dir
                 if needed or isinstance(error, UnavailableError) or self._unusable.keys() >= set(config.log_dirs):
                     raise
-        return locks
 
     def _disk(self, folder: str) -> FileDisk:
         try:
             if folder not in self._unusable:
+                self._note_missing(folder)
                 os.makedirs(folder, exist_ok=True)
         except OSError as error:
             raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None

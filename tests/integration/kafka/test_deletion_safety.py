@@ -111,7 +111,7 @@ def test_node_refuses_to_start_on_inconsistent_directories(single: Cluster, tmp_
     misconfigurations: list[tuple[dict[str, object], str]] = [
         ({"log.dirs": f"{tmp_path}/new,{data}"}, f"set metadata.log.dir={data}"),
         ({"metadata.log.dir": tmp_path / "new"}, f"set metadata.log.dir={data}"),
-        ({"log.dirs": f"{data},{tmp_path}/link"}, "log.dirs names one folder twice"),
+        ({"log.dirs": f"{data},{tmp_path}/link"}, "log.dirs: names one folder twice"),
         ({"log.dirs": f"{data},{tmp_path}/copy"}, "have the same directory.id"),
         ({"log.dirs": f"{data},{tmp_path}/foreign"}, "belong to several clusters"),
     ]
