@@ -87,12 +87,7 @@ class KafkaProcess:
         """Raise UsageError if a port is unavailable. The broker opens its ports only after it has written to disk."""
         config = self._config
         for listener in (*config.listeners, *config.controller_listeners[:1]):
-            try:
-                check_address(listener.host, listener.port)
-            except UnavailableError:
-                raise
-            except UsageError as error:
-                raise ConfigError(f"listeners: {error}", config.file) from None
+            check_address(listener.host, listener.port)
         if config.metrics is not None:
             check_address(*config.metrics)
 
@@ -104,7 +99,7 @@ class KafkaProcess:
         """Leave the disk as it was before a start that was refused. Directories that hold files stay."""
         for path in reversed(self._created):
             with contextlib.suppress(OSError):
-                path.unlink() if path.name == _LOCK else path.rmdir()
+                (os.unlink if path.name == _LOCK else os.rmdir)(path)
 
     def _lock_folders(self) -> None:
         """Lock all directories. Raises UsageError if one is listed twice, is in use, or is required but unusable."""
@@ -121,7 +116,8 @@ class KafkaProcess:
             is_new = not os.path.lexists(f"{folder}/{_LOCK}")
             try:
                 self._locks.append(lock(folder))
-                self._created += [Path(folder, _LOCK)] * is_new
+                if is_new:
+                    self._created.append(Path(folder, _LOCK))
             except UsageError as error:
                 self._unusable[folder] = str(error)
                 needed = config.controller and folder == config.metadata_dir

@@ -14,12 +14,10 @@ from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AdminClient
 from tests.support import kafka
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster
-from tests.support.kafka_wire import Wire
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
 COMMAND = [sys.executable, "-m", "quorate", "kafka"]
-PROVIDER = "org.apache.kafka.common.config.provider.EnvVarConfigProvider"
 
 
 def with_variables(variables: Mapping[str, object]) -> list[str]:
@@ -124,36 +122,36 @@ def test_bitnami_users_log_in_with_every_mechanism(tmp_path: Path) -> None:
     assert "cluster.id=abcdefghijklmnopqrstuv" in (tmp_path / "data" / "meta.properties").read_text()
 
 
-@pytest.mark.setting("config.providers")
-def test_provider_supplies_a_value(tmp_path: Path, controllers: int) -> None:
-    settings = {"config.providers": "env", "config.providers.env.class": PROVIDER, "broker.rack": "${env:ZONE}"}
-    hosts = [(HOST, with_variables({"ZONE": "north"}))]
-    with Cluster(OURS, tmp_path, settings=settings, hosts=hosts, controllers=controllers) as cluster:
-        with Wire(HOST, cluster.nodes[0].port) as wire:
-            assert [broker["rack"] for broker in wire.request("Metadata", 9, topics=[])["brokers"]] == ["north"]
-
-
 def test_broker_id_may_exceed_the_limit_of_controllers(tmp_path: Path) -> None:
     with Cluster(OURS, tmp_path, first=2_000_000_000, controllers=1) as cluster:
         write({"bootstrap.servers": cluster.nodes[0].address})
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [OURS, pytest.param(APACHE, marks=pytest.mark.skipif(bool(kafka.why_no_apache()), reason="no Apache Kafka"))],
-)
-def test_directory_of_version_0_without_an_id_gets_one(tmp_path: Path, kind: str) -> None:
-    with Cluster(kind, tmp_path, settings={"group.initial.rebalance.delay.ms": "0"}) as cluster:
-        [node] = cluster.nodes
+@pytest.mark.skipif(bool(kafka.why_no_apache()), reason=kafka.why_no_apache())
+def test_directories_from_before_directory_ids_get_one(tmp_path: Path) -> None:
+    """Apache Kafka writes the metadata of 3.6, which names no directories. Version 0 is left from ZooKeeper mode."""
+    cluster = Cluster(APACHE, tmp_path)
+    [node] = cluster.nodes
+    options = ["--cluster-id", "old", "--release-version", "3.6", "--config", str(node.config)]
+    subprocess.run(kafka.java("kafka.tools.StorageTool", "format", *options), check=True, timeout=TIMEOUT_S)
+    with cluster:
         client = {"bootstrap.servers": node.address}
         write(client)
         node.stop()
-        file = node.folder / "data" / "meta.properties"
-        [cluster_id] = re.findall(r"cluster\.id=.*", file.read_text())
-        file.write_text(f"version=0\nbroker.id=1\n{cluster_id}\n")
-        node.start()
-        assert read_in_group(client) == b"first"
-        assert re.search(r"^directory\.id=\S{22}$", file.read_text(), re.MULTILINE)
+        old = {"data": "version=0\nbroker.id=1\ncluster.id=old", "metadata": "version=1\nnode.id=1\ncluster.id=old"}
+        for name, text in old.items():
+            (node.folder / name / "meta.properties").write_text(text)
+        node.kind = OURS
+        ids = []
+        for _ in range(2):
+            node.start()
+            cluster.serving()
+            assert read_in_group({**client, "enable.auto.commit": False}) == b"first"
+            node.stop()
+            texts = [(node.folder / name / "meta.properties").read_text() for name in old]
+            ids.append(re.findall(r"directory\.id=(\S{22})", "".join(texts)))
+        assert ids[0] == ids[1]
+        assert len(set(ids[0])) == 2
 
 
 def files(folder: Path) -> dict[Path, bytes | None]:

@@ -69,7 +69,7 @@ def _load(arguments: argparse.Namespace) -> ServerConfig:
     from quorate.kafka.config import variables
 
     image = variables.read(os.environ, overrides, ignored)
-    config = serverfile.build(image.settings, image.file, socket.gethostname(), os.environ, ignored)
+    config = serverfile.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
     config.cluster_id = arguments.cluster_id or image.cluster_id
     config.new_cluster_id = variables.DEFAULT_CLUSTER_ID
     config.scram_users = image.scram_users

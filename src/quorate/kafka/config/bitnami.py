@@ -37,10 +37,15 @@ _ALIASES = {
     "KAFKA_MAX_MESSAGE_BYTES": "KAFKA_CFG_MESSAGE_MAX_BYTES",
     "KAFKA_SEGMENT_BYTES": "KAFKA_CFG_LOG_SEGMENT_BYTES",
 }
-_SETTINGS_FROM_FILES = ("KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "KAFKA_CFG_SASL_ENABLED_MECHANISMS")
+_OTHERS_FROM_FILES = (
+    "KAFKA_OPTS",
+    "KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
+    "KAFKA_CFG_SASL_ENABLED_MECHANISMS",
+)
 _CLUSTER_ID = "KAFKA_CLUSTER_ID"
 _MECHANISMS = "sasl.enabled.mechanisms"
 _SECURITY = "org.apache.kafka.common.security"
+_JAAS_PROPERTY = "java.security.auth.login.config"
 _SOURCE = "the defaults of Bitnami's image"
 
 
@@ -65,11 +70,19 @@ class Variables:
             if name.startswith("KAFKA_") and name.endswith("_COMMAND") and value:
                 raise ConfigError("commands are not run, expected the value in a variable of its own", name)
             plain = name.removesuffix("_FILE")
-            if plain != name and value and (_OWN.fullmatch(plain) or plain in (_CLUSTER_ID, *_SETTINGS_FROM_FILES)):
+            if plain != name and value and (_OWN.fullmatch(plain) or plain in (_CLUSTER_ID, *_OTHERS_FROM_FILES)):
                 name, value = plain, _read(value, name).rstrip("\n")
             (self._own if _OWN.fullmatch(name) or name == _CLUSTER_ID else self.others)[name] = value
         self._mounted_dir = self._get("KAFKA_MOUNTED_CONF_DIR", f"{VOLUME_DIR}/kafka/config")
         self.mounted_file = f"{self._mounted_dir}/server.properties"
+        self._jaas_file = self._find("kafka_jaas.conf")
+        if self._jaas_file:
+            options = f"{self.others.get('KAFKA_OPTS', '')} -D{_JAAS_PROPERTY}={self._jaas_file}"
+            self.others["KAFKA_OPTS"] = options
+
+    def _find(self, name: str) -> str:
+        """Return the path of a mounted file, or an empty string."""
+        return next(filter(os.path.isfile, (f"{folder}/{name}" for folder in (self._mounted_dir, CONFIG_DIR))), "")
 
     def _get(self, variable: str, default: str = "") -> str:
         return self._own.get(variable) or default
@@ -117,7 +130,8 @@ class Variables:
         kind = self._get(variable, "JKS").upper()
         if kind not in ("JKS", "PEM"):
             raise ConfigError(f"invalid value {kind!r}, expected JKS or PEM", variable)
-        yield Setting("ssl.client.auth", self._get("KAFKA_TLS_CLIENT_AUTH", "required"), "KAFKA_TLS_CLIENT_AUTH")
+        if "SSL" in protocols.values() or self._get("KAFKA_TLS_CLIENT_AUTH"):
+            yield Setting("ssl.client.auth", self._get("KAFKA_TLS_CLIENT_AUTH", "required"), "KAFKA_TLS_CLIENT_AUTH")
         for listener in protocols:
             specific = f"KAFKA_TLS_{listener}_CLIENT_AUTH"
             if self._get(specific):
@@ -139,11 +153,10 @@ class Variables:
             yield Setting("ssl.truststore.location", path, "KAFKA_TLS_TRUSTSTORE_FILE")
 
     def _certificate(self, name: str) -> str:
-        paths = [f"{folder}/certs/{name}" for folder in (self._mounted_dir, CONFIG_DIR)]
-        for path in paths:
-            if os.path.isfile(path):
-                return path
-        raise ConfigError(f"a listener uses TLS, but there is neither {' nor '.join(paths)}", "KAFKA_TLS_TYPE")
+        path = self._find(f"certs/{name}")
+        if not path:
+            raise ConfigError(f"a listener uses TLS, but {self._mounted_dir}/certs/{name} is missing", "KAFKA_TLS_TYPE")
+        return path
 
     # ---- SASL
 
@@ -165,9 +178,11 @@ class Variables:
         source = f"KAFKA_{role}_PASSWORD" if role else "KAFKA_CLIENT_USERS"
         for mechanism in mechanisms:
             key = f"{prefix}.{mechanism.lower()}.sasl.jaas.config"
-            if key in found or not mechanism.startswith(("PLAIN", "SCRAM")):
+            if key in found or self._jaas_file or not mechanism.startswith(("PLAIN", "SCRAM")):
                 continue
             if not self._get(source):
+                if _JAAS_PROPERTY in self.others.get("KAFKA_OPTS", ""):
+                    continue
                 raise ConfigError(f"is missing, and the listener {listener} uses SASL", source)
             users = {} if role == "CONTROLLER" else self._clients()
             options = {}

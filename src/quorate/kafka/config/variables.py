@@ -56,12 +56,14 @@ class ImageSettings(NamedTuple):
         file: The mounted ``server.properties``, or ``SOURCE`` if there is none.
         cluster_id: The cluster id from Bitnami's variables, or an empty string.
         scram_users: The users to create in a new cluster.
+        environ: The environment as the image passes it on to Kafka.
     """
 
     settings: list[Setting]
     file: str
     cluster_id: str
     scram_users: list[ScramUser]
+    environ: Mapping[str, str]
 
 
 def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
@@ -72,10 +74,12 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     image = bitnami.Variables(environ) if bitnami.is_used(environ) else None
     cluster_id = "" if image is None else image.cluster_id()
     given = _from_variables(environ if image is None else image.others)
+    environ = environ if image is None else {**environ, **image.others}
     if image is not None and os.path.exists(image.mounted_file):
         for setting in given.values():
             ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
-        return ImageSettings([*_from_file(image.mounted_file), *overrides], image.mounted_file, cluster_id, [])
+        settings = [*_from_file(image.mounted_file), *overrides]
+        return ImageSettings(settings, image.mounted_file, cluster_id, [], environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)
@@ -89,7 +93,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         users = image.apply(found, ignored)
     if "log.dir" not in found:
         _add_defaults(found, {"log.dirs": _log_dir(image is not None)})
-    return ImageSettings(list(found.values()), file, cluster_id, users)
+    return ImageSettings(list(found.values()), file, cluster_id, users, environ)
 
 
 def _from_file(path: str) -> list[Setting]:

@@ -2,8 +2,9 @@
 
 import pytest
 
+from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config.parser import parse
+from quorate.kafka.config.parser import build, parse
 from quorate.kafka.config.server import ServerConfig
 
 SMALL = """\
@@ -160,6 +161,71 @@ def test_ignored_settings_cause_a_warning_unless_default() -> None:
         "server.properties:8: ssl.keymanager.algorithm: this Kafka setting has no effect here: "
         "TLS uses OpenSSL, not Java's providers and checks",
     ]
+
+
+@pytest.mark.parametrize(
+    ("lines", "warning"),
+    [
+        ("num.partitons=3", "6: num.partitons: unknown setting, which has no effect; did you mean num.partitions?"),
+        ("quorate.metrics.port=9404", "did you mean quorate.metrics.address?"),
+        ("retention.ms=1", "6: retention.ms: this is a topic setting, which has no effect here; did you mean log.re"),
+        ("zookeeper.connect=a:2181", "6: zookeeper.connect: unknown setting"),
+        ("security.protocol=SSL", "6: security.protocol: unknown setting"),
+        ("logs.dir=/logs\nlog.dir=/data", "6: logs.dir: unknown setting"),
+        ("min.insync.replica=1", "6: min.insync.replica: unknown setting"),
+        ("listener.name.other.ssl.client.auth=required", "there is no such listener, expected one of plaintext, contr"),
+        ("client.quota.callback.class=a.B", "6: client.quota.callback.class: this Kafka setting has no effect"),
+    ],
+)
+def test_harmless_setting_is_a_warning_or_with_strict_config_an_error(lines: str, warning: str) -> None:
+    [found] = read(SMALL + lines).warnings
+    assert warning in found
+    with pytest.raises(ConfigError, match=r"server\.properties:6: .*--strict-config"):
+        build(from_properties(SMALL + lines, "server.properties"), "", "here", {}, IgnoredSettings(strict=True))
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("min.insync.replica=2", "unsafe; did you mean min.insync.replicas?"),
+        ("min.in.sync.replicas=2", "unsafe; did you mean min.insync.replicas?"),
+        ("log.retention.hour=-1", "unsafe; did you mean log.retention.hours?"),
+        ("log_dirs=/data", "unsafe; did you mean log.dirs?"),
+        ("authorizer.class=a.B", "unsafe; did you mean authorizer.class.name?"),
+        ("SSL.Client.Auth=required", "unsafe; did you mean ssl.client.auth?"),
+        ("listener.name.controller.ssl.client.auht=required", "did you mean listener.name.controller.ssl.client.auth?"),
+        ("listener.name.controler.ssl.client.auth=required", "did you mean listener.name.controller.ssl.client.auth?"),
+        ("create.topic.policy.class.name=a.B", "cannot load the Java class 'a.B'"),
+        ("listener.name.controller.principal.builder.class=a.B", "cannot load the Java class 'a.B'"),
+        ("remote.log.storage.system.enable=true", "tiered storage is not supported"),
+        ("listeners=PLAINTEXT://:1,SASL_SSL://:2,CONTROLLER://:3", "CONTROLLER is not listed in listener.security"),
+    ],
+)
+def test_setting_that_is_unsafe_to_ignore_is_refused(line: str, text: str) -> None:
+    message = error_message(SMALL + line)
+    assert message.startswith(f"server.properties:6: {line.partition('=')[0]}: ")
+    assert text in message
+
+
+@pytest.mark.parametrize(
+    ("lines", "text"),
+    [
+        ("num.partitions=${e:SECRET}", "8: num.partitions: invalid value (from ${e:SECRET}): Not a number of type INT"),
+        ("listeners=${e:SECRET}", "8: listeners: invalid listener (from ${e:SECRET})"),
+        ("authorizer.class.name=${e:SECRET}", "8: authorizer.class.name: (from ${e:SECRET}) is not supported"),
+        ("ssl.principal.mapping.rules=${e:SECRET}", "8: ssl.principal.mapping.rules: "),
+        ("ssl.key.password=${e:OTHER}", "8: ssl.key.password: ${e:OTHER}: the variable is not set"),
+        ("config.providers.e.class=a.B\nbroker.rack=${e:SECRET}", "9: broker.rack: ${e:SECRET}: a.B is not supported"),
+    ],
+)
+def test_error_shows_the_reference_to_a_provider_and_not_its_value(lines: str, text: str) -> None:
+    provider = (
+        "config.providers=e\nconfig.providers.e.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider"
+    )
+    with pytest.raises(ConfigError) as caught:
+        build(from_properties(f"{SMALL}{provider}\n{lines}", "f"), "f", "here", {"SECRET": "hidden"}, IgnoredSettings())
+    assert text in str(caught.value)
+    assert "hidden" not in str(caught.value)
 
 
 def test_invalid_topic_default_is_rejected() -> None:

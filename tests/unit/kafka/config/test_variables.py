@@ -1,0 +1,160 @@
+"""The configuration that ``quorate kafka`` builds from the variables of the common container images."""
+
+from pathlib import Path
+
+import pytest
+
+from quorate.common.settings import IgnoredSettings
+from quorate.errors import ConfigError
+from quorate.kafka.config import bitnami, parser, variables
+from quorate.kafka.config.server import ServerConfig
+
+NODE = {
+    "PROCESS_ROLES": "broker,controller",
+    "NODE_ID": "1",
+    "CONTROLLER_QUORUM_VOTERS": "1@a:9093",
+    "CONTROLLER_LISTENER_NAMES": "CONTROLLER",
+    "LISTENERS": "PLAINTEXT://:9092,CONTROLLER://:9093",
+}
+APACHE = {f"KAFKA_{name}": value for name, value in NODE.items()}
+BITNAMI = {f"KAFKA_CFG_{name}": value for name, value in NODE.items()}
+SASL = {
+    **BITNAMI,
+    "KAFKA_CFG_LISTENERS": "PLAINTEXT://:9092,SASL_PLAINTEXT://:9094,CONTROLLER://:9093",
+    "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+}
+TLS = {**BITNAMI, "KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:SSL,CONTROLLER:PLAINTEXT"}
+LOGIN = 'org.apache.kafka.common.security.plain.PlainLoginModule required user_ann="a";'
+
+
+@pytest.fixture(autouse=True)
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Move the images' fixed paths into a temporary directory."""
+    monkeypatch.setattr(variables, "MOUNTED_FILE", f"{tmp_path}/server.properties")
+    monkeypatch.setattr(variables, "SECRETS_DIR", str(tmp_path))
+    monkeypatch.setattr(variables, "LOG_DIRS", (f"{tmp_path}/volume", f"{tmp_path}/temporary"))
+    monkeypatch.setattr(bitnami, "VOLUME_DIR", f"{tmp_path}/bitnami")
+    monkeypatch.setattr(bitnami, "DATA_DIR", f"{tmp_path}/bitnami/kafka/data")
+    return tmp_path
+
+
+def read(environ: dict[str, str], *overrides: str) -> ServerConfig:
+    ignored = IgnoredSettings()
+    image = variables.read(environ, parser.overrides(overrides), ignored)
+    return parser.build(image.settings, image.file, "here", image.environ, ignored)
+
+
+def values(environ: dict[str, str]) -> dict[str, str]:
+    return {setting.key: setting.value for setting in variables.read(environ, [], IgnoredSettings()).settings}
+
+
+def test_no_variables_give_one_node_on_port_9092() -> None:
+    config = read({})
+    assert [(each.host, each.port, each.advertised) for each in config.listeners] == [("", 9092, ("localhost", 9092))]
+    assert [(each.host, each.port) for each in config.controller_listeners] == [("127.0.0.1", 9093)]
+    assert config.voters == {1: ("127.0.0.1", 9093)}
+    assert config.warnings == []
+
+
+def test_variables_of_kubernetes_and_of_the_jvm_are_not_settings() -> None:
+    environ = {
+        "KAFKA_PORT": "tcp://10.0.0.1:9092",
+        "KAFKA_PORT_9092_TCP_ADDR": "10.0.0.1",
+        "KAFKA_SERVICE_HOST": "10.0.0.1",
+        "KAFKA_HEADLESS_SERVICE_PORT_TCP_CLIENT": "9092",
+        "KAFKA_HEAP_OPTS": "-Xmx1g",
+        "KAFKA_LOG4J_ROOT_LOGLEVEL": "WARN",
+    }
+    assert values(environ) == values({})
+
+
+def test_names_and_escapes_are_translated_as_in_the_images() -> None:
+    found = values({**APACHE, "KAFKA_A_B__C___D": "one \\\n   two\\n\\\\1 \n", "KAFKA_BROKER_RACK": ""})
+    assert (found["a.b_c-d"], found["broker.rack"]) == ("one two\n\\1", "")
+    assert "offsets.topic.replication.factor" not in found
+
+
+def test_listeners_default_to_the_advertised_ones() -> None:
+    config = read({"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://kafka:19092", "KAFKA_LISTENERS": ""})
+    assert [(each.host, each.port, each.advertised) for each in config.listeners] == [
+        ("0.0.0.0", 19092, ("kafka", 19092))
+    ]
+
+
+def test_overrides_replace_variables_which_replace_the_mounted_file(root: Path) -> None:
+    (root / "server.properties").write_text("num.partitions=2\nbroker.rack=a\nlog.dir=/a\n")
+    config = read({**APACHE, "KAFKA_NUM_PARTITIONS": "3", "KAFKA_BROKER_RACK": "b"}, "broker.rack=c=d")
+    assert (config.log_dirs, config.get("num.partitions"), config.rack) == (["/a"], 3, "c=d")
+
+
+def test_secret_files_become_settings(root: Path) -> None:
+    (root / "keys.jks").touch()
+    (root / "password").write_text("hidden\n")
+    found = values({"KAFKA_SSL_KEYSTORE_FILENAME": "keys.jks", "KAFKA_SSL_KEYSTORE_CREDENTIALS": "password"})
+    assert (found["ssl.keystore.location"], found["ssl.keystore.password"]) == (f"{root}/keys.jks", "hidden")
+
+
+def test_default_log_directory_is_the_formatted_one_or_else_one_that_exists(root: Path) -> None:
+    assert read(APACHE).log_dirs == [f"{root}/temporary"]
+    for name in ("temporary", "volume", "bitnami"):
+        (root / name).mkdir()
+    assert (read(APACHE).log_dirs, read(BITNAMI).log_dirs) == ([f"{root}/volume"], [bitnami.DATA_DIR])
+    (root / "temporary" / "meta.properties").touch()
+    assert read(APACHE).log_dirs == read(BITNAMI).log_dirs == [f"{root}/temporary"]
+
+
+def test_bitnami_initial_controllers_are_the_voters() -> None:
+    environ = {**BITNAMI, "KAFKA_INITIAL_CONTROLLERS": "1@a:9093:first,2@b:9093:second"}
+    del environ["KAFKA_CFG_CONTROLLER_QUORUM_VOTERS"]
+    assert read(environ).voters == {1: ("a", 9093), 2: ("b", 9093)}
+
+
+def test_bitnami_certificates_are_found_and_clients_need_one(root: Path) -> None:
+    folder = root / "bitnami/kafka/config/certs"
+    folder.mkdir(parents=True)
+    for name in ("keystore.jks", "truststore.jks", "keystore.key", "keystore.pem", "truststore.pem"):
+        (folder / f"kafka.{name}").write_text(name)
+    found = values({**TLS, "KAFKA_CERTIFICATE_PASSWORD": "hidden"})
+    assert (found["ssl.client.auth"], found["ssl.truststore.password"]) == ("required", "hidden")
+    assert found["ssl.keystore.location"] == f"{folder}/kafka.keystore.jks"
+    found = values({**TLS, "KAFKA_TLS_TYPE": "PEM", "KAFKA_TLS_PLAINTEXT_CLIENT_AUTH": "none"})
+    assert (found["ssl.keystore.key"], found["ssl.keystore.certificate.chain"]) == ("keystore.key", "keystore.pem")
+    assert found["listener.name.plaintext.ssl.client.auth"] == "none"
+
+
+def test_bitnami_takes_users_from_a_setting_or_a_mounted_jaas_file(root: Path) -> None:
+    plain = {**SASL, "KAFKA_CFG_SASL_ENABLED_MECHANISMS": "PLAIN"}
+    config = read({**plain, "KAFKA_CFG_LISTENER_NAME_SASL_PLAINTEXT_PLAIN_SASL_JAAS_CONFIG": LOGIN})
+    assert config.security.users("SASL_PLAINTEXT") == {"ann": "a"}
+    (root / "kafka_jaas.conf").write_text(f"KafkaServer {{ {LOGIN} }};")
+    assert read({**plain, "KAFKA_MOUNTED_CONF_DIR": str(root)}).security.users("SASL_PLAINTEXT") == {"ann": "a"}
+
+
+def test_bitnami_warns_of_variables_without_effect(root: Path) -> None:
+    [warning] = read({**BITNAMI, "KAFKA_CLIENT_USERS": "ann", "KAFKA_CLIENT_PASSWORDS": "a"}).warnings
+    assert warning.startswith("KAFKA_CLIENT_USERS: listener.security.protocol.map: no listener uses SASL")
+    (root / "server.properties").write_text("\n".join(f"{key}={value}" for key, value in values(APACHE).items()))
+    config = read({"KAFKA_MOUNTED_CONF_DIR": str(root), "KAFKA_CFG_NUM_PARTITIONS": "3"})
+    assert config.get("num.partitions") == 1
+    assert config.warnings[0].startswith("KAFKA_CFG_NUM_PARTITIONS: num.partitions: has no effect")
+
+
+@pytest.mark.parametrize(
+    ("environ", "text"),
+    [
+        ({"KAFKA_ZOOKEEPER_CONNECT": "a:2181"}, "KAFKA_ZOOKEEPER_CONNECT: zookeeper.connect: ZooKeeper mode was"),
+        ({"KAFKA_CONTROLLER_QUORUM_VOTERS": "1@a:1"}, "the environment: process.roles: is missing"),
+        ({"KAFKA_LISTENERS": "SASL_SSL://:1"}, "KAFKA_LISTENERS: listeners: CONTROLLER is not listed"),
+        ({"KAFKA_SSL_KEY_CREDENTIALS": "missing"}, "KAFKA_SSL_KEY_CREDENTIALS: there is no such file"),
+        ({**BITNAMI, "KAFKA_NODE_ID": "2"}, "KAFKA_NODE_ID: node.id: KAFKA_CFG_NODE_ID sets another value"),
+        ({**BITNAMI, "KAFKA_NODE_ID_COMMAND": "echo 1"}, "KAFKA_NODE_ID_COMMAND: commands are not run"),
+        (SASL, "KAFKA_CLIENT_USERS: is missing, and the listener SASL_PLAINTEXT uses SASL"),
+        ({**SASL, "KAFKA_CLIENT_USERS": "a,b"}, "KAFKA_CLIENT_PASSWORDS: has 0 passwords, expected 2"),
+        ({**SASL, "KAFKA_CLIENT_USERS_FILE": "/missing"}, "KAFKA_CLIENT_USERS_FILE: /missing: no such file"),
+        (TLS, "KAFKA_TLS_TYPE: a listener uses TLS, but"),
+    ],
+)
+def test_error_names_the_variable(environ: dict[str, str], text: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        read(environ)
+    assert str(caught.value).startswith(text)
