@@ -50,6 +50,7 @@ nav:
   - Services:
       - ZooKeeper: zookeeper.md
       - Kafka: kafka.md
+      - Kafka configuration: kafka-configuration.md
       - Kafka settings: kafka-settings.md
       - Sentinel: sentinel.md
       - Service registry: registry.md

@@ -1,7 +1,6 @@
 """A broker deletes data only on evidence (see docs/kafka.md). These tests use real processes and confluent-kafka."""
 
 import re
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -126,7 +125,7 @@ def test_node_refuses_to_start_on_inconsistent_directories(single: Cluster, tmp_
     (data / "meta.properties").write_text(identity)
     (data / "__cluster_metadata-0").rename(tmp_path / "away")
     assert "the only controller finds no metadata" in startup_error(node)
-    shutil.rmtree(data / "__cluster_metadata-0")
+    assert not (data / "__cluster_metadata-0").exists()
     (tmp_path / "away").rename(data / "__cluster_metadata-0")
     # Apply the fix that the first error message suggests.
     configure(node, {"log.dirs": f"{tmp_path}/new,{data}", "metadata.log.dir": tmp_path / "link"})

@@ -235,7 +235,7 @@ NOTES = {
     ),
     "metadata.log.segment.bytes": "8 MiB if it is not set.",
     "min.insync.replicas": "The controller's file sets the [cluster's default](kafka.md#durability) once.",
-    "node.id": "At most 65534.",
+    "node.id": "At most 65534 on a controller.",
     "offsets.topic.compression.codec": "Batches above 8 MiB are not compressed.",
     "queued.max.request.bytes": (
         "It limits partially received requests, and is at least `socket.request.max.bytes`. -1 means 512 MiB. Above "
