@@ -87,7 +87,11 @@ class KafkaProcess:
         """Raise UsageError if a port is unavailable. The broker opens its ports only after it has written to disk."""
         config = self._config
         for listener in (*config.listeners, *config.controller_listeners[:1]):
-            check_address(listener.host, listener.port)
+            try:
+                check_address(listener.host, listener.port)
+            except UsageError as error:
+                # The type decides the exit status.
+                raise type(error)(str(config.locate(ConfigError(f"listeners: {error}", config.file)))) from None
         if config.metrics is not None:
             check_address(*config.metrics)
 

@@ -2,14 +2,16 @@
 
 import re
 import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trustme
 from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AdminClient
 from tests.support import kafka
@@ -17,6 +19,7 @@ from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
+API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
 COMMAND = [sys.executable, "-m", "quorate", "kafka"]
 
 
@@ -72,7 +75,7 @@ def test_node_without_roles_serves_groups_and_transactions(tmp_path: Path) -> No
         "CLUSTER_ID": "any text",
     }
     with running(tmp_path, variables, "--strict-config", "--override", "group.initial.rebalance.delay.ms=0"):
-        client = {"bootstrap.servers": f"{HOST}:{port}"}
+        client: dict[str, Any] = {"bootstrap.servers": f"{HOST}:{port}"}
         write(client, transactional=True)
         assert read_in_group(client) == b"first"
         assert AdminClient(client).list_topics(timeout=TIMEOUT_S).cluster_id == "any text"
@@ -122,6 +125,40 @@ def test_bitnami_users_log_in_with_every_mechanism(tmp_path: Path) -> None:
     assert "cluster.id=abcdefghijklmnopqrstuv" in (tmp_path / "data" / "meta.properties").read_text()
 
 
+def test_bitnami_certificates_secure_a_listener(tmp_path: Path) -> None:
+    port, controller = free_ports(2)
+    folder = tmp_path / "certs"
+    folder.mkdir()
+    authority = trustme.CA()
+    issued = authority.issue_cert(HOST)
+    chain, key, trusted = (folder / f"kafka.{name}" for name in ("keystore.pem", "keystore.key", "truststore.pem"))
+    for path, blob in (
+        (chain, issued.cert_chain_pems[0]),
+        (key, issued.private_key_pem),
+        (trusted, authority.cert_pem),
+    ):
+        path.write_bytes(blob.bytes())
+    variables = {
+        "KAFKA_CFG_LISTENERS": f"SSL://{HOST}:{port},CONTROLLER://{HOST}:{controller}",
+        "KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP": "SSL:SSL,CONTROLLER:SSL",
+        "KAFKA_CFG_INTER_BROKER_LISTENER_NAME": "SSL",
+        "KAFKA_CFG_LOG_DIRS": tmp_path / "data",
+        "KAFKA_MOUNTED_CONF_DIR": tmp_path,
+        "KAFKA_TLS_TYPE": "PEM",
+    }
+    with running(tmp_path, variables, "--strict-config") as process:
+        client = {"bootstrap.servers": f"{HOST}:{port}", "security.protocol": "SSL", "ssl.ca.location": str(trusted)}
+        write({**client, "ssl.certificate.location": str(chain), "ssl.key.location": str(key)})
+        context = ssl.create_default_context(cafile=trusted)
+        with (
+            socket.create_connection((HOST, port), TIMEOUT_S) as connection,
+            suppress(ssl.SSLError, ConnectionError),
+            context.wrap_socket(connection, server_hostname=HOST) as anonymous,
+        ):
+            anonymous.sendall(API_VERSIONS)
+            assert anonymous.recv(1) == b"", process.output()
+
+
 def test_broker_id_may_exceed_the_limit_of_controllers(tmp_path: Path) -> None:
     with Cluster(OURS, tmp_path, first=2_000_000_000, controllers=1) as cluster:
         write({"bootstrap.servers": cluster.nodes[0].address})
@@ -168,7 +205,7 @@ def files(folder: Path) -> dict[Path, bytes | None]:
         ({}, ["--override", "log.dirs={folder}/a/b,{folder}/a/b/"], "--override: log.dirs: names one folder twice"),
         ({"KAFKA_LOG_DIRS": "{folder}/a/b,{folder}/other"}, [], "other: it belongs to node 7, but node.id is 1"),
         ({"KAFKA_LOG_DIRS": "{folder}/old"}, [], "old holds partitions whose metadata is in ZooKeeper"),
-        ({"KAFKA_LISTENERS": "PLAINTEXT://{busy},CONTROLLER://{free}"}, [], "cannot listen on {busy}"),
+        ({"KAFKA_LISTENERS": "PLAINTEXT://{busy},CONTROLLER://{free}"}, [], "LISTENERS: listeners: cannot listen"),
         ({"KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS": "a:1,b:1"}, [], "the node ids of the controllers are not known"),
         (
             {

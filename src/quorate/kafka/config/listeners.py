@@ -104,7 +104,7 @@ def _check_ports(settings: StaticSettings, addresses: Iterable[Address]) -> None
     versions: dict[int, list[int]] = {}
     for host, port in addresses:
         try:
-            version = ip_address(host).version
+            version: int = ip_address(host).version
         except ValueError:
             version = 0
         versions.setdefault(port, []).append(version)
