@@ -1,6 +1,7 @@
 """Running clients continue when a partition no longer has their records, on Apache Kafka 4.4.0 and on Quorate."""
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -78,31 +79,45 @@ class Topic:
 
 
 def reader(cluster: Cluster, topic: str) -> Consumer:
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": topic, "auto.offset.reset": "earliest"})
+    settings = {"group.id": topic, "auto.offset.reset": "earliest", "topic.metadata.refresh.interval.ms": "1000"}
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, **settings})
     consumer.assign([TopicPartition(topic, 0)])
     return consumer
 
 
-def read(cluster: Cluster, topic: str, last: int) -> list[int]:
+def poll(consumer: Consumer, last: int) -> list[int]:
     """Return the committed values up to ``last``."""
-    consumer = reader(cluster, topic)
     found: list[int] = []
 
     def complete() -> bool:
         found.extend(int(each.value() or b"") for each in consumer.consume(100, 0.1) if not each.error())
         return last in found
 
-    try:
-        wait_until(complete, TIMEOUT_S, f"the value {last} is read")
-    finally:
-        consumer.close()
+    wait_until(complete, TIMEOUT_S, f"the value {last} is read")
     return found
+
+
+def read(cluster: Cluster, topic: str, last: int) -> list[int]:
+    with closing(reader(cluster, topic)) as consumer:
+        return poll(consumer, last)
+
+
+def test_consumer_starts_over_in_a_topic_that_was_created_again(cluster: Cluster) -> None:
+    """Its position is beyond the end of the new partition, so ``auto.offset.reset`` applies."""
+    topic = Topic(cluster, "consumed", "idempotent")
+    topic.write(range(10))
+    with closing(reader(cluster, topic.name)) as consumer:
+        assert poll(consumer, 9) == list(range(10))
+        topic.recreate()
+        topic.write(range(10, 13))
+        assert poll(consumer, 12) == [10, 11, 12]
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_librdkafka_continues_in_a_topic_that_was_created_again(cluster: Cluster, kind: str) -> None:
     topic = Topic(cluster, f"again-{kind}", kind)
     topic.write(range(3))
+    read(cluster, topic.name, 2)  # The transaction's marker is in the first topic.
     topic.recreate()
     topic.write(range(3, 20))
     assert read(cluster, topic.name, 19) == list(range(3, 20))

@@ -1,33 +1,35 @@
 """Producers, consumers, transactions and an administrator work through a rolling restart of every node.
 
 No client may report an error, lose a record or repeat one. Before the first restart, no node may log a warning.
-QUORATE_TEST_KIND=apache runs the test against Apache Kafka.
+Apache Kafka 4.4 does not pass: it refuses a topic that needs a broker whose controlled shutdown is in progress.
 """
 
-import os
 import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster
+from tests.support.kafka import OURS, TIMEOUT_S, Cluster, Node
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 SETTINGS = {
+    "broker.session.timeout.ms": "60000",
     "min.insync.replicas": "2",
     "offsets.topic.num.partitions": "3",
     "transaction.state.log.num.partitions": "3",
 }
 PARTITIONS = 3
+ATTEMPT_S = 5
 PAUSE_S = 0.05
 """The pause between two rounds of a client, which limits the CPU time of the test."""
-STALLED = re.compile("no response within|session has expired|did not respond in time")
+STALLED = re.compile("no response within|session has expired|did not respond in time|the disk is slow")
 DISCONNECTED = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._DESTROY_BROKER)
 """librdkafka does not retry an admin request whose connection closes, whatever the broker."""
 
@@ -52,7 +54,8 @@ class Load:
         self.consumer.subscribe(["plain", "atomic"])
         self.rounds = dict.fromkeys((self.produce, self.transact, self.consume, self.administer), 0)
         self.written: dict[tuple[str, int], list[int]] = {}
-        self.read: dict[tuple[str, int], list[int]] = {}
+        self.read: dict[tuple[str, int], dict[int | None, int]] = {}
+        """The values by offset. A consumer may read an offset again after a rebalance."""
         self.stopped = threading.Event()
 
     def run(self, client: Callable[[int], None]) -> None:
@@ -80,20 +83,22 @@ class Load:
         for message in self.consumer.consume(1000, 0.05):
             assert message.error() is None, message.error()
             key = (message.topic() or "", message.partition() or 0)
-            self.read.setdefault(key, []).append(int(message.value() or b""))
+            self.read.setdefault(key, {})[message.offset()] = int(message.value() or b"")
 
     def administer(self, number: int) -> None:
         """Create, grow or delete a topic that needs all three brokers."""
         name, admin = f"brief-{number // 3}", self._admin
-        steps: tuple[tuple[Callable[[], Any], int], ...] = (
-            (lambda: admin.create_topics([NewTopic(name, 2, 3)]), KafkaError.TOPIC_ALREADY_EXISTS),
-            (lambda: admin.create_partitions([NewPartitions(name, 3)]), KafkaError.INVALID_PARTITIONS),
-            (lambda: admin.delete_topics([name]), KafkaError.UNKNOWN_TOPIC_OR_PART),
+        steps: tuple[tuple[Callable[..., Any], object, int], ...] = (
+            (admin.create_topics, NewTopic(name, 2, 3), KafkaError.TOPIC_ALREADY_EXISTS),
+            (admin.create_partitions, NewPartitions(name, 3), KafkaError.INVALID_PARTITIONS),
+            (admin.delete_topics, name, KafkaError.UNKNOWN_TOPIC_OR_PART),
         )
-        request, repeated = steps[number % 3]
-        while True:
+        request, item, repeated = steps[number % 3]
+        while not self.stopped.is_set():
             try:
-                request()[name].result(TIMEOUT_S)
+                # librdkafka waits for the broker that the last Metadata named as the controller, even if it is down.
+                admin.list_topics(timeout=ATTEMPT_S)
+                request([item], request_timeout=ATTEMPT_S)[name].result(TIMEOUT_S)
             except KafkaException as error:
                 if error.args[0].code() in DISCONNECTED:
                     continue
@@ -101,6 +106,15 @@ class Load:
                 if error.args[0].code() != repeated:
                     raise
             return
+
+
+def wait_for_controller(node: Node) -> None:
+    def responds() -> bool:
+        with suppress(OSError), Wire(node.host, node.controller_port) as wire:
+            return bool(wire.request("ApiVersions", 2))
+        return False
+
+    wait_until(responds, TIMEOUT_S, f"controller {node.number} responds")
 
 
 def fully_replicated(cluster: Cluster) -> bool:
@@ -121,8 +135,7 @@ def warnings(cluster: Cluster) -> list[str]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("controllers", [0, 3], ids=["combined", "separate"])
 def test_rolling_restart_is_invisible(tmp_path: Path, controllers: int) -> None:
-    kind = os.environ.get("QUORATE_TEST_KIND", OURS)
-    with Cluster(kind, tmp_path, 3, SETTINGS, controllers=controllers) as cluster, ThreadPoolExecutor(4) as pool:
+    with Cluster(OURS, tmp_path, 3, SETTINGS, controllers=controllers) as cluster, ThreadPoolExecutor(4) as pool:
         load = Load(cluster)
         clients: list[Future[None]] = [pool.submit(load.run, client) for client in load.rounds]
 
@@ -139,10 +152,11 @@ def test_rolling_restart_is_invisible(tmp_path: Path, controllers: int) -> None:
 
         try:
             progress(30)
-            assert kind != OURS or warnings(cluster) == []
+            assert warnings(cluster) == []
             for node in (*cluster.controllers, *cluster.nodes):
-                status = node.stop()
-                assert kind != OURS or status == 0
+                for controller in cluster.controllers:
+                    wait_for_controller(controller)
+                assert node.stop() == 0
                 progress(4)
                 node.start()
                 cluster.serving()
@@ -155,8 +169,8 @@ def test_rolling_restart_is_invisible(tmp_path: Path, controllers: int) -> None:
 
         def complete() -> bool:
             load.consume(0)
-            return all(load.read.get(key, [])[-1:] == values[-1:] for key, values in load.written.items())
+            return all(values[-1] in load.read.get(key, {}).values() for key, values in load.written.items())
 
         wait_until(complete, TIMEOUT_S, "the consumer has read everything")
         load.consumer.close()
-        assert load.read == load.written
+        assert {key: list(found.values()) for key, found in load.read.items()} == load.written

@@ -6,14 +6,19 @@ QUORATE_TEST_KIND=apache runs the tests against Apache Kafka, to validate the te
 import os
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient
 from tests.compat.kafka import test_tool_commands
 from tests.integration.kafka import test_clients
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster, Tools, why_no_apache
+from tests.support.kafka import CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Tools, why_no_apache
+from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
+
+KIND = os.environ.get("QUORATE_TEST_KIND", OURS)
 
 admin = test_clients.admin
 for _module in (test_clients, test_tool_commands):
@@ -22,9 +27,8 @@ for _module in (test_clients, test_tool_commands):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    kind = os.environ.get("QUORATE_TEST_KIND", OURS)
     settings = {"min.insync.replicas": "2", "offsets.topic.num.partitions": "3"}
-    with Cluster(kind, tmp_path_factory.mktemp("kafka"), 3, settings, controllers=3) as running:
+    with Cluster(KIND, tmp_path_factory.mktemp("kafka"), 3, settings, controllers=3) as running:
         yield running
 
 
@@ -83,3 +87,16 @@ def test_administration_continues_after_the_active_controller_is_killed(cluster:
     assert active_controller(tools) != killed.number
     killed.start()
     wait_until(lambda: killed.process.alive and active_controller(tools) >= 100, TIMEOUT_S, "a controller leads")
+
+
+def test_broker_gets_the_features_and_users_of_the_format(tools: Tools, tmp_path: Path) -> None:
+    formatted = Cluster(KIND, tmp_path, controllers=1)
+    options = ("--add-scram", "SCRAM-SHA-512=[name=app,password=secret]", "--feature", "transaction.version=1")
+    for node in (*formatted.controllers, *formatted.nodes):
+        tools.run("kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(node.config), *options)
+    with formatted, Wire(formatted.nodes[0].host, formatted.nodes[0].port, TIMEOUT_S) as wire:
+        rows = wire.request("ApiVersions", 3, client_software_name="a", client_software_version="1")
+        levels = {row["name"]: row["max_version_level"] for row in rows["finalized_features"]}
+        assert (levels["transaction.version"], levels["group.version"]) == (1, 1)
+        client = AdminClient({"bootstrap.servers": formatted.bootstrap})
+        assert client.describe_user_scram_credentials(["app"])["app"].result(TIMEOUT_S).scram_credential_infos

@@ -57,6 +57,21 @@ def test_stopped_broker_gets_replicas_and_has_lost_none(
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
+@pytest.mark.parametrize("replaced", [False, True], ids=["same disk", "new disk"])
+def test_killed_broker_gets_replicas_and_catches_up(replaced: bool) -> None:
+    nodes = started(3)
+    nodes.kill(3)
+    nodes.advance(1)
+    create_filled_topic(nodes, [1, 3, 2])
+    create(Client(nodes, 1), "placed")
+    assert sorted(partition_state(nodes, "placed").isr) == [1, 2]
+    if replaced:
+        nodes.files(3).wipe()
+    nodes.start(3)
+    nodes.until(lambda: all(len(partition_state(nodes, name).isr) == 3 for name in ("t", "placed")), 5)
+    assert (log_of(nodes, 3).end_offset, log_of(nodes, 3).damaged) == (len(RECORDS), False)
+
+
 def reassign(nodes: Nodes, replicas: list[int]) -> None:
     topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}]
     assert Client(nodes, 1).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics)["error_code"] == 0
