@@ -1,0 +1,76 @@
+"""The shipped compose files work, and so do those for the originals' images in which only the image was changed.
+
+No container engine is involved: see ``tests.support.containers``.
+"""
+
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from kazoo.client import KazooClient
+from kazoo.retry import KazooRetry
+from tests.support import kafka_round_trip
+from tests.support.containers import TIMEOUT_S, Container, compose_up
+from tests.support.processes import ROOT
+
+FILES = [*sorted((ROOT / "deploy" / "compose").glob("*.yml")), *sorted(Path(__file__).with_name("compose").iterdir())]
+
+
+def files_of(service: str) -> pytest.MarkDecorator:
+    files = [file for file in FILES if file.name.startswith(service)]
+    return pytest.mark.parametrize("file", files, ids=[file.stem for file in files])
+
+
+def fail_over(containers: list[Container]) -> list[Container]:
+    """Kill the first of several containers, or replace a single one, keeping only its volumes. Return the survivors."""
+    first, *others = containers
+    assert first.user_id() == 1000
+    if others:
+        first.process.kill()
+        return others
+    first.recreate()
+    return [first]
+
+
+@contextmanager
+def zookeeper_client(containers: list[Container]) -> Iterator[KazooClient]:
+    retry = KazooRetry(max_tries=-1, max_delay=0.5, deadline=TIMEOUT_S)
+    hosts = ",".join(f"{container.host}:2181" for container in containers)
+    client = KazooClient(hosts, connection_retry=retry, command_retry=retry)
+    client.start(TIMEOUT_S)
+    try:
+        yield client
+    finally:
+        client.stop()
+        client.close()
+
+
+@files_of("zookeeper")
+def test_zookeeper_keeps_a_znode_when_a_container_is_lost(tmp_path: Path, file: Path) -> None:
+    with compose_up(file, tmp_path) as containers:
+        with zookeeper_client(containers) as client:
+            client.retry(client.ensure_path, "/before")
+        with zookeeper_client(fail_over(containers)) as client:
+            client.retry(client.ensure_path, "/after")
+            assert sorted(client.retry(client.get_children, "/")) == ["after", "before", "zookeeper"]
+
+
+def produce_and_consume(container: Container, bootstrap: str, value: str) -> list[str]:
+    shutil.copy(kafka_round_trip.__file__, container.root / "tmp" / "client.py")
+    done = container.run(sys.executable, "/tmp/client.py", bootstrap, value)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+@files_of("kafka")
+def test_kafka_keeps_a_record_when_a_container_is_lost(tmp_path: Path, file: Path) -> None:
+    with compose_up(file, tmp_path) as containers:
+        client = containers[-1]
+        bootstrap = f"{client.name}:19092" if len(containers) > 1 else "localhost:9092"
+        assert produce_and_consume(client, bootstrap, "before") == ["before"]
+        if "volumes" in client.service:
+            fail_over(containers)
+            assert produce_and_consume(client, bootstrap, "after") == ["before", "after"]
