@@ -135,3 +135,15 @@ def test_config_error_is_reported_with_file_and_line(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-m", "quorate", "sentinel", str(path)], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith(f"quorate: {path}:2: sentinel parallel-syncs: No such master with specified name.")
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["before the file", "after the file"])
+def test_strict_config_refuses_a_directive_without_effect(tmp_path: Path, position: int) -> None:
+    path = tmp_path / "sentinel.conf"
+    path.write_text("unixsocket socket\n")
+    words = [str(path)]
+    words.insert(position, "--strict-config")
+    command = [sys.executable, "-m", "quorate", "sentinel", *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 2
+    assert done.stderr.startswith(f"quorate: {path}:1: unixsocket: has no effect")

@@ -131,6 +131,8 @@ FILES = {
     "no number": PORT + THREE + "server.x=d:1:2\n",
     "not listed in hexadecimal": PORT + THREE + "server.0x4=d:1:2\n",
     "roles": PORT + THREE + "server.4=d:1:2:Observer\nserver.5=e:1:2:PARTICIPANT\npeerType=participant\n",
+    "unknown keys": PORT + "ticktime=5\njmx.port=9101\n",
+    "a misspelled protection": PORT + THREE + "sslquorum=true\n",
     "an unknown role": PORT + THREE + "server.4=d:1:2:voter\n",
     "client addresses": THREE.replace("a:2888:3888", "a:2888:3888;2181").replace(
         "b:2888:3888", "b:2888:3888;0.0.0.0:2181"
@@ -169,6 +171,7 @@ REFUSED = {
     "TLS for members without a key": "a port with TLS needs ssl.quorum.keyStore.location",
     "SASL for clients": "authProvider.1 needs java.security.auth.login.config",
     "an audit log": "audit.enable is refused: there is no audit log yet",
+    "a misspelled protection": "did you mean sslQuorum?",
     "weights": "group.1 is refused: only plain majorities are supported",
 }
 """The files that Apache accepts, with the reason why Quorate rejects each."""

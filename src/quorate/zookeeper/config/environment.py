@@ -20,6 +20,8 @@ from quorate.zookeeper.config.unsupported_keys import OFF
 _SOURCE = "the environment"
 _LOCAL_FOLDER = "zookeeper-data"
 _JAVA_OPTIONS = ("JAVA_TOOL_OPTIONS", "KAFKA_OPTS", "JVMFLAGS", "SERVER_JVMFLAGS")
+_SCRIPTS = ("java.env", "zookeeper-env.sh")
+"""The files in the configuration folder that Apache's start script runs. They often turn on authentication."""
 _UNPREFIXED_PROPERTIES = (sasl.FILE, "jute.maxbuffer", "readonlymode.enabled")
 _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT)(_\w+)?|PORT_\d+_TCP\w*)=.*|.*=tcp://.*")
 """Matches ``NAME=value`` of the variables that Kubernetes sets for a service, which may be named zookeeper."""
@@ -222,6 +224,9 @@ def parse(
         raise ConfigError("only yes is supported; require logins with enforce.auth.enabled", "ALLOW_ANONYMOUS_LOGIN")
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
     conf = variables.get("ZOO_CONF_DIR")
+    for script in (os.path.join(conf, name) for name in _SCRIPTS if conf):
+        if exists(script) and re.search(rb"(?m)^[^#\n]*-D(zookeeper\.(?!log\.|root\.)|java\.security\.)", read(script)):
+            raise ConfigError("scripts are not run; move its -D properties to the variable JVMFLAGS", script)
     mounted = [path for path in (os.path.join(conf, "zoo.cfg"), _BITNAMI_FILE) if conf and exists(path)]
     if mounted:
         file = mounted[0]
@@ -232,11 +237,13 @@ def parse(
         file = _SOURCE
         settings = _last(_generated(image, variables, exists))
     ignored = IgnoredSettings(strict)
+    has_servers = any(setting.key.startswith(("server.", "dynamicConfigFile")) for setting in settings)
     for name, value in variables.values.items():
         if name.startswith(("ZOO_", "ZOOKEEPER_")) and name not in variables.known:
             reason = f"{file} is used instead" if mounted else f"Quorate does not read it for the {image.name} image"
             reason += "" if mounted else did_you_mean(name, variables.known)
-            if _UNSAFE_TO_IGNORE.search(value if name == "ZOO_CFG_EXTRA" else name) and value.lower() not in OFF:
+            unsafe = _UNSAFE_TO_IGNORE.search(value if name == "ZOO_CFG_EXTRA" else name) and value.lower() not in OFF
+            if unsafe and not (name == "ZOO_SERVERS" and has_servers):
                 raise ConfigError(f"is refused, because ignoring it would be unsafe: {reason}", name)
             ignored.add(Setting(name, value, _SOURCE), f"has no effect: {reason}")
     return parser.from_settings(settings, file, read, exists, ignored, my_id)

@@ -97,7 +97,7 @@ def test_confluents_variables() -> None:
     )
     assert (config.my_id, len(config.servers), config.client_address) == (3, 3, Address("0.0.0.0", 32181))
     assert (config.data_dir, config.data_log_dir) == ("/var/lib/zookeeper/data", "/var/lib/zookeeper/log")
-    assert (config.purge_snapshots_kept, config.logins.required, config.warnings) == (9, {"sasl"}, [])
+    assert (config.purge_snapshots_kept, sorted(config.logins.required), config.warnings) == (9, ["sasl"], [])
 
 
 def test_the_variables_of_a_kubernetes_service_are_not_settings() -> None:
@@ -122,6 +122,19 @@ def test_a_mounted_file_replaces_all_variables_except_the_id_and_the_java_option
     assert config.warnings == ["the environment: ZOO_TICK_TIME: has no effect: /conf/zoo.cfg is used instead"]
     with pytest.raises(ConfigError, match=r"^ZOO_CFG_EXTRA: is refused"):
         in_image({"ZOO_CFG_EXTRA": "sslQuorum=true"}, files)
+
+
+def test_zoo_servers_is_ignored_only_if_the_mounted_file_lists_members() -> None:
+    text = "dataDir=/d\ninitLimit=1\nsyncLimit=1\n"
+    assert in_image({"ZOO_SERVERS": SERVERS}, {"/conf/zoo.cfg": text + SERVERS.replace(" ", "\n")}).my_id == 1
+    with pytest.raises(ConfigError, match=r"^ZOO_SERVERS: is refused"):
+        in_image({"ZOO_SERVERS": SERVERS}, {"/conf/zoo.cfg": text})
+
+
+def test_a_mounted_script_is_refused_if_it_sets_properties() -> None:
+    assert in_image({}, {"/conf/java.env": "JVMFLAGS=-Xmx1g\n# -Dzookeeper.skipACL=yes"}) == in_image({})
+    with pytest.raises(ConfigError, match=r"^/conf/java.env: scripts are not run"):
+        in_image({}, {"/conf/java.env": 'SERVER_JVMFLAGS="-Djava.security.auth.login.config=/jaas"'})
 
 
 def test_a_member_does_not_start_empty_beside_the_data_of_another_image() -> None:
