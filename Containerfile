@@ -41,7 +41,7 @@ CMD ["kafka"]
 # Like the official image, this one starts as root, takes over the data folders and continues as user 1000.
 FROM runtime AS zookeeper
 COPY deploy/zookeeper-entrypoint.sh /opt/quorate/
-RUN install -d -o 1000 -g 0 -m 775 /conf /data /datalog /bitnami/zookeeper /var/lib/zookeeper/data \
+RUN install -d -o 1000 -g 0 -m 775 /conf /data /datalog /bitnami/zookeeper/data /var/lib/zookeeper/data \
     /var/lib/zookeeper/log
 ENV ZOO_CONF_DIR=/conf
 VOLUME /data /datalog /var/lib/zookeeper/data /var/lib/zookeeper/log

@@ -8,8 +8,9 @@ set -eu
 if [ "$(id -u)" != 0 ]; then
     exec quorate "$@"
 fi
-for folder in "${ZOO_DATA_DIR:-/data}" "${ZOO_DATA_LOG_DIR:-/datalog}" /bitnami /var/lib/zookeeper; do
+for folder in "${ZOO_DATA_DIR:-/data}" "${ZOO_DATA_LOG_DIR:-/datalog}" /bitnami/zookeeper/data \
+    /var/lib/zookeeper/data /var/lib/zookeeper/log; do
     mkdir -p "$folder"
-    chown -R 1000 "$folder"
+    find "$folder" ! -user 1000 -exec chown -h 1000 {} +
 done
 exec setpriv --reuid 1000 --regid 0 --clear-groups quorate "$@"

@@ -65,6 +65,8 @@ class Container:
         (self.root / "tmp").mkdir()
         (self.root / "tmp").chmod(0o1777)
         command = self._build(service["build"]["target"] if "build" in service else service["image"].split("-")[-1])
+        if "user" in service:
+            self._user = f"{service['user']}:0"
         for volume in service.get("volumes", ()):
             source, inside = volume.split(":")[:2]
             outside = folder / "volumes" / source

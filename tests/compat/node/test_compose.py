@@ -27,7 +27,7 @@ def files_of(service: str) -> pytest.MarkDecorator:
 def fail_over(containers: list[Container]) -> list[Container]:
     """Kill the first of several containers, or replace a single one, keeping only its volumes. Return the survivors."""
     first, *others = containers
-    assert first.user_id() == 1000
+    assert first.user_id() == int(first.service.get("user", 1000))
     if others:
         first.process.kill()
         return others

@@ -1,7 +1,8 @@
-# Written for bitnami/kafka.
+# Written for bitnami/kafka, and run as the user of that image.
 services:
   kafka:
     image: quorate-kafka
+    user: "1001"
     volumes: ["kafka:/bitnami/kafka"]
     environment:
       - KAFKA_CFG_NODE_ID=0

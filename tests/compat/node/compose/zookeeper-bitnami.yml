@@ -1,7 +1,8 @@
-# Written for bitnami/zookeeper.
+# Written for bitnami/zookeeper, and run as the user of that image.
 services:
   zookeeper:
     image: quorate-zookeeper
+    user: "1001"
     volumes: ["zookeeper:/bitnami"]
     environment:
       - ALLOW_ANONYMOUS_LOGIN=yes
