@@ -66,7 +66,14 @@ class DynamicBrokerConfig:
     def _set(self, name: str, text: str) -> None:
         """Take over a new value, or warn that it has no effect. Raises KafkaError if it is invalid."""
         definition = definitions.broker_key(name)
-        if needs_restart(name):
+        listeners = [each.name.lower() for each in (*self._config.listeners, *self._config.controller_listeners)]
+        if definitions.LISTENER_LIMIT.fullmatch(name) and name.split(".")[2] not in listeners:
+            log.warning(
+                "the dynamic setting %s has no effect here: there is no such listener, expected one of %s",
+                name,
+                ", ".join(listeners),
+            )
+        elif needs_restart(name):
             log.warning("the dynamic setting %s has no effect here: only the configuration file can set it", name)
         elif definition is not None and definition.update and definition.name in SUPPORTED_SETTINGS:
             self._values[name] = definitions.parse_broker(name, text)

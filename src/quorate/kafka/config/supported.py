@@ -215,6 +215,10 @@ NO_EFFECT = {
 """The reasons why the other broker, topic and group settings have no effect. The first matching pattern applies."""
 
 NOTES = {
+    "broker.session.timeout.ms": (
+        "With the default value, a silent broker that is also a controller is fenced after 3 s. "
+        "See [broker failures](kafka.md#when-a-broker-dies)."
+    ),
     "connections.max.reauth.ms": "Also per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls).",
     "ssl.cipher.suites": "TLS 1.3 is offered if `TLS_AES_256_GCM_SHA384` is listed.",
     "ssl.client.auth": "As in Kafka, `SASL_SSL` listeners use only their own `listener.name.NAME.ssl.client.auth`.",

@@ -70,6 +70,15 @@ def test_stored_settings_without_effect_are_logged_once_without_their_values(cap
     assert "secret" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("listener", "known"), [("plaintext", True), ("controller", True), ("PLAINTEXT", False), ("other", False)]
+)
+def test_limit_of_an_unknown_listener_is_logged(caplog: pytest.LogCaptureFixture, listener: str, known: bool) -> None:
+    dynamic = DynamicBrokerConfig(parse(FILE, "server.properties", "host"))
+    apply(dynamic, {}, {f"listener.name.{listener}.max.connections": "5"})
+    assert ("no such listener, expected one of plaintext, controller" in caplog.text) != known
+
+
 class Configured(Nodes):
     def config(self, node: int) -> ServerConfig:
         config = super().config(node)
