@@ -99,4 +99,6 @@ def test_broker_gets_the_features_and_users_of_the_format(tools: Tools, tmp_path
         levels = {row["name"]: row["max_version_level"] for row in rows["finalized_features"]}
         assert (levels["transaction.version"], levels["group.version"]) == (1, 1)
         client = AdminClient({"bootstrap.servers": formatted.bootstrap})
-        assert client.describe_user_scram_credentials(["app"])["app"].result(TIMEOUT_S).scram_credential_infos
+        users = client.describe_user_scram_credentials()
+        assert not isinstance(users, dict)
+        assert users.result(TIMEOUT_S).keys() == {"app"}
