@@ -33,18 +33,17 @@ def test_unused_attribute_does_not_skip_validation() -> None:
 
 
 @pytest.mark.parametrize(
-    ("port", "name", "value"),
-    [
-        (PORT, "log.flush.interval.ms", "-1"),
-        (PORT, "log.roll.ms", "0"),
-        (CONTROLLER_PORT, "message.max.bytes", "10MB"),
-        (CONTROLLER_PORT, "log.roll.hours", "one"),
-    ],
+    ("port", "error"), [(PORT, ErrorCode.INVALID_REQUEST), (CONTROLLER_PORT, ErrorCode.INVALID_CONFIG)]
 )
-def test_default_for_topics_must_be_valid_for_topics(port: int, name: str, value: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("log.flush.interval.ms", "-1"), ("log.roll.ms", "0"), ("message.max.bytes", "10MB"), ("log.roll.hours", "one")],
+)
+def test_default_for_topics_must_be_valid_for_topics(port: int, error: ErrorCode, name: str, value: str) -> None:
+    """A broker refuses an invalid value before it forwards the request. The controller checks it as well."""
     nodes, client = one_node("t")
     response = Client(nodes, 1, port).request(Api.INCREMENTAL_ALTER_CONFIGS, 1, **change(BROKER, "", name, value))
-    assert response["responses"][0]["error_code"] == ErrorCode.INVALID_CONFIG
+    assert response["responses"][0]["error_code"] == error
     create(client, "u")
 
 
