@@ -147,7 +147,8 @@ def recent_values_are_kept(topic: Topic) -> None:
 
 
 def a_few_dirty_bytes_are_compacted(topic: Topic) -> None:
-    write(topic, b"aab", size=50_000)
+    write(topic, b"aa", size=50_000)
+    write(topic, b"b", 5 * HOUR // 2)  # This record is in the active segment, so it is dirty in the second round.
     eventually(lambda: topic.record_keys() == [b"a", b"b"], "the first compaction")
     write(topic, b"ccd", 2 * HOUR)
     eventually(lambda: topic.record_keys() == [b"a", b"b", b"c", b"d"], "the second compaction")
