@@ -4,6 +4,7 @@ Kafka and ZooKeeper ignore keys that they do not know, so real files are full of
 starts; ``--strict-config`` makes each an error. A parser refuses a key itself if ignoring it would be unsafe.
 """
 
+import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -11,6 +12,7 @@ from quorate.common import properties
 from quorate.errors import ConfigError
 
 _SIMILARITY = 0.7
+_BASE64 = re.compile(r"[A-Za-z0-9+/]{40,}")
 
 
 class Setting(NamedTuple):
@@ -69,5 +71,12 @@ class IgnoredSettings:
         self.warnings.append(str(setting.error(reason)))
 
     def add_unknown(self, setting: Setting, known: Iterable[str]) -> None:
-        """Record an unknown key, with the most similar of the ``known`` keys. Raises ConfigError if strict."""
-        self.add(setting, f"unknown setting, which has no effect{did_you_mean(setting.key, known)}")
+        """Record an unknown key, with the most similar of the ``known`` keys. Raises ConfigError if strict.
+
+        A password or a line of a private key parses as a key if the line before it lacks its backslash. So a key is not
+        shown if it has no value, or looks like Base64.
+        """
+        hint = did_you_mean(setting.key, known)
+        if not setting.value.strip("=") or _BASE64.fullmatch(setting.key):
+            setting = setting._replace(key="(not shown)")
+        self.add(setting, f"unknown setting, which has no effect{hint}")

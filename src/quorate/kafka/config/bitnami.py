@@ -42,6 +42,7 @@ _OTHERS_FROM_FILES = (
     "KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
     "KAFKA_CFG_SASL_ENABLED_MECHANISMS",
 )
+_CLIENT_AUTH = re.compile(r"KAFKA_TLS_(\w+)_CLIENT_AUTH")
 _CLUSTER_ID = "KAFKA_CLUSTER_ID"
 _MECHANISMS = "sasl.enabled.mechanisms"
 _SECURITY = "org.apache.kafka.common.security"
@@ -91,6 +92,10 @@ class Variables:
         """Return the cluster id, or an empty string if none is given."""
         return self._get(_CLUSTER_ID, self._get("KAFKA_KRAFT_CLUSTER_ID"))
 
+    def access_variables(self) -> list[str]:
+        """Return the names of the variables that are set and that decide who may connect."""
+        return [name for name in self._own if self._get(name) and name.endswith(("_AUTH", "_USERS", "_PASSWORD"))]
+
     def apply(self, found: dict[str, Setting], ignored: IgnoredSettings) -> list[ScramUser]:
         """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create."""
         protocols = _protocols(found)
@@ -106,6 +111,10 @@ class Variables:
                     )
             elif marker == "SSL":
                 implied += self._tls(found, protocols)
+        for variable in filter(self._get, self._own):
+            named = _CLIENT_AUTH.fullmatch(variable)
+            if named and "SSL" not in protocols.get(named[1], "") and self._get(variable).lower() != "none":
+                ignored.add(Setting("ssl.client.auth", "", variable), f"there is no listener {named[1]} that uses TLS")
         found.setdefault(_MECHANISMS, Setting(_MECHANISMS, "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512", _SOURCE))
         for listener, protocol in protocols.items():
             if protocol.startswith("SASL"):

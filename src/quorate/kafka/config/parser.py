@@ -73,7 +73,9 @@ def build(
     values = {
         name: value
         for name, value in settings.values.items()
-        if not name.startswith(security.PREFIXES) or definitions.LISTENER_LIMIT.fullmatch(name)
+        if not name.startswith(security.PREFIXES)
+        or definitions.LISTENER_LIMIT.fullmatch(name)
+        or (name in known and known[name].type != definitions.PASSWORD)
     }
     values.update({name: _quorate_number(settings, name) for name in QUORATE_NUMERIC_SETTINGS if name in settings})
     texts = {name: each.value for name, each in settings.found.items() if name.startswith(security.PREFIXES)}

@@ -44,6 +44,9 @@ def resolve(
     def replace(setting: Setting, reference: re.Match[str]) -> str:
         provider = providers.get(reference["name"])
         if provider is None:
+            if setting.key.startswith(security.PREFIXES):
+                # The reference is not shown, because it may be a part of a password after all.
+                raise setting.error(f"has a reference ${{NAME:KEY}} to a provider that {PROVIDERS} does not list")
             return reference[0]
         try:
             return provider(reference["path"] or "", reference["key"])

@@ -121,6 +121,10 @@ class SecurityConfig:
         own = f"listener.name.{listener.lower()}.{name}"
         return own if own in self._texts else name
 
+    def is_set(self, listener: str, name: str) -> bool:
+        """Return whether a setting has a value for a listener, even an empty one."""
+        return self.key(listener, name) in self._texts
+
     def mechanism_key(self, listener: str, mechanism: str, name: str) -> str:
         """Return ``key``, unless the listener has a value for this mechanism alone."""
         own = f"listener.name.{listener.lower()}.{mechanism.lower()}.{name}"

@@ -7,6 +7,7 @@ from quorate.common.settings import IgnoredSettings, Setting
 from quorate.kafka.config import java_options, tls
 from quorate.kafka.config.security import BEARER, CALLBACK_HANDLER, JAAS, SecurityConfig, split_key
 from quorate.kafka.config.server import ServerConfig
+from quorate.security.tls_settings import NONE
 
 _PACKAGE: Final = "org.apache.kafka.common.security"
 _TRUST_MANAGERS: Final = ("PKIX", "SunPKIX", "SunX509", "X509", "X.509")
@@ -46,6 +47,12 @@ def check(
             tls.tls_settings(security, listener, protocol)
             _require_built_in(security, listener, "ssl.trustmanager.algorithm", _TRUST_MANAGERS)
     config.logins()
+    for listener, protocol in served.items():
+        if protocol.endswith("SSL"):
+            found = tls.tls_settings(security, listener, protocol)
+            if found.system_authorities and found.client_certificates != NONE:
+                message = f"{listener} has no trust store, so it accepts client certificates from all the system's CAs"
+                ignored.warnings.append(str(security.error(listener, "ssl.client.auth", message)))
     for setting in settings:
         if reason := _why_ignored(security, setting, protocols):
             ignored.add(setting, reason)

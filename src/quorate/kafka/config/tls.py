@@ -89,6 +89,13 @@ def _key_store(security: SecurityConfig, listener: str) -> StoreFile | None:
 
 def _trust_store(security: SecurityConfig, listener: str) -> StoreFile | None:
     store = _store(security, listener, "ssl.truststore", "ssl.truststore.certificates")
+    if store is None:
+        # Kafka refuses these too. Falling back to the system's CAs would admit the holder of any public certificate.
+        for name in ("ssl.truststore.location", "ssl.truststore.certificates"):
+            if security.is_set(listener, name):
+                raise security.error(listener, name, "is empty, expected a trust store")
+        if security.get(listener, "ssl.truststore.password"):
+            raise security.error(listener, "ssl.truststore.password", "needs ssl.truststore.location too")
     java = security.system_properties
     if store is None and java.get(TRUST_STORE):
         # JKS and PKCS12 files are told apart by their content, so the type does not matter.

@@ -76,7 +76,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     given = _from_variables(environ if image is None else image.others)
     environ = environ if image is None else {**environ, **image.others}
     if image is not None and os.path.exists(image.mounted_file):
-        for setting in given.values():
+        for setting in (*given.values(), *(Setting("security", "", name) for name in image.access_variables())):
             ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
         settings = [*_from_file(image.mounted_file), *overrides]
         return ImageSettings(settings, image.mounted_file, cluster_id, [], environ)

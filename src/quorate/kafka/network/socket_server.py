@@ -108,9 +108,13 @@ class ClientConnection:
     def connected(self, connection: Connection) -> None:
         self._connection = connection
         self.host = connection.peer[0]
-        self.principal = self._principals.principal(connection.certificate)
         self.last_active_at = self._server.env.now()
-        reason = self._server.admit(self)
+        principal = self._principals.principal(connection.certificate)
+        if principal is None:
+            reason = "its certificate matches none of ssl.principal.mapping.rules"
+        else:
+            self.principal = principal
+            reason = self._server.admit(self)
         if reason:
             log.warning("refused a client from %s:%d: %s", *connection.peer, reason)
             connection.abort()
@@ -357,6 +361,8 @@ class SocketServer:
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
         self._security = config.security
+        listeners = (*config.listeners, *config.controller_listeners)
+        self._sasl_listeners = {each.name for each in listeners if each.protocol.startswith("SASL")}
         self.request_max_bytes: int = config.get("socket.request.max.bytes")
         self.login_max_bytes: dict[str, int] = {}
         """The request size limit before authentication, for each SASL listener."""
@@ -394,7 +400,9 @@ class SocketServer:
 
     def accept(self, listener: str) -> Callable[[], ClientConnection]:
         """Return the handler factory that ``Environment.listen`` needs for a listener."""
-        return partial(ClientConnection, self, listener, self._security.principals(listener))
+        # With SASL, the login names the principal, and the rules for certificates do not apply.
+        principals = SslPrincipalMapper() if listener in self._sasl_listeners else self._security.principals(listener)
+        return partial(ClientConnection, self, listener, principals)
 
     def serve(self) -> None:
         """Start to run requests, including those that were held."""

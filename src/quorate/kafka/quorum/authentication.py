@@ -27,6 +27,13 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 
+def restricts_access(config: "ServerConfig") -> bool:
+    """Return whether the controller listener must check more than TLS does."""
+    listener = config.controller_listeners[0]
+    maps_principals = listener.protocol == "SSL" and config.security.get(listener.name, "ssl.principal.mapping.rules")
+    return bool(listener.protocol.startswith("SASL") or maps_principals or config.get("authorizer.class.name"))
+
+
 class AuthenticatingEnvironment:
     """An ``Environment`` whose listeners pass on only authenticated and authorized connections.
 

@@ -20,7 +20,7 @@ from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import MetadataListener
 from quorate.kafka.protocol import Message
 from quorate.kafka.quorum import kraft_import
-from quorate.kafka.quorum.authentication import AuthenticatingEnvironment
+from quorate.kafka.quorum.authentication import AuthenticatingEnvironment, restricts_access
 from quorate.kafka.quorum.auto_join import AutoJoiner
 from quorate.kafka.quorum.channel import ControllerChannel
 from quorate.kafka.quorum.initial_state import InitialState
@@ -93,10 +93,7 @@ class ControllerMember:
                 " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
             )
         self._initial_state = InitialState(env, config.node_id, config.voters, own)
-        requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")
-        self._guard = (
-            AuthenticatingEnvironment(env, config) if requires_sasl or config.get("authorizer.class.name") else None
-        )
+        self._guard = AuthenticatingEnvironment(env, config) if restricts_access(config) else None
         self._host = _Host(
             self._guard or env,
             journal,

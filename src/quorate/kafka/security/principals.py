@@ -33,11 +33,8 @@ class SslPrincipalMapper:
             self._rules.append((found, "$0" if default else replacement, case or ""))
             at = match.end()
 
-    def principal(self, certificate: bytes) -> str:
-        """Return ``User:NAME`` for a certificate, or ``ANONYMOUS`` if there is none.
-
-        If no rule matches, the name is the whole subject, so that one client is never mistaken for another.
-        """
+    def principal(self, certificate: bytes) -> str | None:
+        """Return ``User:NAME`` for a certificate, ``ANONYMOUS`` if there is none, or None if no rule matches."""
         if not certificate:
             return ANONYMOUS
         try:
@@ -49,7 +46,7 @@ class SslPrincipalMapper:
             if match is not None:
                 name = _replaced(match, replacement)
                 return f"User:{name.lower() if case == 'L' else name.upper() if case == 'U' else name}"
-        return f"User:{owner}"
+        return None
 
 
 def _replaced(match: re.Match[str], replacement: str) -> str:

@@ -122,7 +122,7 @@ def settings_of(files: Files) -> dict[str, str]:
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": str(files.pem),
             "ssl.truststore.location": str(folder / "clients.jks"),
-            "ssl.principal.mapping.rules": "RULE:^CN=([^,]+).*$/$1/L,DEFAULT",
+            "ssl.principal.mapping.rules": "RULE:^CN=(?!unmapped)([^,]+).*$/$1/L",
         },
         "old": {
             **pem,
@@ -299,6 +299,11 @@ def test_mapping_rules_apply_to_their_listener_only(broker: Broker, tmp_path: Pa
     tls = broker.tls(Holder(broker.files.clients, tmp_path, "ALICE"))
     with broker.wire("MUTUAL", tls) as mapped, broker.wire("JKS", tls) as unmapped:
         assert (is_super_user(mapped), is_super_user(unmapped)) == (True, False)
+
+
+def test_certificate_that_matches_no_mapping_rule_is_refused(broker: Broker, tmp_path: Path) -> None:
+    tls = broker.tls(Holder(broker.files.clients, tmp_path, "unmapped"))
+    assert (broker.serves("MUTUAL", tls), broker.serves("JKS", tls)) == (False, True)
 
 
 @setting("ssl.enabled.protocols", "ssl.cipher.suites")

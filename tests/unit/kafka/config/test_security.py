@@ -8,6 +8,7 @@ from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
 from quorate.kafka.config.parser import build
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.sources import ConfigSources
 from quorate.kafka.config.tls import tls_settings
 from quorate.kafka.security.login import Login
 from quorate.security.tls_settings import StoreFile, TlsSettings
@@ -51,6 +52,10 @@ def jaas_option(folder: Path, text: str) -> str:
         ("ssl.keystore.type=", "expected one of JKS, PKCS12 or PEM"),
         ("ssl.keystore.key=secret", "needs ssl.keystore.certificate.chain too"),
         ("ssl.truststore.certificates=secret", "needs ssl.truststore.type=PEM"),
+        (f"{OWN}.ssl.truststore.location=", "is empty, expected a trust store"),
+        ("ssl.truststore.certificates=", "is empty, expected a trust store"),
+        ("ssl.truststore.password=secret", "needs ssl.truststore.location too"),
+        (f'{OWN}.plain.sasl.jaas.config={PLAIN} user_a="${{env:secret}}";', "config.providers does not list"),
         ("ssl.trustmanager.algorithm=SPIFFE", "ignoring it would be unsafe"),
         (f"{OWN}.ssl.principal.mapping.rules=RULE:a", "invalid rule"),
         (f"{OWN}.plain.sasl.server.callback.handler.class=com.example.Ldap", "ignoring it would be unsafe"),
@@ -99,6 +104,18 @@ def test_default_trust_store_is_the_jvms_property_or_else_the_systems() -> None:
     assert tls().system_authorities
     found = tls(options="-Djavax.net.ssl.trustStore=/ca.jks -Djavax.net.ssl.trustStorePassword=a")
     assert (found.trusted, found.system_authorities) == (StoreFile("/ca.jks", "JKS", "a", trusts_own=True), False)
+
+
+def test_client_authentication_without_a_trust_store_is_reported() -> None:
+    (warning,) = read(f"{OWN}.ssl.client.auth=required").warnings
+    assert "SASL-SSL has no trust store" in warning
+
+
+def test_describe_configs_gets_the_security_settings_but_no_password() -> None:
+    sources = ConfigSources(read("ssl.client.auth=required", "ssl.key.password=secret"), {}, {})
+    values = {name: sources.value(name) for name in sources.names()}
+    assert (values["ssl.client.auth"], values["sasl.enabled.mechanisms"]) == ("required", "PLAIN,SCRAM-SHA-256")
+    assert "secret" not in values.values()
 
 
 def test_other_security_properties_are_reported_or_refused() -> None:

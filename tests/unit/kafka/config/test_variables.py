@@ -130,6 +130,14 @@ def test_bitnami_takes_users_from_a_setting_or_a_mounted_jaas_file(root: Path) -
     assert read({**plain, "KAFKA_MOUNTED_CONF_DIR": str(root)}).security.users("SASL_PLAINTEXT") == {"ann": "a"}
 
 
+def test_bitnami_warns_of_client_authentication_that_is_not_applied(root: Path) -> None:
+    [warning] = read({**BITNAMI, "KAFKA_TLS_EXTRENAL_CLIENT_AUTH": "required"}).warnings
+    assert warning.endswith("there is no listener EXTRENAL that uses TLS")
+    (root / "server.properties").write_text("\n".join(f"{key}={value}" for key, value in values(APACHE).items()))
+    [warning] = read({"KAFKA_MOUNTED_CONF_DIR": str(root), "KAFKA_TLS_CLIENT_AUTH": "required"}).warnings
+    assert warning.startswith("KAFKA_TLS_CLIENT_AUTH: security: has no effect")
+
+
 def test_bitnami_warns_of_variables_without_effect(root: Path) -> None:
     [warning] = read({**BITNAMI, "KAFKA_CLIENT_USERS": "ann", "KAFKA_CLIENT_PASSWORDS": "a"}).warnings
     assert warning.startswith("KAFKA_CLIENT_USERS: listener.security.protocol.map: no listener uses SASL")

@@ -225,10 +225,10 @@ def test_controllers_require_cluster_authorization() -> None:
         ("RULE:^CN=(.*?),OU=(.*?),.*$/$1@$2/L", "User:duke@java"),
         ("RULE:^OU=.*$/x/, RULE:^CN=(.*?),.*$/$1/U,DEFAULT", "User:DUKE"),
         ("RULE:^OU=.*$/x/,DEFAULT", "User:CN=Duke,OU=Java,O=Oracle"),
-        ("RULE:^OU=.*$/x/", "User:CN=Duke,OU=Java,O=Oracle"),
+        ("RULE:^OU=.*$/x/", None),
     ],
 )
-def test_principal_mapping_rules(rules: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_principal_mapping_rules(rules: str, name: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.kafka.security.principals.subject", bytes.decode)
     assert SslPrincipalMapper(rules).principal(b"CN=Duke,OU=Java,O=Oracle") == name
 
