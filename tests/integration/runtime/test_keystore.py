@@ -6,9 +6,13 @@ import ssl
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs12
 from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import ROOT
 
@@ -64,6 +68,19 @@ def test_stores_of_every_type(files: Files, kind: str) -> None:
     path = {"JKS": files.jks, "PKCS12": files.holder.p12, "PEM": files.pem}[kind]
     stores = KeyStoreSource(StoreFile(str(path), kind, PASSWORD), StoreFile(str(files.trusted[kind]), kind, PASSWORD))
     assert handshake_succeeds(stores, files.trusted["PEM"], files.holder)
+
+
+@pytest.mark.parametrize(("alias", "trusted"), [(b"1.2.840.113549.1.9.1=#16056140622e63,CN=ca", 0), (b"cn=ca", 1)])
+def test_pkcs12_trusts_named_certificates_only(files: Files, tmp_path: Path, alias: bytes, trusted: int) -> None:
+    """The first alias is how keytool labels an issuer in a key's chain whose subject has an email address."""
+    own: Any = pkcs12.load_pkcs12(files.holder.p12.read_bytes(), PASSWORD.encode())
+    issuer = pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(files.trusted["PEM"].read_bytes()), alias)
+    encryption = serialization.BestAvailableEncryption(PASSWORD.encode())
+    path = tmp_path / "store.p12"
+    path.write_bytes(pkcs12.serialize_key_and_certificates(b"own", own.key, own.cert.certificate, [issuer], encryption))
+    context = accepting("required")
+    KeyStoreSource(None, StoreFile(str(path), "PKCS12", PASSWORD, trusts_own=True)).load(context)
+    assert context.cert_store_stats()["x509_ca"] == trusted
 
 
 def test_jks_and_pkcs12_types_are_interchangeable(files: Files) -> None:

@@ -25,6 +25,8 @@ _SHA1_BYTES = 20
 _PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _PEM_SEPARATOR = re.compile(rb"\\[nr]|[\s\\]")
 """The forms of a line break in a properties file or an environment variable."""
+_SUBJECT = re.compile(rb"[A-Z0-9.]+=")
+"""The start of a subject as Java writes it. The aliases of Java's trusted entries are in lower case."""
 
 
 class _Content(NamedTuple):
@@ -159,11 +161,7 @@ def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
     while chain[-1].issuer != chain[-1].subject and chain[-1].issuer in issuers:
         chain.append(issuers.pop(chain[-1].issuer))
     # Certificates that are only part of the chain have no alias, or their subject as one. They are not trusted.
-    named = [
-        other.certificate
-        for other in others
-        if other.friendly_name not in (None, other.certificate.subject.rfc4514_string().encode())
-    ]
+    named = [other.certificate for other in others if other.friendly_name and not _SUBJECT.match(other.friendly_name)]
     return _Content(
         key + b"".join([each.public_bytes(pem) for each in chain]),
         b"".join([each.public_bytes(der) for each in named]),
