@@ -7,10 +7,10 @@ dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` has the vari
 import os
 import re
 from collections.abc import Mapping
-from itertools import chain
+from pathlib import Path
 from typing import NamedTuple
 
-from quorate.common import properties
+from quorate.common import mounts, properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
 from quorate.kafka.config import bitnami
@@ -89,10 +89,12 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         _add_single_node(found)
     users = []
     if image is not None:
-        _add_defaults(found, _ONE_REPLICA)
+        # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
+        if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
+            _add_defaults(found, _ONE_REPLICA)
         users = image.apply(found, ignored)
     if "log.dir" not in found:
-        _add_defaults(found, {"log.dirs": _log_dir(image is not None)})
+        _add_defaults(found, {"log.dirs": _log_dir()})
     return ImageSettings(list(found.values()), file, cluster_id, users, environ)
 
 
@@ -150,12 +152,22 @@ def _add_single_node(found: dict[str, Setting]) -> None:
     _add_defaults(found, {BOOTSTRAP_SERVERS: f"{'127.0.0.1' if host in ('', '0.0.0.0') else host}:{port}"})
 
 
-def _log_dir(is_bitnami: bool) -> str:
-    """Return the images' log directory that is formatted, or else one that is mounted, or else one that exists."""
-    candidates = [bitnami.DATA_DIR, *LOG_DIRS] if is_bitnami else LOG_DIRS
-    for path in candidates:
+def _is_only_controller(found: Mapping[str, Setting]) -> bool:
+    lists = (found[key].value for key in (VOTERS, BOOTSTRAP_SERVERS) if key in found)
+    return "controller" in found["process.roles"].value and not any("," in text for text in lists)
+
+
+def _log_dir() -> str:
+    """Return the images' log directory that is formatted, or else one on a volume, or else one that exists.
+
+    The variables do not decide this, because compose files often mix those of several images.
+    """
+    for path in (bitnami.DATA_DIR, *LOG_DIRS):
         if os.path.exists(f"{path}/meta.properties"):
             return path
-    if is_bitnami and os.path.isdir(bitnami.VOLUME_DIR):
-        return bitnami.DATA_DIR
-    return next(chain(filter(os.path.ismount, reversed(LOG_DIRS)), filter(os.path.isdir, LOG_DIRS)), LOG_DIRS[-1])
+    # The image always has a volume on the first of LOG_DIRS, so any other volume is the one that the user chose.
+    for path in (bitnami.DATA_DIR, *reversed(LOG_DIRS)):
+        exists = path == bitnami.DATA_DIR or os.path.isdir(path)
+        if exists and mounts.is_on_volume(path, lambda table: Path(table).read_bytes(), os.path.exists):
+            return path
+    return next(filter(os.path.isdir, LOG_DIRS), LOG_DIRS[-1])

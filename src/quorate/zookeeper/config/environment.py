@@ -1,9 +1,9 @@
 """Builds a member's configuration from environment variables, as the start scripts of ZooKeeper's images do.
 
 The variables select one of three images: the official ``zookeeper``, ``bitnami/zookeeper`` or
-``confluentinc/cp-zookeeper``. That image's names, defaults and data folders apply. Nothing is written to disk. Errors
-and warnings name the variable. A variable that is not carried out causes a warning, or an error if it concerns security
-or the ensemble's members.
+``confluentinc/cp-zookeeper``. That image's names and defaults apply. Nothing is written to disk. Errors and warnings
+name the variable. A variable that is not carried out causes a warning, or an error if it concerns security or the
+ensemble's members.
 """
 
 import os
@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
+from quorate.common import mounts
 from quorate.common.settings import IgnoredSettings, Setting, did_you_mean
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import parser, sasl
@@ -235,7 +236,7 @@ def parse(
         settings = [*[found for found in _last(_java_properties(variables)) if found.key not in keys], *written]
     else:
         file = _SOURCE
-        settings = _last(_generated(image, variables, exists))
+        settings = _last(_generated(image, variables, _folders(image, variables, read, exists)))
     ignored = IgnoredSettings(strict)
     has_servers = any(setting.key.startswith(("server.", "dynamicConfigFile")) for setting in settings)
     for name, value in variables.values.items():
@@ -253,28 +254,40 @@ def _image(values: Mapping[str, str]) -> _Image:
     """Select the image by the variables that it requires."""
     if "ZOO_MY_ID" in values or "=" in values.get("ZOO_SERVERS", ""):
         return _OFFICIAL
-    if values.keys() & {"ALLOW_ANONYMOUS_LOGIN", "ZOO_ENABLE_AUTH", "ZOO_SERVER_ID"}:
+    if values.keys() & {"ZOO_ENABLE_AUTH", "ZOO_SERVER_ID"}:
         return _BITNAMI
-    if values.keys() & {"ZOOKEEPER_CLIENT_PORT", "ZOOKEEPER_SECURE_CLIENT_PORT"}:
-        return _CONFLUENT
-    return _OFFICIAL
+    is_confluent = not values.keys().isdisjoint(("ZOOKEEPER_CLIENT_PORT", "ZOOKEEPER_SECURE_CLIENT_PORT"))
+    has_others = any(name.startswith("ZOO_") and name != "ZOO_CONF_DIR" for name in values)
+    # ALLOW_ANONYMOUS_LOGIN is often copied into files for the other images.
+    if "ALLOW_ANONYMOUS_LOGIN" in values and (has_others or not is_confluent):
+        return _BITNAMI
+    return _CONFLUENT if is_confluent else _OFFICIAL
 
 
-def _generated(image: _Image, variables: _Variables, exists: Callable[[str], bool]) -> Iterator[Setting]:
+def _folders(
+    image: _Image, variables: _Variables, read: Callable[[str], bytes], exists: Callable[[str], bool]
+) -> tuple[str, ...]:
+    """Return the default folders: those that hold data, or else those on a volume.
+
+    Compose files often mix the variables of several images, so ``image`` only has priority.
+    """
+    if not variables.get("ZOO_CONF_DIR"):
+        return (os.path.abspath(_LOCAL_FOLDER),)
+    if variables.get("ZOO_DATA_DIR"):
+        return image.folders
+    for other in (image, _OFFICIAL, _BITNAMI, _CONFLUENT):
+        if exists(os.path.join(other.folders[0], "version-2")):
+            return other.folders
+    # The other images' folders are always volumes.
+    if mounts.is_on_volume(_BITNAMI.folders[0], read, exists):
+        return _BITNAMI.folders
+    if image is _BITNAMI:
+        return (_CONFLUENT if "ZOOKEEPER_CLIENT_PORT" in variables.values else _OFFICIAL).folders
+    return image.folders
+
+
+def _generated(image: _Image, variables: _Variables, folders: tuple[str, ...]) -> Iterator[Setting]:
     """Yield the settings that replace zoo.cfg. Later ones override earlier ones."""
-    if variables.get("ZOO_CONF_DIR"):
-        folders = image.folders
-        used = [
-            other for other in (_OFFICIAL, _BITNAMI, _CONFLUENT) if exists(os.path.join(other.folders[0], "version-2"))
-        ]
-        if used and image not in used and not variables.get("ZOO_DATA_DIR"):
-            raise ConfigError(
-                f"the variables are those of the {image.name} image, whose folder {folders[0]} has no data, but "
-                f"{used[0].folders[0]} has; name the folders in ZOO_DATA_DIR and ZOO_DATA_LOG_DIR",
-                _SOURCE,
-            )
-    else:
-        folders = (os.path.abspath(_LOCAL_FOLDER),)
     for key, value in (*zip(("dataDir", "dataLogDir"), folders, strict=False), *image.defaults.items()):
         yield Setting(key, value, _SOURCE)
     yield from _java_properties(variables)

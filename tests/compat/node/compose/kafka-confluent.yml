@@ -14,3 +14,5 @@ services:
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_JMX_PORT: 9101
+      # Only Bitnami's image reads this, but it is often copied into other files.
+      KAFKA_ENABLE_KRAFT: "yes"

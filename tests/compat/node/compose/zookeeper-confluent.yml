@@ -6,4 +6,6 @@ services:
     environment:
       ZOOKEEPER_CLIENT_PORT: 2181
       ZOOKEEPER_TICK_TIME: 2000
+      # Only Bitnami's image reads this, but it is often copied into other files.
+      ALLOW_ANONYMOUS_LOGIN: "yes"
       KAFKA_OPTS: -Dzookeeper.4lw.commands.whitelist=*

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from quorate.common import mounts
 from quorate.common.settings import IgnoredSettings
 from quorate.errors import ConfigError
 from quorate.kafka.config import bitnami, parser, variables
@@ -35,6 +36,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(variables, "LOG_DIRS", (f"{tmp_path}/volume", f"{tmp_path}/temporary"))
     monkeypatch.setattr(bitnami, "VOLUME_DIR", f"{tmp_path}/bitnami")
     monkeypatch.setattr(bitnami, "DATA_DIR", f"{tmp_path}/bitnami/kafka/data")
+    monkeypatch.setattr(mounts, "TABLE", f"{tmp_path}/mountinfo")
     return tmp_path
 
 
@@ -94,13 +96,21 @@ def test_secret_files_become_settings(root: Path) -> None:
     assert (found["ssl.keystore.location"], found["ssl.keystore.password"]) == (f"{root}/keys.jks", "hidden")
 
 
-def test_default_log_directory_is_the_formatted_one_or_else_one_that_exists(root: Path) -> None:
+def test_default_log_directory_is_the_formatted_one_or_else_one_on_a_volume(root: Path) -> None:
     assert read(APACHE).log_dirs == [f"{root}/temporary"]
     for name in ("temporary", "volume", "bitnami"):
         (root / name).mkdir()
-    assert (read(APACHE).log_dirs, read(BITNAMI).log_dirs) == ([f"{root}/volume"], [bitnami.DATA_DIR])
+    assert read(APACHE).log_dirs == read(BITNAMI).log_dirs == [f"{root}/volume"]
+    (root / "mountinfo").write_text(f"1 0 8:1 /a {root}/volume rw\n2 0 8:1 /b {root}/bitnami rw\n")
+    assert read(APACHE).log_dirs == read(BITNAMI).log_dirs == [bitnami.DATA_DIR]
     (root / "temporary" / "meta.properties").touch()
     assert read(APACHE).log_dirs == read(BITNAMI).log_dirs == [f"{root}/temporary"]
+
+
+def test_a_stray_bitnami_variable_does_not_reduce_a_clusters_replicas() -> None:
+    key, single = "offsets.topic.replication.factor", {**APACHE, "KAFKA_ENABLE_KRAFT": "yes"}
+    assert read(single).get(key) == 1
+    assert read({**single, "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@a:9093,2@b:9093,3@c:9093"}).get(key) == 3
 
 
 def test_bitnami_initial_controllers_are_the_voters() -> None:

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from quorate.common import mounts
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import environment
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType
@@ -76,7 +77,6 @@ def test_bitnamis_variables() -> None:
         }
     )
     assert ([server.id for server in config.servers], config.peer_type) == ([1, 3, 5, 7], PeerType.OBSERVER)
-    assert config.data_dir == config.data_log_dir == "/bitnami/zookeeper/data"
     ports = [address and address.port for address in (config.client_address, config.secure_address)]
     assert (ports, config.metrics_address) == ([2182, 3181], Address("0.0.0.0", 9141))
     assert (config.admin_enabled, config.quorum_listen_on_all_ips, config.purge_snapshots_kept) == (False, True, 9)
@@ -137,10 +137,19 @@ def test_a_mounted_script_is_refused_if_it_sets_properties() -> None:
         in_image({}, {"/conf/java.env": 'SERVER_JVMFLAGS="-Djava.security.auth.login.config=/jaas"'})
 
 
-def test_a_member_does_not_start_empty_beside_the_data_of_another_image() -> None:
-    with pytest.raises(ConfigError, match="/bitnami/zookeeper/data has no data, but /data has"):
-        in_image(BITNAMI, {"/data/version-2": ""})
-    assert in_image({**BITNAMI, "ZOO_DATA_DIR": "/data"}, {"/data/version-2": ""}).data_dir == "/data"
+@pytest.mark.parametrize("variables", [{}, {"ZOO_MY_ID": "1"}, BITNAMI, CONFLUENT])
+def test_existing_data_and_then_a_volume_select_the_folders(variables: dict[str, str]) -> None:
+    volume = {mounts.TABLE: "1 0 0:1 / / rw\n2 1 8:1 /volume /bitnami rw\n"}
+    config = in_image(variables, volume)
+    assert config.data_dir == config.data_log_dir == "/bitnami/zookeeper/data"
+    config = in_image(variables, {**volume, "/data/version-2": ""})
+    assert (config.data_dir, config.data_log_dir) == ("/data", "/datalog")
+
+
+def test_a_stray_bitnami_variable_changes_neither_the_folders_nor_the_port() -> None:
+    assert in_image(BITNAMI, {mounts.TABLE: "1 0 0:1 / / rw\n"}).data_dir == "/data"
+    config = in_image({**CONFLUENT, **BITNAMI})
+    assert (config.data_dir, config.client_address) == ("/var/lib/zookeeper/data", Address("0.0.0.0", 32181))
 
 
 def test_an_unknown_variable_is_a_warning_or_with_strict_config_an_error() -> None:
