@@ -12,9 +12,11 @@ FROM ${BASE} AS build
 ARG PIP_INDEX_URL
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 WORKDIR /src
-COPY requirements/runtime.txt requirements/build.txt requirements/
+COPY requirements/runtime.txt requirements/regex.txt requirements/build.txt requirements/
 RUN python3 -m venv /opt/quorate \
     && /opt/quorate/bin/pip install -r requirements/build.txt -r requirements/runtime.txt
+RUN /opt/quorate/bin/pip install --only-binary :all: -r requirements/regex.txt \
+    || echo "google-re2 has no wheel for this base image, so regular expressions use the fallback"
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
 # Remove the build tools, so that the final image does not contain them.

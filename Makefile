@@ -111,9 +111,10 @@ bench-deps: $(VENV)/test.stamp test-deps bytecode
 bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
 
-$(VENV)/runtime.stamp: requirements/runtime.txt requirements/build.txt pyproject.toml scripts/valkey
+$(VENV)/runtime.stamp: requirements/runtime.txt requirements/regex.txt requirements/build.txt pyproject.toml scripts/valkey
 	scripts/venv $(VENV)
 	$(PIP) -r requirements/build.txt -r requirements/runtime.txt
+	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "no google-re2 here: regular expressions use the fallback"
 	$(PIP) --no-deps --no-build-isolation --editable .
 	scripts/valkey $(VENV) --unless-there
 	@touch $@

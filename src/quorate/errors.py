@@ -16,6 +16,10 @@ class UnavailableError(UsageError):
     """
 
 
+class MissingExtraError(UsageError, ModuleNotFoundError):
+    """An optional dependency is not installed. The message has the command that installs it."""
+
+
 class ConfigError(UsageError):
     """A configuration file is invalid. The message starts with ``file:line:`` if the line is known."""
 

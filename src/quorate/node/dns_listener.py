@@ -1,5 +1,6 @@
 """The registry's DNS port, on UDP and TCP."""
 
+from quorate.common.extras import importing
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.tcp import DnsTcpServer
@@ -21,11 +22,8 @@ class DnsListener:
         host: str,
         port: int,
     ) -> None:
-        try:
-            # Imported here, because only DNS needs dnspython.
+        with importing("dns", "registry.dns"):
             from quorate.consul.dns.server import DnsServer
-        except ImportError:
-            raise UsageError("registry.dns needs dnspython: pip install dnspython") from None
         server = DnsServer(backend, queries, authorizer)
         self._datagrams = DatagramListener(env.loop, host, port, server.datagram)
         try:

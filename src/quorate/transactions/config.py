@@ -91,13 +91,9 @@ class Config:
     def participants(self) -> list[Any]:
         """Create new participants for one coordinator. Raises ConfigError."""
         created = []
-        for name, make in self.specifications.items():
+        for make in self.specifications.values():
             try:
                 created.append(make())
-            except ModuleNotFoundError as error:
-                raise ConfigError(
-                    f"the participant {name!r} needs {error.name}, which is not installed", self.file
-                ) from None
             except ConfigError:
                 raise
             except UsageError as error:

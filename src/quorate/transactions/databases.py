@@ -9,6 +9,7 @@ Example::
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
@@ -46,7 +47,8 @@ class Postgres(PostgresParticipant):
         Raises:
             UsageError: An argument is invalid.
         """
-        import psycopg
+        with importing("postgres", f"the participant {name!r}"):
+            import psycopg
 
         from quorate.transactions.drivers.psycopg import connect, settings_of, to_writable
 
@@ -116,7 +118,8 @@ class MariaDB(MariaDBParticipant):
         Raises:
             UsageError: The name or ``max_open`` is invalid.
         """
-        from quorate.transactions.drivers.pymysql import connect
+        with importing("mariadb", f"the participant {name!r}"):
+            from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
@@ -142,7 +145,8 @@ class MariaDB(MariaDBParticipant):
         Raises:
             ConnectionBrokenError: The connection could not be opened.
         """
-        import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
+        with importing("mariadb", f"the participant {self.name!r}"):
+            import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
         import pymysql
 
         from quorate.transactions.drivers.aiomysql import AiomysqlSession

@@ -19,15 +19,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from django.db import connections, transaction
-from django.db.backends.base.base import BaseDatabaseWrapper
-from django.utils.connection import ConnectionProxy
-
+from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.framework_api import BlockingTransactionApi
+
+with importing("django", "quorate.transactions.django"):
+    from django.db import connections, transaction
+    from django.db.backends.base.base import BaseDatabaseWrapper
+    from django.utils.connection import ConnectionProxy
 
 _MARIADB_KEYS = (
     "charset", "host", "password", "port", "read_default_file", "read_default_group", "ssl", "unix_socket", "user",

@@ -32,10 +32,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import transaction as package
-from transaction.interfaces import IDataManagerSavepoint, IRetryDataManager, ISavepointDataManager
-from zope.interface import implementer
-
+from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.optimistic.conflicts import is_conflict
 from quorate.transactions.drivers import DJANGO, framework_of
@@ -46,6 +43,11 @@ from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
 from quorate.transactions.protocol.flow import Flow, call, with_timeout
 from quorate.transactions.sync import Coordinator, Transaction
 from quorate.transactions.write_set import SyncKv
+
+with importing("zope", "quorate.transactions.zope"):
+    import transaction as package
+    from transaction.interfaces import IDataManagerSavepoint, IRetryDataManager, ISavepointDataManager
+    from zope.interface import implementer
 
 log = logging.getLogger("quorate.transactions")
 

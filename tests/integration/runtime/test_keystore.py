@@ -112,7 +112,7 @@ def test_errors_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytest.
         StoreFile(str(tmp_path / "cut.jks"), "JKS", PASSWORD)
     )
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives", None)
-    assert "needs the package cryptography (pip install cryptography)" in load_error(keys)
+    assert "pip install --prefer-binary 'cryptography>=" in load_error(keys)
 
 
 WATCHED = """

@@ -13,6 +13,7 @@ from importlib.util import find_spec
 
 from quorate.cluster.services.sentinel import elected, is_complete
 from quorate.cluster.services.table import HOST, Address, LagMeasure, MemberLayout, Progress, Service, StatusProbe
+from quorate.common.extras import install_command
 from quorate.errors import UsageError
 
 _FILE = "redis.conf"
@@ -62,7 +63,7 @@ def find(folder: str) -> str:
             return path
     raise UsageError(
         f"no Redis is started: there is no {' or '.join(_PROGRAMS)} on the PATH: install one of them with the "
-        f"system's packages, from conda-forge, or as the package {_PACKAGE}"
+        f"system's packages, from conda-forge, or with: {install_command('valkey')}"
     )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from logging import getLogger
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorate.common.extras import importing
 from quorate.errors import UsageError
 
 log = getLogger(__name__)
@@ -109,10 +110,10 @@ class JwksValidator:
 
     def __init__(self, source: KeySource, expected: ExpectedClaims) -> None:
         """Import PyJWT. Raises UsageError if it is not installed."""
-        try:
+        with importing("oauth", "the validation of signed tokens"):
+            # PyJWT imports without cryptography, but then rejects every key.
+            import cryptography  # noqa: F401
             import jwt
-        except ImportError:
-            raise UsageError("signed tokens need the package PyJWT: pip install 'PyJWT[crypto]'") from None
         self._jwt = jwt
         self._source = source
         self._expected = expected

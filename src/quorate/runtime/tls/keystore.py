@@ -14,6 +14,7 @@ from base64 import b64decode, b64encode
 from hashlib import sha1
 from typing import NamedTuple
 
+from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.runtime.tls.context import load_error
 from quorate.security.der import elements
@@ -141,13 +142,9 @@ def _pem(label: str, der: bytes) -> bytes:
 
 
 def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
-    try:
+    with importing("tls", f"{path}: unlike PEM and JKS, a PKCS12 store"):
         from cryptography.hazmat.primitives import serialization
         from cryptography.hazmat.primitives.serialization import pkcs12
-    except ImportError:
-        raise UsageError(
-            f"{path}: a PKCS12 store needs the package cryptography (pip install cryptography); PEM files need none"
-        ) from None
     try:
         store = pkcs12.load_pkcs12(data, password.encode())
     except ValueError:

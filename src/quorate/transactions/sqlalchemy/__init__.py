@@ -32,7 +32,10 @@ unwrapped: ``AbortedError``, ``InDoubtError``, ``NotYetAppliedError`` and ``Heur
     ``recover_twophase``, ``commit_prepared`` and ``rollback_prepared``.
 """
 
-from quorate.transactions.sqlalchemy import listeners
-from quorate.transactions.sqlalchemy.dialect import bind
+from quorate.common.extras import importing
+
+with importing("sqlalchemy", "quorate.transactions.sqlalchemy"):
+    from quorate.transactions.sqlalchemy import listeners
+    from quorate.transactions.sqlalchemy.dialect import bind
 
 __all__ = ["bind", "listeners"]
