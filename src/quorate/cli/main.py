@@ -11,7 +11,6 @@ from collections.abc import Sequence
 
 from quorate.cli import interrupts
 from quorate.errors import QuorateError, UnavailableError, UsageError
-from quorate.runtime.process.platform_check import require_linux
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -25,7 +24,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     from quorate.cli import commands
 
     try:
-        require_linux()
         return commands.run(sys.argv[1:] if argv is None else argv)
     except UnavailableError as error:
         return _report(error, os.EX_TEMPFAIL)

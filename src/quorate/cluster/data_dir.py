@@ -27,6 +27,7 @@ from quorate import __version__
 from quorate.cluster.services import HOST, SERVICES, MemberLayout
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
+from quorate.runtime.process import syscalls
 
 LAYOUT = 3
 MARKER = "quorate.json"
@@ -338,6 +339,7 @@ def _unavailable_reason(port: int) -> str:
         # Servers set this too, so that connections in TIME_WAIT do not count.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
+            syscalls.check_port(HOST, port)
             probe.bind((HOST, port))
             probe.listen(1)
         except OSError as error:
@@ -365,7 +367,7 @@ def _replace(path: str, text: str) -> None:
     with open(new, "w", encoding="utf-8") as file:
         file.write(text)
         file.flush()
-        os.fsync(file.fileno())
+        syscalls.fsync(file.fileno())
     os.replace(new, path)
 
 

@@ -4,7 +4,7 @@ A child that dies is restarted. The supervisor waits on one selector for signals
 children's reports. Quorate's servers report their role on a socket (``runtime.process.sd_notify``); external programs
 are polled.
 
-Children cannot outlive the supervisor, because on Linux the kernel kills them when it dies
+Children cannot outlive the supervisor, because they are killed when it dies
 (``runtime.process.pdeathsig``). Their storage survives that like any other crash.
 """
 
@@ -25,7 +25,7 @@ from quorate.cluster.control import ControlServer
 from quorate.cluster.status import Prober
 from quorate.common.text_table import table
 from quorate.errors import QuorateError
-from quorate.runtime.process import pdeathsig
+from quorate.runtime.process import pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -116,7 +116,7 @@ class Supervisor:
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda number, frame: None)
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
         # Use a temporary directory, because the path of a unix socket must be short.
-        folder = tempfile.TemporaryDirectory(prefix="quorate-")
+        folder = tempfile.TemporaryDirectory(prefix="quorate-", dir=syscalls.socket_folder_parent())
         try:
             if self._control_file:
                 self._control = ControlServer(

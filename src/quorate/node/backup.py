@@ -20,6 +20,7 @@ from quorate.kv.server.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import syscalls
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.config import parser as zoocfg
@@ -79,7 +80,7 @@ def write(folder: str, tree: DataTree) -> None:
         for piece in snapshot_file(tree):
             file.write(piece)
         file.flush()
-        os.fsync(file.fileno())
+        syscalls.fsync(file.fileno())
     sync(above)
     sync(folder)
 
@@ -88,7 +89,7 @@ def sync(folder: str) -> None:
     """Sync a directory's entries to disk."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        syscalls.fsync(descriptor)
     finally:
         os.close(descriptor)
 
@@ -235,7 +236,7 @@ def _group(member: _Member, group: int, folder: str) -> int:
                 if file.tell() >= size:
                     break
             file.flush()
-            os.fsync(file.fileno())
+            syscalls.fsync(file.fileno())
     finally:
         member.close()
     target = os.path.join(folder, snapshots.path_of(group, index))

@@ -12,7 +12,7 @@ import uvloop
 
 from quorate.common import internal_errors
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.process import file_limits, syscalls
+from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import FAULTS, ServiceManager
 
 _log = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         main: Starts the server and returns its stop function. Its exceptions propagate after the loop is closed.
         stop_timeout_s: If shutdown takes longer, or a second signal arrives, the process exits at once with status 1.
     """
-    file_limits.raise_limit()
+    syscalls.raise_file_limit()
     if missing := syscalls.missing():
         _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
     gc.set_threshold(*_GC_THRESHOLDS)

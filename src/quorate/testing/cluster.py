@@ -12,7 +12,6 @@ from types import TracebackType
 
 from quorate.cluster.control_client import ClusterError
 from quorate.errors import UsageError
-from quorate.runtime.process.platform_check import require_linux
 from quorate.testing.kafka import Kafka
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.redis import Redis, Sentinel
@@ -76,9 +75,7 @@ class Cluster:
 
         Raises:
             ClusterError: The cluster could not start.
-            UsageError: This system is not Linux.
         """
-        require_linux()
         self.data_dir = self._given_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
         command += ["--nodes", str(self._nodes), "--services", ",".join(self._services)]

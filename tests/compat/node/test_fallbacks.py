@@ -1,7 +1,6 @@
 """Every service, in real processes, on a Python or a kernel that lacks the optional system calls."""
 
 import os
-import re
 import socket
 import ssl
 import struct
@@ -15,12 +14,10 @@ import redis
 import trustme
 from confluent_kafka import Consumer, Producer, TopicPartition
 from kazoo.client import KazooClient
-from tests.support.processes import ROOT
 from tests.support.up import Up
 
-from quorate.errors import UsageError
 from quorate.kv.client.sync import Client
-from quorate.runtime.process import platform_check, syscalls
+from quorate.runtime.process import syscalls
 
 OLD_PYTHON = """
 import os
@@ -138,24 +135,8 @@ def test_a_secret_that_does_not_fit_the_pipe_is_an_error(monkeypatch: pytest.Mon
 
 
 def test_a_c_library_without_mallopt_and_prctl(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("_MALLOPT", "_PRCTL"):
-        monkeypatch.setattr(syscalls, name, None)
+    syscalls.aio_numbers()  # its result is cached
+    monkeypatch.setattr(syscalls, "_c_function", lambda name: None)
     syscalls.tune_allocator(-1, 1 << 20)
     syscalls.signal_on_parent_death(9)
     assert syscalls.missing()[-2:] == ["mallopt", "prctl"]
-
-
-@pytest.mark.parametrize("name", platform_check.REQUIRED)
-def test_a_python_without_a_required_call_is_refused(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, name)
-    with pytest.raises(UsageError, match=f"was built without os.{name}"):
-        platform_check.require_linux()
-
-
-def test_only_one_module_names_optional_calls() -> None:
-    optional = re.compile(
-        r"\bos\.(RWF_|MFD_|P_PIDFD|memfd_|pidfd_|preadv|sendfile|splice|copy_file_range|posix_f|getrandom|timerfd_)"
-        r"|\bfcntl\.F_\w*SEAL|\bsocket\.(TCP_NOTSENT_LOWAT|SO_INCOMING_CPU|IPPROTO_MPTCP)|ctypes\.CDLL"
-    )
-    found = [path.name for path in (ROOT / "src").rglob("*.py") if optional.search(path.read_text())]
-    assert found == ["syscalls.py"]

@@ -5,7 +5,6 @@ Standard output has one line per failure and a summary. Progress goes to standar
 
 import argparse
 import json
-import os
 import re
 import secrets
 import shlex
@@ -18,6 +17,7 @@ from typing import Final
 from quorate.cli import interrupts
 from quorate.cli.duration import seconds
 from quorate.errors import UsageError
+from quorate.runtime.process import syscalls
 from quorate.simulation import protocols
 from quorate.simulation.engine import shrinker, trace_file, trace_html
 from quorate.simulation.engine.batch import Batch, RunSummary, Totals, options_with
@@ -131,7 +131,7 @@ def parse_seeds(text: str) -> tuple[Iterable[int], int]:
 def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, object]) -> int:
     budget = seconds("--time-budget", arguments.time_budget)
     seeds, count = parse_seeds(arguments.seeds or SEEDS_DEFAULT)
-    workers = min(arguments.workers or len(os.sched_getaffinity(0)), count)
+    workers = min(arguments.workers or syscalls.cpu_count(), count)
     progress = _Progress(count) if sys.stderr.isatty() else None
     batch = Batch(
         place,

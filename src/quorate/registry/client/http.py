@@ -8,7 +8,6 @@ import asyncio
 import json
 import logging
 import os
-import socket
 import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from quorate.errors import RemoteProtocolError, UsageError
 from quorate.net.http.client import ClientProtocol
 from quorate.registry.client.errors import RequestRejectedError, UnreachableError
 from quorate.runtime.net import resolver
+from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
@@ -30,8 +30,6 @@ _RETRYABLE: Final = (429, 502, 503, 504)
 _LEADERLESS: Final = ("No cluster leader", "rpc error getting client", "leadership lost")
 """The error texts, Quorate's and Consul's, after which another member may succeed."""
 _PAUSE_SECONDS: Final = 0.1
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 3}
-"""TCP keepalive keeps a blocking query from waiting for a dead host."""
 _NOT_FOUND: Final = 404
 
 
@@ -187,10 +185,8 @@ class Transport:
                 address[0], lambda ip: asyncio.open_connection(ip, address[1], ssl=self._tls, server_hostname=name)
             )
         try:
-            connected = writer.get_extra_info("socket")
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, seconds in _KEEPALIVE.items():
-                connected.setsockopt(socket.IPPROTO_TCP, option, seconds)
+            # TCP keepalive keeps a blocking query from waiting for a dead host.
+            syscalls.keep_alive(writer.get_extra_info("socket"), idle=5, interval=2, count=3)
             host = f"[{address[0]}]" if ":" in address[0] else address[0]
             protocol = ClientProtocol()
             writer.write(

@@ -31,7 +31,7 @@ _C_ZERO: Final = ctypes.c_long(0)
 
 
 class KernelSync:
-    """An AIO context for syncs, each identified by a ``tag``. ``eventfd`` becomes readable when some have completed."""
+    """An AIO context for syncs, each identified by a ``tag``. ``wakeup`` becomes readable when some have completed."""
 
     __slots__ = (
         "_context",
@@ -43,11 +43,11 @@ class KernelSync:
         "_prepared",
         "_submit",
         "_syscall",
-        "eventfd",
         "in_flight",
+        "wakeup",
     )
 
-    def __init__(self, calls: tuple[int, int, int, int], eventfd: int) -> None:
+    def __init__(self, calls: tuple[int, int, int, int], wakeup: syscalls.Wakeup) -> None:
         setup, self._destroy, self._getevents, self._submit = map(ctypes.c_long, calls)
         # PyDLL keeps the GIL: the calls are short, and releasing it would cost more.
         self._syscall = ctypes.PyDLL(None, use_errno=True).syscall
@@ -59,7 +59,7 @@ class KernelSync:
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = ctypes.pointer(ctypes.c_void_p(ctypes.addressof(self._iocb)))
         self._events = ctypes.create_string_buffer(_EVENT.size * MAX_IN_FLIGHT)
-        self.eventfd = eventfd
+        self.wakeup = wakeup
         self.in_flight = 0
 
     def submit(self, fd: int, tag: int, whole: bool) -> None:
@@ -67,7 +67,7 @@ class KernelSync:
         request = fd, tag, whole
         if request != self._prepared:
             opcode = _FSYNC if whole else _FDSYNC
-            _IOCB.pack_into(self._iocb, 0, tag, 0, 0, opcode, 0, fd, 0, 0, 0, 0, _FLAG_RESFD, self.eventfd)
+            _IOCB.pack_into(self._iocb, 0, tag, 0, 0, opcode, 0, fd, 0, 0, 0, 0, _FLAG_RESFD, self.wakeup.descriptor)
             self._prepared = request
         if self._syscall(self._submit, self._context, _C_ONE, self._iocbs) != 1:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -89,17 +89,17 @@ class KernelSync:
     def close(self) -> None:
         """Wait for the syncs in flight, then close the context and its eventfd."""
         self._syscall(self._destroy, self._context)
-        os.close(self.eventfd)
+        self.wakeup.close()
 
 
 def open_kernel_sync() -> KernelSync | None:
     """Return a new AIO context, or None if the system does not support AIO."""
-    calls = syscalls.AIO
+    calls = syscalls.aio_numbers()
     if calls is None:
         return None
-    eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+    wakeup = syscalls.Wakeup()
     try:
-        return KernelSync(calls, eventfd)
+        return KernelSync(calls, wakeup)
     except OSError:
-        os.close(eventfd)
+        wakeup.close()
         return None

@@ -4,6 +4,8 @@ import contextlib
 import os
 import stat
 
+from quorate.runtime.process import syscalls
+
 NEW = ".new"
 _MODE = 0o644
 
@@ -34,7 +36,7 @@ def replace(path: str, data: bytes) -> None:
                 os.fchmod(descriptor, mode)
             else:
                 os.fchmod(descriptor, mode & ~_umask())
-            os.fsync(descriptor)
+            syscalls.fsync(descriptor)
         os.rename(new, path)
     except OSError:
         with contextlib.suppress(OSError):
@@ -42,7 +44,7 @@ def replace(path: str, data: bytes) -> None:
         raise
     folder = os.open(os.path.dirname(path), os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(folder)
+        syscalls.fsync(folder)
     finally:
         os.close(folder)
 

@@ -40,7 +40,7 @@ from quorate.runtime.disk.file_operations import MAX_UNJOINED_PIECES, FileOperat
 from quorate.runtime.disk.fsync import BackgroundSyncer
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
 from quorate.runtime.disk.secret_files import describe_access_error
-from quorate.runtime.process import file_limits
+from quorate.runtime.process import file_limits, syscalls
 from quorate.runtime.process.worker import Worker
 
 _log = logging.getLogger(__name__)
@@ -347,7 +347,7 @@ class FileDisk:
             if self._kernel is None:
                 self._asynchronous = False
                 return False
-            self._loop.add_reader(self._kernel.eventfd, self._syncs_ended)
+            self._loop.add_reader(self._kernel.wakeup.descriptor, self._syncs_ended)
         return True
 
     def _begin_sync(self, path: str, file: OpenFile) -> None:
@@ -370,10 +370,7 @@ class FileDisk:
         kernel = self._kernel
         if kernel is None:
             return
-        try:
-            os.eventfd_read(kernel.eventfd)
-        except BlockingIOError:
-            return
+        kernel.wakeup.clear()
         # The event may belong to completions that were collected with the previous one.
         if self._take_ended(kernel, 0) and not self._started:
             self._finished(None)
@@ -461,7 +458,7 @@ class FileDisk:
         self._remover.close()
         kernel = self._kernel
         if kernel is not None:
-            self._loop.remove_reader(kernel.eventfd)
+            self._loop.remove_reader(kernel.wakeup.descriptor)
             if self._started:
                 self._take_ended(kernel, len(self._started))
                 self._loop.call_soon(_complete, self._batch, self._error)
@@ -502,9 +499,9 @@ class FileDisk:
         if self._sync:
             start = time.perf_counter_ns()
             if file.folder:
-                os.fsync(file.fd)
+                syscalls.fsync(file.fd)
             else:
-                os.fdatasync(file.fd)
+                syscalls.fdatasync(file.fd)
             self._measured(path, start)
 
     def _measured(self, path: str, start: int) -> None:
@@ -538,7 +535,7 @@ def _complete(batch: Sequence[_Submission], error: StorageError | None) -> None:
 def _sync_folder(full: str) -> None:
     fd = file_limits.open_with_reserve(lambda: os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
     try:
-        os.fsync(fd)
+        syscalls.fsync(fd)
     finally:
         os.close(fd)
         file_limits.reserve()

@@ -4,13 +4,13 @@ Requests for the same file are merged while its sync is still queued.
 """
 
 import asyncio
-import contextlib
 import os
 import time
 from collections.abc import Callable
 
 from quorate.runtime.disk.aio_fsync import MAX_IN_FLIGHT, KernelSync, open_kernel_sync
 from quorate.runtime.disk.open_files import OpenFile
+from quorate.runtime.process import syscalls
 from quorate.runtime.process.worker import Worker
 
 Flushed = Callable[[OSError | None], None]
@@ -49,7 +49,7 @@ class BackgroundSyncer:
             self._ready = True
             self._kernel = open_kernel_sync()
             if self._kernel is not None:
-                self._loop.add_reader(self._kernel.eventfd, self._ended)
+                self._loop.add_reader(self._kernel.wakeup.descriptor, self._ended)
         flush = self._waiting.get(file)
         if flush is None:
             flush = self._waiting[file] = _Flush(path, file)
@@ -83,8 +83,7 @@ class BackgroundSyncer:
         kernel = self._kernel
         if kernel is None:
             return
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(kernel.eventfd)
+        kernel.wakeup.clear()
         ended = [(self._in_flight.pop(tag), code) for tag, code in kernel.ended()]
         self._start_waiting()
         for flush, code in ended:
@@ -94,7 +93,7 @@ class BackgroundSyncer:
         """Wait for all requested syncs. Their completions are still called on the event loop."""
         kernel = self._kernel
         if kernel is not None:
-            self._loop.remove_reader(kernel.eventfd)
+            self._loop.remove_reader(kernel.wakeup.descriptor)
             while self._in_flight:
                 for tag, code in kernel.ended(1):
                     self._loop.call_soon(self._completion(self._in_flight.pop(tag)), _error(code))
@@ -111,7 +110,7 @@ def _error(code: int) -> OSError | None:
 def _sync(file: OpenFile) -> Callable[[], OSError | None]:
     def sync() -> OSError | None:
         try:
-            (os.fsync if file.folder else os.fdatasync)(file.fd)
+            (syscalls.fsync if file.folder else syscalls.fdatasync)(file.fd)
         except OSError as error:
             return error
         return None

@@ -1,6 +1,5 @@
 """Files that only their owner may read: the cluster key, and configuration files that contain secrets."""
 
-import contextlib
 import errno
 import logging
 import os
@@ -10,6 +9,7 @@ import stat
 from collections.abc import Iterable, Sequence
 
 from quorate.errors import UsageError
+from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +139,7 @@ def make_key(path: str, keys: Sequence[bytes] = ()) -> None:
         with open(descriptor, "w") as file:
             file.write("".join(f"{line}\n" for line in lines))
             file.flush()
-            os.fsync(descriptor)
+            syscalls.fsync(descriptor)
     except FileExistsError:
         raise UsageError(f"{path} already exists") from None
     except OSError as error:
@@ -156,18 +156,7 @@ def hide_arguments(values: Iterable[str]) -> None:
 
     Do nothing if the system forbids it.
     """
-    hidden = {os.fsencode(value) for value in values}
-    with (
-        contextlib.suppress(OSError),
-        open("/proc/self/stat", "rb") as status,
-        open("/proc/self/mem", "r+b", 0) as memory,
-    ):
-        # arg_start and arg_end of proc_pid_stat(5)
-        at, end = map(int, status.read().rpartition(b")")[2].split()[45:47])
-        for word in os.pread(memory.fileno(), end - at, at).split(b"\0"):
-            at += len(word) + 1
-            for value in hidden & {word, word.partition(b"=")[2]}:
-                os.pwrite(memory.fileno(), b"*" * len(value), at - 1 - len(value))
+    syscalls.overwrite_arguments({os.fsencode(value) for value in values})
 
 
 def switch_to_owner(folder: str) -> None:

@@ -20,6 +20,7 @@ from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error
 from quorate.runtime.net.tls_stream import TlsStream
+from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
 
 _log = logging.getLogger(__name__)
@@ -172,8 +173,8 @@ class AsyncioEnvironment:
         backlog = backlog or self.socket_options.backlog or BACKLOG
         sockets = _bind(host, port, backlog)
         for sock in sockets:  # Accepted sockets inherit the sizes.
-            _set_buffer(sock, socket.SO_SNDBUF, self.socket_options.send_buffer)
-            _set_buffer(sock, socket.SO_RCVBUF, self.socket_options.receive_buffer)
+            syscalls.set_buffer(sock, socket.SO_SNDBUF, self.socket_options.send_buffer)
+            syscalls.set_buffer(sock, socket.SO_RCVBUF, self.socket_options.receive_buffer)
         listener = _Listener(sockets)
         admission = self._members if members else self._clients
 
@@ -203,7 +204,7 @@ class AsyncioEnvironment:
                     host, lambda ip: self.loop.create_connection(lambda: stream, ip, port)
                 )
                 if (size := self.socket_options.outgoing_receive_buffer) and not transport.is_closing():
-                    _set_buffer(transport.get_extra_info("socket"), socket.SO_RCVBUF, size)
+                    syscalls.set_buffer(transport.get_extra_info("socket"), socket.SO_RCVBUF, size)
                 await stream.ready()
             return
         except TimeoutError:
@@ -240,11 +241,6 @@ def cannot_listen(shown: str, error: Exception) -> UsageError:
     passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
     kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError
     return kind(f"cannot listen on {shown}: {describe_error(error)}")
-
-
-def _set_buffer(sock: socket.socket, option: int, size: int) -> None:
-    if size:
-        sock.setsockopt(socket.SOL_SOCKET, option, size)
 
 
 def check_address(host: str, port: int) -> None:

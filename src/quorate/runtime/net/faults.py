@@ -59,7 +59,7 @@ class Faults:
         while True:
             try:
                 message = self._line.recv(_MESSAGE_MAX)
-            except BlockingIOError:
+            except (BlockingIOError, ConnectionResetError):  # macOS reports the parent's exit
                 return
             state = json.loads(message)
             self.ports, self.clients = frozenset(state["ports"]), state["clients"]

@@ -18,6 +18,7 @@ from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.sendfile import FileSender
+from quorate.runtime.process import syscalls
 from quorate.runtime.tls.context import describe_ssl_error
 
 _log = logging.getLogger(__name__)
@@ -28,11 +29,8 @@ SHUTDOWN_SECONDS = 30.0
 """After a local close, the time that the peer has to read more of the remaining data or, with TLS, to close its
 side.
 """
-KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
-"""TCP keepalive probes a peer after a minute of silence, and drops it after another half minute.
-
-The options are given by name, because ``quorate.testing`` must be importable on systems that lack one of them.
-"""
+KEEPALIVE = (60, 10, 3)
+"""TCP keepalive probes a peer after a minute of silence, and drops it after another half minute."""
 _UNKNOWN_ADDRESS = ("?", 0)
 
 
@@ -327,9 +325,7 @@ def _set_up(sock: socket.socket) -> None:
     """Set the TCP options. Raises OSError."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     # Keepalive eventually detects a dead peer or network, even on an idle connection.
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in KEEPALIVE.items():
-        sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    syscalls.keep_alive(sock, *KEEPALIVE)
 
 
 def address_of(name: object) -> tuple[str, int]:

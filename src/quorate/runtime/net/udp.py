@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable
 
 from quorate.runtime.net.asyncio_environment import cannot_listen
+from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +30,9 @@ class DatagramListener:
             self._socket.setblocking(False)
             if family == socket.AF_INET6:
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)
+            if self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) < SIZE_MAX:
+                # macOS sends no datagram that is larger than the buffer, which has 9 KiB at first.
+                syscalls.set_buffer(self._socket, socket.SO_SNDBUF, SIZE_MAX)
             self._socket.bind((host, port))
         except (OSError, UnicodeError) as error:
             self._socket.close()

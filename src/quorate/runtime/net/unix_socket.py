@@ -2,26 +2,10 @@
 
 import os
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from quorate.errors import UsageError
-
-_PATH_MAX = 100
-"""The longest path that is used directly. A socket address holds 107 bytes on Linux and 103 on other systems."""
-
-
-@contextmanager
-def _short(path: str) -> Iterator[str]:
-    """Yield an equivalent path that fits into a socket address. It is valid inside the context."""
-    if len(os.fsencode(path)) <= _PATH_MAX:
-        yield path
-        return
-    folder = os.open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{folder}/{os.path.basename(path)}"
-    finally:
-        os.close(folder)
+from quorate.runtime.process import syscalls
 
 
 def bind(path: str) -> socket.socket:
@@ -31,7 +15,7 @@ def bind(path: str) -> socket.socket:
     try:
         with suppress(FileNotFoundError):
             os.unlink(path)
-        with _short(path) as short:
+        with syscalls.short_socket_path(path) as short:
             found.bind(short)
         found.setblocking(False)
     except OSError as error:
@@ -47,7 +31,7 @@ def connect(path: str, seconds: float) -> socket.socket:
     found = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         found.settimeout(seconds)
-        with _short(path) as short:
+        with syscalls.short_socket_path(path) as short:
             found.connect(short)
     except BaseException:
         found.close()

@@ -20,13 +20,6 @@ _held: list[int] = []
 Value = TypeVar("Value")
 
 
-def raise_limit() -> None:
-    """Raise the soft limit to the hard limit."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
 def for_clients() -> int:
     """Return the lowest descriptor number that clients may not use.
 

@@ -1,26 +1,60 @@
-"""Child processes that die with their parent, even if it is killed with SIGKILL. This requires Linux."""
+"""Child processes that die with their parent, even if it is killed with SIGKILL.
 
+Linux signals them itself. On other systems, one more child does that (``runtime.process.orphan_watchdog``).
+"""
+
+import contextlib
+import functools
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Callable
 
-from quorate.runtime.process import syscalls
+from quorate.runtime.process import orphan_watchdog, syscalls
 
 
-def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None] | None:
-    """Return a ``preexec_fn`` that sends the child the signal ``number`` when the thread that started it ends.
+def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None]:
+    """Return a ``preexec_fn`` that has the child sent the signal ``number`` when this process ends.
 
-    Return None on systems other than Linux.
+    Start the child from the main thread, because Linux sends the signal when the starting thread ends.
     """
-    if sys.platform != "linux":
-        return None
     parent = os.getpid()
+    watchdog = None if syscalls.has_parent_death_signal() else _watchdog(parent)
 
     def adopt() -> None:
-        syscalls.signal_on_parent_death(number)
+        if watchdog is None:
+            syscalls.signal_on_parent_death(number)
+        else:
+            watchdog.register(number)
         # The parent may have died before the call above.
         if os.getppid() != parent:
             os._exit(1)
 
     return adopt
+
+
+class _Watchdog:
+    """The parent's handle on its watchdog process."""
+
+    def __init__(self, parent: int) -> None:
+        # The read end stays open here, so that children can still start if the watchdog was killed.
+        reader, self._writer = os.pipe()
+        os.set_blocking(self._writer, False)
+        self._process = subprocess.Popen(
+            [sys.executable, "-I", "-S", orphan_watchdog.__file__, str(parent)],
+            stdin=reader,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            # Signals for the parent's process group must not reach it.
+            start_new_session=True,
+        )
+
+    def register(self, number: int) -> None:
+        """Register the calling process, which is a forked child."""
+        with contextlib.suppress(BlockingIOError):
+            os.write(self._writer, orphan_watchdog.RECORD.pack(os.getpid(), number))
+        os.close(self._writer)
+
+
+_watchdog = functools.cache(_Watchdog)

@@ -30,7 +30,7 @@ class ServiceManager:
         self._address = environment.pop(SOCKET, "")
         if self._address.startswith("@"):
             self._address = "\0" + self._address[1:]
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) if self._address else None
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) if self._address else None
         if self._socket is not None:
             self._socket.setblocking(False)
         self._timer: Timer | None = None

@@ -1,20 +1,32 @@
-"""Optional system calls, detected once at import, and the fallback for each.
+"""The platform module: every call that some supported system lacks, and the fallback for each.
 
-A call can be missing because Python was built against an old C library (conda-forge's has no ``os.RWF_NOWAIT`` and no
-``os.memfd_create``), because the kernel is old, or because a sandbox forbids it. No other module may use these calls
-directly. ``runtime.process.platform_check`` checks the calls that have no fallback.
+A call can be missing because the system is macOS, because Python was built against an old C library (conda-forge's has
+no ``os.RWF_NOWAIT`` and no ``os.memfd_create``), because the kernel is old, or because a sandbox forbids it. So this
+module detects features, not systems. No other module may use these calls directly (``scripts/conventions.py``).
 """
 
 import contextlib
-import ctypes
 import errno
+import fcntl
+import functools
 import os
+import resource
+import socket
 import sys
-from collections.abc import Callable, Iterator
-from typing import Final
+import threading
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Final
 
+SOCKET_PATH_MAX: Final = 103
+"""The longest path of a unix socket on macOS, in bytes. Linux allows 107."""
+_OPEN_MAX: Final = 10_240
+"""The limit on open files that macOS always grants (setrlimit(2))."""
 _PR_SET_PDEATHSIG: Final = 1
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
+_NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+
+_os: Final[Any] = os
+"""The module ``os``, for the names whose presence is detected here. The type checker would assume one system."""
 
 
 def _works(probe: Callable[[], object]) -> bool:
@@ -28,23 +40,27 @@ def _works(probe: Callable[[], object]) -> bool:
     return True
 
 
-def _aio_numbers() -> tuple[int, int, int, int] | None:
-    numbers = _AIO_NUMBERS.get(os.uname().machine)
-    if numbers is None or sys.platform != "linux" or sys.byteorder != "little" or sys.maxsize < 1 << 32:
-        return None
-    # A kernel that has the call rejects a context for zero events with EINVAL.
-    _LIBC.syscall(ctypes.c_long(numbers[0]), ctypes.c_long(0), ctypes.byref(ctypes.c_ulong(0)))
-    return numbers if ctypes.get_errno() == errno.EINVAL else None
-
-
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
-_NOWAIT: Final = _works(lambda: os.preadv(-1, [bytearray(1)], 0, os.RWF_NOWAIT))
+_LINUX: Final[bool] = sys.platform == "linux"
+_NOWAIT: Final = _works(lambda: _os.preadv(-1, [bytearray(1)], 0, _os.RWF_NOWAIT))
 _SENDFILE: Final = _works(lambda: os.sendfile(-1, -1, 0, 1))
-_MEMFD: Final = _works(lambda: os.close(os.memfd_create("probe", os.MFD_CLOEXEC)))
-_MALLOPT: Final = getattr(_LIBC, "mallopt", None)
-_PRCTL: Final = getattr(_LIBC, "prctl", None)
-AIO: Final = _aio_numbers()
-"""The numbers of io_setup, io_destroy, io_getevents and io_submit, or None if threads must sync files instead."""
+_MEMFD: Final = _works(lambda: os.close(_os.memfd_create("probe", _os.MFD_CLOEXEC)))
+_EVENTFD: Final = _works(lambda: os.close(_os.eventfd(0)))
+_FDATASYNC: Final = hasattr(os, "fdatasync")
+_FULLFSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+_PROCFS: Final = os.path.isdir("/proc/self/fd")
+_KEEPIDLE: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", None))
+DESCRIPTORS: Final = "/proc/self/fd" if _PROCFS else "/dev/fd"
+"""The directory that has an entry for each open descriptor of this process."""
+
+
+@functools.cache
+def _c_function(name: str) -> Callable[..., int] | None:
+    """Return a function of the C library, or None. ctypes is loaded late, because clients do not need it."""
+    try:
+        import ctypes
+    except ImportError:
+        return None
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None)
 
 
 def missing() -> list[str]:
@@ -53,11 +69,55 @@ def missing() -> list[str]:
         "RWF_NOWAIT": _NOWAIT,
         "sendfile": _SENDFILE,
         "memfd_create": _MEMFD,
-        "io_submit": AIO,
-        "mallopt": _MALLOPT,
-        "prctl": _PRCTL,
+        "io_submit": aio_numbers(),
+        "mallopt": _c_function("mallopt"),
+        "prctl": has_parent_death_signal(),
+        "eventfd": _EVENTFD,
+        "/proc": _PROCFS,
     }
     return [name for name, present in found.items() if not present]
+
+
+# ---- Files
+
+
+def fsync(fd: int) -> None:
+    """Make a file or a directory durable. Raises OSError.
+
+    On macOS, fsync(2) leaves the data in the drive's cache, and F_FULLFSYNC empties that. Some file systems, such as
+    network shares, have only the former. Any other error is raised, because a second sync could hide the loss.
+    """
+    if _FULLFSYNC is not None:
+        try:
+            fcntl.fcntl(fd, _FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _NOT_SUPPORTED:
+                raise
+    os.fsync(fd)
+
+
+def fdatasync(fd: int) -> None:
+    """Make the contents and the size of a file durable. Raises OSError."""
+    if _FDATASYNC and _FULLFSYNC is None:
+        _os.fdatasync(fd)
+    else:
+        fsync(fd)
+
+
+@functools.cache
+def aio_numbers() -> tuple[int, int, int, int] | None:
+    """Return the numbers of io_setup, io_destroy, io_getevents and io_submit, or None if threads must sync files."""
+    numbers = _AIO_NUMBERS.get(os.uname().machine)
+    if numbers is None or not (_LINUX and _EVENTFD) or sys.byteorder != "little" or sys.maxsize < 1 << 32:
+        return None
+    if (syscall := _c_function("syscall")) is None:
+        return None
+    import ctypes
+
+    # A kernel that has the call rejects a context for zero events with EINVAL.
+    syscall(ctypes.c_long(numbers[0]), ctypes.c_long(0), ctypes.byref(ctypes.c_ulong(0)))
+    return numbers if ctypes.get_errno() == errno.EINVAL else None
 
 
 def read_cached(fd: int, buffer: memoryview | bytearray, offset: int) -> int:
@@ -67,15 +127,16 @@ def read_cached(fd: int, buffer: memoryview | bytearray, offset: int) -> int:
     then.
     """
     try:
-        return os.preadv(fd, [buffer], offset, os.RWF_NOWAIT) if _NOWAIT else -1
+        count: int = _os.preadv(fd, [buffer], offset, _os.RWF_NOWAIT) if _NOWAIT else -1
     except OSError:
         return -1
+    return count
 
 
-def send_file(socket: int, fd: int, offset: int, length: int) -> int:
+def send_file(sock: int, fd: int, offset: int, length: int) -> int:
     """Send part of a file without a copy. Returns the number of bytes sent; the caller reads and writes the rest."""
     try:
-        return os.sendfile(socket, fd, offset, length) if _SENDFILE else 0
+        return os.sendfile(sock, fd, offset, length) if _SENDFILE else 0
     except OSError:  # the socket is full, or the transport will report the error
         return 0
 
@@ -86,27 +147,189 @@ def memory_file(data: bytes) -> Iterator[str]:
 
     The fallback is a pipe, which usually holds 64 KiB. Raises OSError.
     """
-    if _MEMFD:
-        reader = os.memfd_create("secret", os.MFD_CLOEXEC)
+    if _MEMFD and _PROCFS:
+        reader = _os.memfd_create("secret", _os.MFD_CLOEXEC)
         writer = os.dup(reader)
     else:
-        reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        reader, writer = os.pipe()
+        os.set_blocking(writer, False)
     try:
         with open(writer, "wb", 0) as out:
             if out.write(data) != len(data):
                 raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
-        yield f"/proc/self/fd/{reader}"
+        yield f"{DESCRIPTORS}/{reader}"
     finally:
         os.close(reader)
 
 
+def raise_file_limit() -> None:
+    """Raise the soft limit on open files as far as possible.
+
+    macOS starts at 256. It reports no hard limit, but has one.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = _OPEN_MAX if hard == resource.RLIM_INFINITY else hard
+    if soft == resource.RLIM_INFINITY:
+        return
+    for limit in (wanted, min(wanted, _OPEN_MAX)):
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
+            return
+
+
+class Wakeup:
+    """A descriptor that ``set`` makes readable, from any thread. It is an eventfd if possible, otherwise a pipe."""
+
+    __slots__ = ("_writer", "descriptor")
+
+    def __init__(self) -> None:
+        self.descriptor: int
+        if _EVENTFD:
+            self.descriptor = self._writer = _os.eventfd(0, _os.EFD_NONBLOCK | _os.EFD_CLOEXEC)
+        else:
+            self.descriptor, self._writer = os.pipe()
+            os.set_blocking(self.descriptor, False)
+            os.set_blocking(self._writer, False)
+
+    def set(self) -> None:
+        try:
+            os.write(self._writer, (1).to_bytes(8, sys.byteorder))
+        except BlockingIOError:
+            return  # a full pipe is readable already
+
+    def clear(self) -> None:
+        """Consume the wakeups so far. After very many, a pipe stays readable once more."""
+        try:
+            os.read(self.descriptor, 8 if _EVENTFD else 1 << 16)
+        except BlockingIOError:
+            return
+
+    def close(self) -> None:
+        os.close(self.descriptor)
+        if self._writer != self.descriptor:
+            os.close(self._writer)
+
+
+# ---- Sockets
+
+
+def keep_alive(sock: socket.socket, idle: int, interval: int, count: int) -> None:
+    """Probe a TCP peer after ``idle`` seconds of silence, ``count`` times, every ``interval`` seconds.
+
+    Raises OSError.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if _KEEPIDLE is not None:
+        sock.setsockopt(socket.IPPROTO_TCP, _KEEPIDLE, idle)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, count)
+
+
+def set_buffer(sock: socket.socket, option: int, size: int) -> None:
+    """Set SO_SNDBUF or SO_RCVBUF. Linux caps a size above its maximum, and macOS rejects it. Raises OSError."""
+    while size:
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, option, size)
+            return
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+            size //= 2
+
+
+def check_port(host: str, port: int) -> None:
+    """Raise EADDRINUSE if another program serves the port, on a system whose bind(2) would not.
+
+    With SO_REUSEADDR, macOS lets a server bind one address while another listens on all. It then takes the other's
+    clients.
+    """
+    if _LINUX:
+        return
+    try:
+        socket.create_connection((host, port), 1.0).close()
+    except OSError:
+        return
+    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+
+
+def socket_folder_parent() -> str:
+    """Return the directory for temporary directories of unix sockets: the usual one, unless its path is too long.
+
+    There is room for 40 more bytes below it.
+    """
+    import tempfile
+
+    usual = tempfile.gettempdir()
+    return usual if len(os.fsencode(usual)) + 40 <= SOCKET_PATH_MAX else "/tmp"
+
+
+@contextlib.contextmanager
+def short_socket_path(path: str) -> Iterator[str]:
+    """Yield an equivalent path that fits into a socket address. It is valid inside the context. Raises OSError."""
+    folder, name = os.path.split(path)
+    if len(os.fsencode(path)) <= SOCKET_PATH_MAX:
+        yield path
+    elif _PROCFS:
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            yield f"{DESCRIPTORS}/{descriptor}/{name}"
+        finally:
+            os.close(descriptor)
+    else:
+        import tempfile
+
+        with tempfile.TemporaryDirectory(prefix="q", dir=socket_folder_parent()) as private:
+            os.symlink(os.path.abspath(folder), f"{private}/d")
+            yield f"{private}/d/{name}"
+
+
+# ---- The process
+
+
+def cpu_count() -> int:
+    """Return the number of processors that this process may use."""
+    return len(_os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def read_procfs(name: str) -> str:
+    """Return a file of procfs(5), such as ``self/stat``, or "" if the system does not have it."""
+    try:
+        with open(f"/proc/{name}", encoding="latin-1") as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def overwrite_arguments(values: Collection[bytes]) -> None:
+    """Overwrite these arguments in the process list, also after ``--option=``. Do nothing if that is impossible."""
+    status = read_procfs("self/stat")
+    with contextlib.suppress(OSError, ValueError), open("/proc/self/mem", "r+b", 0) as memory:
+        # arg_start and arg_end of proc_pid_stat(5)
+        at, end = map(int, status.rpartition(")")[2].split()[45:47])
+        for word in os.pread(memory.fileno(), end - at, at).split(b"\0"):
+            at += len(word) + 1
+            for value in {word, word.partition(b"=")[2]}.intersection(values):
+                os.pwrite(memory.fileno(), b"*" * len(value), at - 1 - len(value))
+
+
+def remove_timer_slack() -> None:
+    """Make this thread's timed waits end on time instead of up to 50 us late, if the system allows that."""
+    with contextlib.suppress(OSError), open(f"/proc/{threading.get_native_id()}/timerslack_ns", "w") as file:
+        file.write("1")
+
+
 def tune_allocator(parameter: int, value: int) -> None:
     """Call mallopt(3), if the C library has it."""
-    if _MALLOPT is not None:
-        _MALLOPT(parameter, value)
+    if (mallopt := _c_function("mallopt")) is not None:
+        mallopt(parameter, value)
+
+
+def has_parent_death_signal() -> bool:
+    """Return whether ``signal_on_parent_death`` works. Call this before a fork, so that the child imports nothing."""
+    return _c_function("prctl") is not None
 
 
 def signal_on_parent_death(number: int) -> None:
     """Request a signal when the thread that started this process ends. Do nothing without prctl(2)."""
-    if _PRCTL is not None:
-        _PRCTL(_PR_SET_PDEATHSIG, number, 0, 0, 0)
+    if (prctl := _c_function("prctl")) is not None:
+        prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)

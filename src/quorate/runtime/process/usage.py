@@ -11,6 +11,7 @@ import resource
 import socket
 
 from quorate.common.process_usage import ProcessUsage
+from quorate.runtime.process import syscalls
 
 _MIB = 1 << 20
 
@@ -37,7 +38,7 @@ def host_environment() -> list[tuple[str, str]]:
     """Return facts about the host and the user, under the names of Java's system properties."""
     system = platform.uname()
     resident, _ = _memory()
-    memory = _host_memory()
+    memory = _table("meminfo")
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # a container's user need not be in the password file
@@ -60,57 +61,37 @@ def host_environment() -> list[tuple[str, str]]:
 
 def _memory() -> tuple[int, int]:
     """Return the resident and virtual memory size in bytes."""
-    try:
-        with open("/proc/self/statm") as file:
-            virtual, resident = file.read().split()[:2]
-    except OSError:
-        return -1, -1
-    page = resource.getpagesize()
-    return int(resident) * page, int(virtual) * page
+    pages = syscalls.read_procfs("self/statm").split()
+    size = resource.getpagesize()
+    return (int(pages[1]) * size, int(pages[0]) * size) if pages else (-1, -1)
 
 
 def _disk() -> tuple[int, int]:
     """Return the bytes read from and written to disk."""
-    found = {}
-    try:
-        with open("/proc/self/io") as file:
-            for line in file:
-                name, _, value = line.partition(":")
-                found[name] = int(value)
-    except OSError:
-        return -1, -1
+    found = _table("self/io")
     return found.get("read_bytes", -1), found.get("write_bytes", -1)
 
 
 def _started() -> float:
-    try:
-        with open("/proc/self/stat") as file:
-            # The command name, in parentheses, may contain spaces. The start time is the 20th field after it.
-            ticks = int(file.read().rpartition(")")[2].split()[19])
-        with open("/proc/stat") as file:
-            boot = next(int(line.split()[1]) for line in file if line.startswith("btime "))
-    except (OSError, StopIteration):
-        return -1.0
-    return boot + ticks / os.sysconf("SC_CLK_TCK")
+    # The command name, in parentheses, may contain spaces. The start time is the 20th field after it.
+    fields = syscalls.read_procfs("self/stat").rpartition(")")[2].split()
+    boot = syscalls.read_procfs("stat").partition("\nbtime ")[2].split()
+    return int(boot[0]) + int(fields[19]) / os.sysconf("SC_CLK_TCK") if fields and boot else -1.0
 
 
 def _open_files() -> int:
     try:
         # The listing itself uses one descriptor.
-        return len(os.listdir("/proc/self/fd")) - 1
+        return len(os.listdir(syscalls.DESCRIPTORS)) - 1
     except OSError:
         return -1
 
 
-def _host_memory() -> dict[str, int]:
-    """Return the values of /proc/meminfo in bytes, or {} if it does not exist."""
+def _table(file: str) -> dict[str, int]:
+    """Return the values of a procfs file with lines like ``MemTotal: 16 kB``. Sizes are in bytes."""
     found: dict[str, int] = {}
-    try:
-        with open("/proc/meminfo") as file:
-            for line in file:
-                name, _, rest = line.partition(":")
-                words = rest.split()
-                found[name] = int(words[0]) * (1024 if words[1:] == ["kB"] else 1)
-    except OSError:
-        return {}
+    for line in syscalls.read_procfs(file).splitlines():
+        name, _, rest = line.partition(":")
+        words = rest.split()
+        found[name] = int(words[0]) * (1024 if words[1:] == ["kB"] else 1)
     return found

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from quorate.runtime.process import syscalls
+
 _WATCH_S = 0.001
 _SHORT_INTERVAL_S = 1e-6
 _LONG_INTERVAL_S = sys.getswitchinterval()
@@ -66,7 +68,7 @@ class Worker:
         self._loop.call_later(_WATCH_S, self._watch)
 
     def _work(self) -> None:
-        _exact_timers()
+        syscalls.remove_timer_slack()
         while (given := self._queue.get()) is not None:
             work, done = given
             # The loop may already be closed if the process is exiting. The result is then no longer needed.
@@ -86,9 +88,3 @@ def _set_short_interval(worker: Worker, wanted: bool) -> None:
     if wanted != (id(worker) in _short_interval_workers):
         (_short_interval_workers.add if wanted else _short_interval_workers.discard)(id(worker))
         sys.setswitchinterval(_SHORT_INTERVAL_S if _short_interval_workers else _LONG_INTERVAL_S)
-
-
-def _exact_timers() -> None:
-    """Remove this thread's timer slack, so that its timed waits end on time instead of up to 50 us late."""
-    with contextlib.suppress(OSError), open(f"/proc/{threading.get_native_id()}/timerslack_ns", "w") as file:
-        file.write("1")

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
+from quorate.runtime.process import syscalls
 from quorate.runtime.tls.context import load_error
 from quorate.security.der import elements
 from quorate.security.tls_settings import PEM, StoreFile
@@ -69,8 +70,6 @@ class KeyStoreSource:
 
 def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> None:
     """Load a key through an anonymous in-memory file, because OpenSSL reads keys only from files."""
-    from quorate.runtime.process import syscalls  # imported late because it loads ctypes
-
     try:
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
             context.load_cert_chain(chain, key, lambda: password)

@@ -1,6 +1,5 @@
 """Runs flows in the calling thread. It polls all sockets at once, so only blocking drivers need extra threads."""
 
-import os
 import select
 import threading
 import time
@@ -10,6 +9,7 @@ from types import GeneratorType
 from typing import Any
 
 from quorate.errors import UsageError
+from quorate.runtime.process import syscalls
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Value
@@ -79,7 +79,7 @@ class _Wakeup:
     """Wakes the polling thread. Other threads may call it after it is closed, when its descriptor may be reused."""
 
     def __init__(self) -> None:
-        self.descriptor = os.eventfd(0)
+        self.event = syscalls.Wakeup()
         self.completed: SimpleQueue[tuple[_Task, Future[Any]]] = SimpleQueue()
         self._guard = threading.Lock()
         self._closed = False
@@ -87,12 +87,12 @@ class _Wakeup:
     def wake(self) -> None:
         with self._guard:
             if not self._closed:
-                os.eventfd_write(self.descriptor, 1)
+                self.event.set()
 
     def close(self) -> None:
         with self._guard:
             self._closed = True
-            os.close(self.descriptor)
+            self.event.close()
 
 
 class _Run:
@@ -236,7 +236,7 @@ class _Run:
     def _run_in_thread(self, task: _Task, step: Call, threads: ThreadPoolExecutor) -> None:
         if self._wakeup is None:
             self._wakeup = _Wakeup()
-            self._poll.register(self._wakeup.descriptor, select.POLLIN)
+            self._poll.register(self._wakeup.event.descriptor, select.POLLIN)
         wakeup = self._wakeup
 
         def completed(future: "Future[Any]") -> None:
@@ -253,8 +253,8 @@ class _Run:
         for descriptor, _ in self._poll.poll(None if first == _FOREVER else left * 1000 if left > 0 else 0):
             if descriptor in self._requests:
                 self._readable(descriptor)
-            elif self._wakeup is not None and descriptor == self._wakeup.descriptor:
-                os.eventfd_read(descriptor)
+            elif self._wakeup is not None and descriptor == self._wakeup.event.descriptor:
+                self._wakeup.event.clear()
                 while not self._wakeup.completed.empty():
                     self._on_thread_done(*self._wakeup.completed.get())
         if left <= 0:

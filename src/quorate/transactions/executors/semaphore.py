@@ -9,11 +9,11 @@ Example::
         semaphore.release()
 """
 
-import os
 import threading
 from collections import deque
 from collections.abc import Callable
 
+from quorate.runtime.process import syscalls
 from quorate.transactions.protocol.flow import Done, Flow, call
 
 
@@ -95,13 +95,13 @@ class _Waiter:
         self.count = count
         self.granted = False
         self._guard = threading.Lock()
-        self._descriptor = -1
+        self._wakeup: syscalls.Wakeup | None = None
         self._listener: Callable[[Done[None]], None] | None = None
 
     def notify(self) -> None:
         with self._guard:
-            if self._descriptor >= 0:
-                os.eventfd_write(self._descriptor, 1)
+            if self._wakeup is not None:
+                self._wakeup.set()
         if self._listener is not None:
             self._listener(Done(None))
 
@@ -112,9 +112,11 @@ class _Waiter:
 
     def fileno(self) -> int:
         with self._guard:
-            if self._descriptor < 0:
-                self._descriptor = os.eventfd(int(self.granted))
-            return self._descriptor
+            if self._wakeup is None:
+                self._wakeup = syscalls.Wakeup()
+                if self.granted:
+                    self._wakeup.set()
+            return self._wakeup.descriptor
 
     def advance(self) -> bool:
         return self.granted
@@ -124,6 +126,6 @@ class _Waiter:
 
     def close(self) -> None:
         with self._guard:
-            if self._descriptor >= 0:
-                os.close(self._descriptor)
-                self._descriptor = -1
+            if self._wakeup is not None:
+                self._wakeup.close()
+                self._wakeup = None

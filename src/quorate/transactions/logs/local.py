@@ -26,7 +26,7 @@ from pathlib import Path
 from types import TracebackType
 
 from quorate.errors import CorruptionError, StorageError
-from quorate.runtime.process import fork
+from quorate.runtime.process import fork, syscalls
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import presumed_abort
 from quorate.transactions.protocol.records import VERSION, DecisionRecord, merged, unpack
@@ -408,7 +408,7 @@ class LocalLog:
             with self._lock:
                 covered, file, up_to = self._written, self._file, self._at
                 descriptor = os.dup(self._descriptor)
-            os.fdatasync(descriptor)
+            syscalls.fdatasync(descriptor)
             self._own_flush = (file, up_to)
         except BaseException as error:
             if not isinstance(error, OSError):
@@ -445,7 +445,7 @@ class LocalLog:
         with open(new, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            syscalls.fsync(file.fileno())
         os.replace(new, self.path)
         self._sync_folder()
         # The old descriptor still holds the lock. The next ``_lock_file`` notices the new file.
@@ -453,7 +453,7 @@ class LocalLog:
     def _sync_folder(self) -> None:
         folder = os.open(self.path.parent, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            syscalls.fsync(folder)
         finally:
             os.close(folder)
 

@@ -1,0 +1,46 @@
+"""A program that signals the children of a process when it ends, on systems without a parent-death signal.
+
+Its argument is the PID of that process, which is also its own parent. Its input is a pipe, to which each child writes a
+``RECORD``. It imports only the standard library, so that it starts fast and stays small.
+"""
+
+import os
+import select
+import struct
+import sys
+
+RECORD = struct.Struct("ii")
+"""A child's PID and the signal that it gets."""
+_POLL_SECONDS = 0.5
+"""A child that has ended is forgotten within this time, long before the system reuses its PID."""
+
+
+def _signal(pid: int, number: int) -> bool:
+    """Send a signal, and return whether the process exists."""
+    try:
+        os.kill(pid, number)
+    except OSError:
+        return False
+    return True
+
+
+def main(parent: int) -> None:
+    """Collect the children until the parent has ended, then signal them."""
+    children: dict[int, int] = {}
+    while True:
+        # The pipe stays open if a forked copy of the parent has it.
+        orphaned = os.getppid() != parent
+        if select.select([0], [], [], 0 if orphaned else _POLL_SECONDS)[0]:
+            records = os.read(0, RECORD.size * 512)
+            if not records:
+                break
+            children.update(RECORD.iter_unpack(records))
+        elif orphaned:
+            break
+        children = {pid: number for pid, number in children.items() if _signal(pid, 0)}
+    for pid, number in children.items():
+        _signal(pid, number)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))
