@@ -49,6 +49,13 @@ def usual_umask() -> Iterator[None]:
     os.umask(UMASK)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def private_cluster_record(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep commands from finding the developer's own ``quorate up``, or that of another test process."""
+    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+    os.environ.pop("QUORATE_DATA_DIR", None)
+
+
 @pytest.fixture(scope="module", params=[0, 1], ids=["combined", "separate"])
 def controllers(request: pytest.FixtureRequest) -> int:
     """Run a test on both Kafka topologies. The value is the ``controllers`` argument of ``kafka.Cluster``."""

@@ -66,6 +66,8 @@ class ControlServer:
         folder: str,
         path_file: str,
         network: bool,
+        description: Mapping[str, object],
+        shutdown: Callable[[], None],
     ) -> None:
         """Start listening.
 
@@ -75,7 +77,11 @@ class ControlServer:
             folder: The directory in which the socket is created.
             path_file: The file to which the socket's path is written.
             network: Whether the members support network and clock faults.
+            description: The response to ``describe``, for ``cluster.discovery``.
+            shutdown: Makes the supervisor stop.
         """
+        self._description = description
+        self._shutdown = shutdown
         self._network = network
         self._children = {child.name: child for child in children}
         self._selector = selector
@@ -174,10 +180,15 @@ class ControlServer:
 
     # ---- Commands
 
-    def _dispatch(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[dict[str, Any]]:
+    def _dispatch(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[Any] | Mapping[str, Any]:
         """Execute a command. Return its result, or a condition to wait for and its description. Raises UsageError."""
         if what == "members":
             return [self._describe(child) for child in self._children.values()]
+        if what == "describe":
+            return self._description
+        if what == "shutdown":
+            self._shutdown()
+            return (lambda: True), ""
         if what == "serve":
             names = [self._member(name).name for name in request.get("members") or self._children]
             return (lambda: all(self._children[name].serves for name in names)), f"{', '.join(names)} serving"

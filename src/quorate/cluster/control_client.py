@@ -10,7 +10,7 @@ from typing import Any
 from quorate.cluster.data_dir import CONTROL
 from quorate.errors import QuorateError, UsageError
 
-_QUERIES = ("members", "serve", "may_reset")
+_QUERIES = ("describe", "members", "serve", "may_reset")
 _TIMEOUT_S = 30.0
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 
@@ -31,8 +31,15 @@ class ControlClient:
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         try:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
-                self._socket.connect(file.read())
-        except OSError:
+                self.path = file.read()
+                """The path of the control socket."""
+                self.owner = os.fstat(file.fileno()).st_uid
+                """The ID of the user who runs the cluster."""
+            # After a crash the file remains, and another user could create a socket at its path.
+            if os.stat(self.path).st_uid != self.owner:
+                raise PermissionError(self.path)
+            self._socket.connect(self.path)
+        except (OSError, ValueError):
             self._socket.close()
             raise UsageError(
                 f"no `quorate up` runs with the data folder {data_dir}; name one with --data-dir"

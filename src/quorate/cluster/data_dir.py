@@ -2,7 +2,7 @@
 
 Layout, version 3::
 
-    quorate.json     the marker: the layout version, all members' ports, and the services started last
+    quorate.json     the marker: the layout version, all members' ports, the services started last and ever
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
@@ -20,11 +20,11 @@ import random
 import socket
 import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate import __version__
-from quorate.cluster.services import HOST, SERVICES, MemberLayout
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
 from quorate.runtime.process import syscalls
@@ -56,16 +56,21 @@ USUAL_BASE = 31_101
 """The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
 _LOCK_WAIT_SECONDS = 12.0
 _TRIES = 200
+_USUAL_NODES = 3
+_DEFAULT_OPTIONS = ClusterOptions()
 
 Ports = dict[str, list[dict[str, int]]]
 """For each service, the ports of each member by name."""
+_Pinned = dict[int, tuple[str, int, str]]
+"""For each port that the user chose: the service, the index of the member, and the name of the port."""
 
 
 class DataFolder:
     """A locked data directory. Raises UsageError if it is in use, unusable, or was not created by Quorate."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, options: ClusterOptions = _DEFAULT_OPTIONS) -> None:
         self.path = path
+        self.options = options
         self._marker = os.path.join(path, MARKER)
         try:
             os.makedirs(path, exist_ok=True)
@@ -79,58 +84,109 @@ class DataFolder:
                 f"the data folder {path} is not empty and was not made by quorate; name another with --data-dir"
             )
         self.lock = self._lock()
-        self.ports, _ = _recorded(self._marker)
+        self.ports, _, self._used = _recorded(self._marker)
         self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
-
-    @property
-    def nodes(self) -> int:
-        """The number of members per service, or 0 until the ports have been chosen."""
-        return max((len(members) for members in self.ports.values()), default=0)
 
     def member(self, service: str, number: int) -> str:
         """Return a member's directory."""
         return os.path.join(self.path, service, str(number))
 
-    def choose_ports(self, nodes: int | None, base: int | None, first: int | None = None) -> list[str]:
+    def choose_ports(
+        self,
+        nodes: int | None,
+        base: int | None,
+        first: int | None = None,
+        *,
+        sizes: Mapping[str, int | None] | None = None,
+        fixed: Mapping[str, int] | None = None,
+    ) -> list[str]:
         """Set ``self.ports``: from ``base`` if given, otherwise as recorded, otherwise to free ports.
 
         Args:
             nodes: The number of members per service. None means as recorded, or three.
             base: The port number from which all ports are derived, or None.
             first: The preferred start of the free ports.
+            sizes: The services to start (by default all), each with its number of members, or None for ``nodes``.
+            fixed: The first member's port by endpoint. The other members get the ports that follow it.
 
         Returns:
             One message for each recorded port that had to change.
 
         Raises:
-            UsageError: A port of ``base`` is in use, or the directory holds a cluster of another size.
+            UsageError: A port of ``base`` or ``fixed`` is in use, or a service has data from another number of members.
         """
-        recorded = self.nodes
-        if nodes is None:
-            nodes = recorded or 3
-        if recorded and recorded != nodes:
-            raise UsageError(
-                f"the data folder {self.path} holds an ensemble of {recorded}; start it with --nodes {recorded}"
-                " or name another folder with --data-dir"
-            )
+        counts = self._counts(nodes, dict.fromkeys(SERVICES) if sizes is None else sizes)
+        pinned = self._pinned(fixed or {}, counts)
         if base is not None:
-            self.ports = _from_base(base, nodes)
-            for port in _all_ports(self.ports):
-                reason = _unavailable_reason(port)
-                if reason:
-                    raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
-            return []
-        if not recorded:
-            self.ports = _free_ports(nodes, first)
-            return []
-        return self._complete(nodes)
+            self.ports = _from_base(base, counts)
+        elif not self.ports:
+            self.ports = _free_ports(counts, first, self.options.bind)
+        for name, count in counts.items():
+            self.ports[name] = [*self.ports.get(name, []), *({} for _ in range(count))][:count]
+        for port, (name, number, key) in pinned.items():
+            self.ports[name][number][key] = port
+        if base is None:
+            return self._complete(pinned)
+        ports = list(_all_ports(self.ports))
+        for port in ports:
+            reason = "it is assigned twice" if ports.count(port) > 1 else _unavailable_reason(port, self.options.bind)
+            if reason:
+                raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
+        return []
+
+    def _counts(self, nodes: int | None, sizes: Mapping[str, int | None]) -> dict[str, int]:
+        """Return the number of members of every service. It is fixed once the service has been started."""
+        recorded = {name: len(members) for name, members in self.ports.items()}
+        usual = nodes or max(recorded.values(), default=_USUAL_NODES)
+        counts = {}
+        for name in SERVICES:
+            wanted, before = (sizes[name] or nodes) if name in sizes else None, recorded.get(name)
+            if wanted and before and wanted != before and name in self._used:
+                option = f"--services {name}={before}" if sizes[name] else f"--nodes {before}"
+                raise UsageError(
+                    f"{name} in the data folder {self.path} holds an ensemble of {before}; start it with {option}"
+                    " or name another folder with --data-dir"
+                )
+            counts[name] = wanted or before or usual
+        return counts
+
+    def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:
+        """Expand the first ports of endpoints to all members. Raises UsageError if one is unavailable."""
+        pinned: _Pinned = {}
+        for name, service in SERVICES.items():
+            for endpoint in [endpoint for endpoint in service.endpoints if endpoint in fixed]:
+                key = service.endpoints[endpoint]
+                # Of the endpoints that share a port, the first keeps it.
+                owner = next(other for other, shared in service.endpoints.items() if shared == key)
+                for number in range(counts[name]):
+                    port = fixed[endpoint] + number
+                    if port in pinned:
+                        reason = f"it is also given to {pinned[port][0]}/{pinned[port][1] + 1}"
+                    else:
+                        reason = _unavailable_reason(port, self.options.bind)
+                    if reason:
+                        raise UsageError(
+                            f"port {port} for {endpoint} (member {number + 1}) is unavailable: {reason}; "
+                            f"free it, or choose another with --port {endpoint}=PORT"
+                        )
+                    pinned[port] = name, number, key if endpoint == owner else endpoint
+        return pinned
+
+    def layout(self, service: str, number: int, started: Iterable[str]) -> MemberLayout:
+        """Return the inputs for a member's configuration."""
+        folder, key = os.path.abspath(self.member(service, number)), os.path.join(os.path.abspath(self.path), KEY)
+        return MemberLayout(
+            number, folder, self.ports[service], self.ports, self._moved(), key, tuple(started), self.options
+        )
 
     def mark(self, started: Iterable[str]) -> None:
         """Write the marker file, listing the ``started`` services. Raises UsageError."""
+        started = list(started)
         marker = {
             "layout": LAYOUT,
             "written_by": f"quorate {__version__}",
-            "started": list(started),
+            "started": started,
+            "used": sorted({*self._used, *started}),
             "ports": self.ports,
         }
         try:
@@ -146,17 +202,13 @@ class DataFolder:
             key = os.path.join(os.path.abspath(self.path), KEY)
             if not os.path.exists(key):
                 make_key(key)
-            moved = self._moved()
             texts = {}
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
-                for number in range(1, self.nodes + 1):
+                for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
-                    layout = MemberLayout(
-                        number, os.path.abspath(folder), self.ports[name], self.ports, moved, key, started
-                    )
-                    for file, text in service.files(layout).items():
+                    for file, text in service.files(self.layout(name, number, started)).items():
                         texts[os.path.join(folder, file)] = text
             for path, text in texts.items():
                 _replace(path, text)
@@ -203,19 +255,20 @@ class DataFolder:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
         return lock
 
-    def _complete(self, nodes: int) -> list[str]:
-        """Replace recorded ports that are now in use, and add ports for services that are new to the directory."""
+    def _complete(self, pinned: _Pinned) -> list[str]:
+        """Replace recorded ports that are now in use, and add ports for members that are new to the directory."""
         changes = []
         kept = set(_all_ports(self.ports))
+        bind = self.options.bind
         for name, service in SERVICES.items():
-            members = self.ports.setdefault(name, [])
-            members += [{} for _ in range(nodes - len(members))]
-            for number, ports in enumerate(members, 1):
-                for port in service.ports:
+            for number, ports in enumerate(self.ports[name], 1):
+                for port in list({**service.ports, **ports}):
                     before = ports.get(port)
-                    reason = "" if before is None else _unavailable_reason(before)
+                    reason = "" if before is None else _unavailable_reason(before, bind)
+                    if before in pinned:
+                        reason = "" if pinned[before] == (name, number - 1, port) else "it is given with --port"
                     if before is None or reason:
-                        ports[port] = _free_port(kept)
+                        ports[port] = _free_port(kept, bind)
                         kept.add(ports[port])
                     if reason:
                         changes.append(
@@ -231,24 +284,24 @@ def recorded_ports(path: str) -> Ports:
     Raises:
         UsageError: The directory has no valid marker.
     """
-    ports, started = _recorded(os.path.join(path, MARKER))
+    ports, started, _ = _recorded(os.path.join(path, MARKER))
     if not ports:
         raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir, or addresses")
     return {name: ports.get(name, []) if name in started else [] for name in SERVICES}
 
 
-def _recorded(marker: str) -> tuple[Ports, Iterable[str]]:
-    """Return the marker's ports and started services, which are empty for a new directory. Raises UsageError."""
+def _recorded(marker: str) -> tuple[Ports, list[str], list[str]]:
+    """Return the marker's ports, and the services that were started last and ever. Raises UsageError."""
     try:
         with open(marker, "rb") as file:
             found = json.loads(file.read(1 << 20))
         layout = found["layout"]
         if layout == LAYOUT:
-            return _checked(found["ports"]), list(found.get("started", SERVICES))
+            return _checked(found["ports"]), list(found.get("started", SERVICES)), list(found.get("used", SERVICES))
         if layout in (1, 2):
-            return _checked(_renamed(found["zookeeper" if layout == 1 else "members"])), SERVICES
+            return _checked(_renamed(found["zookeeper" if layout == 1 else "members"])), list(SERVICES), list(SERVICES)
     except FileNotFoundError:
-        return {}, ()
+        return {}, [], []
     except OSError as error:
         raise UsageError(f"{marker} cannot be read: {_reason(error)}") from None
     except (ValueError, KeyError, TypeError, AttributeError):
@@ -266,7 +319,7 @@ def _checked(found: Any) -> Ports:
     if not all(isinstance(port, int) and 1 <= port <= 65535 for port in numbers):
         raise ValueError(found)
     ports: Ports = {name: [{**member} for member in members] for name, members in found.items()}
-    if len({len(members) for members in ports.values()} - {0}) != 1:
+    if not numbers:
         raise ValueError(found)
     return ports
 
@@ -286,21 +339,23 @@ def _renamed(members: list[dict[str, int]]) -> Ports:
     return ports
 
 
-def _from_base(base: int, nodes: int) -> Ports:
+def _from_base(base: int, counts: Mapping[str, int]) -> Ports:
     return {
-        name: [{port: base + offset + number for port, offset in service.ports.items()} for number in range(nodes)]
+        name: [
+            {port: base + offset + number for port, offset in service.ports.items()} for number in range(counts[name])
+        ]
         for name, service in SERVICES.items()
     }
 
 
-def _free_ports(nodes: int, first: int | None) -> Ports:
+def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> Ports:
     pick = random.SystemRandom()
     for attempt in range(_TRIES):
         base = pick.randrange(_FREE_RANGE.start // 100, _FREE_RANGE.stop // 100 - 1) * 100 + 1
         if first is not None and not attempt:
             base = first
-        found = _from_base(base, nodes)
-        if _reserved(base) and not any(_unavailable_reason(port) for port in _all_ports(found)):
+        found = _from_base(base, counts)
+        if _reserved(base) and not any(_unavailable_reason(port, bind) for port in _all_ports(found)):
             return found
     raise UsageError("no free ports were found; name some with --port-base")
 
@@ -324,26 +379,27 @@ def _reserved(base: int) -> bool:
     return True
 
 
-def _free_port(excluded: set[int]) -> int:
+def _free_port(excluded: set[int], bind: str) -> int:
     pick = random.SystemRandom()
     for _ in range(_TRIES):
         port = pick.choice(_FREE_RANGE)
-        if port not in excluded and not _unavailable_reason(port):
+        if port not in excluded and not _unavailable_reason(port, bind):
             return port
     raise UsageError("no free port was found; name some with --port-base")
 
 
-def _unavailable_reason(port: int) -> str:
-    """Return the reason why a server could not listen on ``port``, or "" if it could."""
-    with socket.socket() as probe:
-        # Servers set this too, so that connections in TIME_WAIT do not count.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            syscalls.check_port(HOST, port)
-            probe.bind((HOST, port))
-            probe.listen(1)
-        except OSError as error:
-            return _reason(error)
+def _unavailable_reason(port: int, bind: str) -> str:
+    """Return the reason why a server could not listen on ``port`` at loopback or at ``bind``, or "" if it could."""
+    for host in dict.fromkeys((HOST, bind)):
+        with socket.socket() as probe:
+            # Servers set this too, so that connections in TIME_WAIT do not count.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                syscalls.check_port(host, port)
+                probe.bind((host, port))
+                probe.listen(1)
+            except OSError as error:
+                return _reason(error)
     return ""
 
 

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 
 from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
@@ -74,6 +74,7 @@ class Supervisor:
         control: str = "",
         network: bool = False,
         with_parent: bool = False,
+        description: Mapping[str, object] | None = None,
     ) -> None:
         """Create a supervisor.
 
@@ -86,7 +87,9 @@ class Supervisor:
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
             with_parent: Whether to stop when the parent process exits.
+            description: What the control socket tells ``cluster.discovery`` about the cluster.
         """
+        self._description = description or {}
         self._title = title
         self._children = children
         self._lock = lock
@@ -111,7 +114,7 @@ class Supervisor:
         wake.setblocking(False)
         waker.setblocking(False)
         self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
-        previous = {number: signal.signal(number, self._on_stop) for number in _STOP_SIGNALS}
+        previous = {number: signal.signal(number, lambda *_: self._stop()) for number in _STOP_SIGNALS}
         # A child's exit must interrupt the wait, which an ignored signal would not do.
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda number, frame: None)
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
@@ -120,7 +123,13 @@ class Supervisor:
         try:
             if self._control_file:
                 self._control = ControlServer(
-                    self._children, self._selector, folder.name, self._control_file, self._network
+                    self._children,
+                    self._selector,
+                    folder.name,
+                    self._control_file,
+                    self._network,
+                    self._description,
+                    self._stop,
                 )
             for index, child in enumerate(self._children):
                 self._listen(child, os.path.join(folder.name, str(index)))
@@ -144,7 +153,7 @@ class Supervisor:
             wake.close()
             waker.close()
 
-    def _on_stop(self, number: int, frame: object) -> None:
+    def _stop(self) -> None:
         self._stopping = True
 
     def _turn(self) -> None:

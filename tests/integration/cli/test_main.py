@@ -38,11 +38,12 @@ def test_help_names_every_command() -> None:
         (["up", "--data-dir", "/dev/null"], "/dev/null cannot be the data folder: it is a file"),
         (["up", "--data-dir", "/dev/null/data"], "the data folder /dev/null/data cannot be used: not a directory"),
         (["up", "--data-dir", "/usr"], "the data folder /usr is not empty and was not made by quorate"),
-        (
-            ["up", "--services", "kv,consul"],
-            "there is no service 'consul'; the services are: zookeeper, kv, sentinel, redis, kafka; consul comes "
-            "with kv",
-        ),
+        (["up", "--services", "kafka=6"], "--services kafka: expected a number from 1 to 5, found '6'"),
+        (["up", "--services", "kv=1,registry=3"], "--services: kv is given both 1 and 3 members"),
+        (["up", "--services", "kv", "--port", "kafka=1"], "--port: 'kafka' is not started, expected one of kv, consul"),
+        (["up", "--set", "kafka"], "--set number 1 is invalid, expected SERVICE.KEY=VALUE"),
+        (["up", "--set", "kafka.node.id=7"], "--set kafka.node.id: `quorate up` manages this setting"),
+        (["up", "--services", "kv", "--set", "kafka.a=1"], "--set kafka.a: kafka is not started"),
         (["sentinel"], "SENTINEL.CONF"),
         (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: the file cannot be read (Not a directory)"),
         (["txn"], "ACTION"),

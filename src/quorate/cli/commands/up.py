@@ -7,12 +7,14 @@ addresses. Messages for people go to standard error.
 import argparse
 import os
 import sys
+from contextlib import nullcontext
 
 from quorate import __version__
-from quorate.cli import logs
+from quorate.cli import logs, up_options
+from quorate.cluster import discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, PORTS_SPANNED, USUAL_BASE, DataFolder
-from quorate.cluster.services import HOST, SERVICES, Service
+from quorate.cluster.services import SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
@@ -34,13 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
     )
-    parser.add_argument(
-        "--services",
-        metavar="NAME[,NAME]",
-        default=",".join(SERVICES),
-        help="the services to start (default: %(default)s); kv also serves Consul's API, and with zookeeper the "
-        "service registry",
-    )
+    up_options.add_arguments(parser)
     parser.add_argument("--with-parent", action="store_true", help="stop when the parent process exits")
     parser.add_argument(
         "--faults",
@@ -52,24 +48,55 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the cluster until SIGINT or SIGTERM, and return 0. Raises UsageError before anything is started."""
-    wanted = list(dict.fromkeys(arguments.services.split(",")))
-    for name in wanted:
-        if name not in SERVICES:
-            by = [service.name for service in SERVICES.values() if name in service.endpoints]
-            hint = f"; {name} comes with {by[0]}" if by else ""
-            raise UsageError(f"there is no service {name!r}; the services are: {', '.join(SERVICES)}{hint}")
+    sizes = up_options.services(arguments)
+    wanted = [name for name in SERVICES if name in sizes]
+    fixed = up_options.ports(arguments, wanted)
+    options = ClusterOptions(up_options.settings(arguments, wanted))
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
     restrict_umask()
-    folder = DataFolder(arguments.data_dir)
-    for change in folder.choose_ports(arguments.nodes, base, None if arguments.with_parent else USUAL_BASE):
-        sys.stderr.write(f"{change}\n")
+    folder = DataFolder(arguments.data_dir, options)
+    first = None if arguments.with_parent else USUAL_BASE
+    changes = folder.choose_ports(arguments.nodes, base, first, sizes=sizes, fixed=fixed)
+    if options.settings:
+        from quorate.node.up_settings import check
+
+        for name in options.settings:
+            check(SERVICES[name], folder.layout(name, 1, wanted))
+    sys.stderr.writelines(f"{change}\n" for change in changes)
     folder.write(wanted)
+    children = _children(folder, wanted, arguments.log_level)
+    description = discovery.describe(folder, wanted)
+    lines = ["ready", *(f"{name} {','.join(addresses)}" for name, addresses in description["advertised"].items())]
+
+    def ready() -> None:
+        try:
+            sys.stdout.write("\n".join(lines) + "\n")
+            sys.stdout.flush()
+        except BrokenPipeError:
+            # The reader has exited. Keep the interpreter from flushing again at shutdown.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+    supervisor = Supervisor(
+        f"quorate {__version__}, data in {folder.path}",
+        children,
+        folder.lock,
+        ready,
+        control=os.path.join(folder.path, CONTROL),
+        network=arguments.faults,
+        with_parent=arguments.with_parent,
+        description=description,
+    )
+    # A test's cluster is not recorded, so that commands never find it by accident.
+    with nullcontext() if arguments.with_parent else discovery.recorded(folder.path):
+        return supervisor.run()
+
+
+def _children(folder: DataFolder, wanted: list[str], log_level: str) -> list[Child]:
+    """Describe the members of the ``wanted`` services. A service whose program is missing is removed from the list."""
     children: list[Child] = []
-    lines = ["ready"]
-    for service in [service for name, service in SERVICES.items() if name in wanted]:
-        ports = folder.ports[service.name]
+    for service in [SERVICES[name] for name in wanted]:
         program = ""
         if service.program is not None:
             try:
@@ -80,31 +107,10 @@ def run(arguments: argparse.Namespace) -> int:
                 folder.write(wanted)
                 continue
         first: Child | None = None
-        for number in range(1, folder.nodes + 1):
-            children.append(_child(folder, service, number, arguments.log_level, program, first))
+        for number in range(1, len(folder.ports[service.name]) + 1):
+            children.append(_child(folder, service, number, log_level, program, first))
             first = first or children[-1]
-        lines += [
-            f"{name} {','.join(f'{HOST}:{member[port]}' for member in ports)}"
-            for name, port in service.endpoints.items()
-        ]
-
-    def ready() -> None:
-        try:
-            sys.stdout.write("\n".join(lines) + "\n")
-            sys.stdout.flush()
-        except BrokenPipeError:
-            # The reader has exited. Keep the interpreter from flushing again at shutdown.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-    return Supervisor(
-        f"quorate {__version__}, data in {folder.path}",
-        children,
-        folder.lock,
-        ready,
-        control=os.path.join(folder.path, CONTROL),
-        network=arguments.faults,
-        with_parent=arguments.with_parent,
-    ).run()
+    return children
 
 
 def _child(
@@ -114,8 +120,8 @@ def _child(
     where = folder.member(service.name, number)
     file, log = os.path.join(where, service.file), os.path.join(where, "log")
     ports = folder.ports[service.name][number - 1]
-    port = ports[next(iter(service.endpoints.values()))]
-    name, address, page = f"{service.name}/{number}", f"{HOST}:{port}", service.page(ports)
+    host, port = folder.options.local_host, service.port(ports)
+    name, address, page = f"{service.name}/{number}", f"{host}:{port}", service.page(ports)
     if not program:
         command = [sys.executable, *service.command, file, "--log-level", log_level]
         return Child(
@@ -125,6 +131,6 @@ def _child(
     def role(response: bytes) -> str:
         return (service.status([response]) or ("",))[0]
 
-    role_probe = RoleProbe(HOST, port, service.probes[0], role, service.pause)
+    role_probe = RoleProbe(host, port, service.probes[0], role, service.pause)
     # The others may try to reach the first member when they start, and then not retry for a while.
     return Child(name, address, page, [program, file], log, role_probe, first, ports, service.no_clock_advance_reason)

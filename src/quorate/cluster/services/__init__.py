@@ -5,11 +5,11 @@ imports no server code, so that a cluster starts quickly.
 """
 
 from quorate.cluster.services import kafka, kv, redis, sentinel, zookeeper
-from quorate.cluster.services.table import HOST, MemberLayout, Service, StatusProbe
+from quorate.cluster.services.table import HOST, ClusterOptions, MemberLayout, Service, StatusProbe
 
 SERVICES: dict[str, Service] = {
     row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)
 }
 """The services by name, in the order in which they are started and shown."""
 
-__all__ = ["HOST", "SERVICES", "MemberLayout", "Service", "StatusProbe"]
+__all__ = ["HOST", "SERVICES", "ClusterOptions", "MemberLayout", "Service", "StatusProbe"]

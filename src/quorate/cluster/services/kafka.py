@@ -4,8 +4,16 @@ import struct
 from collections.abc import Mapping, Sequence
 from struct import Struct
 
-from quorate.cluster.services.table import HOST, Address, LagMeasure, MemberLayout, Progress, Service, StatusProbe
-from quorate.common.properties import escape
+from quorate.cluster.services.table import (
+    HOST,
+    Address,
+    LagMeasure,
+    MemberLayout,
+    Progress,
+    Service,
+    StatusProbe,
+    properties_file,
+)
 
 _FILE = "server.properties"
 _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255, 255))
@@ -18,24 +26,26 @@ _I16, _I32 = Struct(">h"), Struct(">i")
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
-    ports, count = layout.ports, len(layout.members)
+    ports, count, options = layout.ports, len(layout.members), layout.options
     copies = min(count, 3)
     voters = ",".join(f"{number}@{HOST}:{member['controller']}" for number, member in enumerate(layout.members, 1))
-    lines = [
-        "# Written by `quorate up` at every start; changes made here are lost.",
-        "process.roles=broker,controller",
-        f"node.id={layout.number}",
-        f"listeners=PLAINTEXT://{HOST}:{ports['client']},CONTROLLER://{HOST}:{ports['controller']}",
-        "controller.listener.names=CONTROLLER",
-        f"controller.quorum.voters={voters}",
-        f"log.dirs={escape(layout.folder)}/data",
-        f"default.replication.factor={copies}",
-        f"min.insync.replicas={copies // 2 + 1}",
-        f"offsets.topic.replication.factor={copies}",
-        "group.initial.rebalance.delay.ms=0",
-        f"quorate.metrics.address={HOST}:{ports['metrics']}",
-    ]
-    return {_FILE: "\n".join(lines) + "\n"}
+    settings = {
+        "process.roles": "broker,controller",
+        "node.id": layout.number,
+        "listeners": f"PLAINTEXT://{options.bind}:{ports['client']},CONTROLLER://{HOST}:{ports['controller']}",
+        "advertised.listeners": f"PLAINTEXT://{options.host}:{ports['client']}",
+        "controller.listener.names": "CONTROLLER",
+        "controller.quorum.voters": voters,
+        "log.dirs": f"{layout.folder}/data",
+        "default.replication.factor": copies,
+        "min.insync.replicas": copies // 2 + 1,
+        "offsets.topic.replication.factor": copies,
+        "transaction.state.log.replication.factor": copies,
+        "transaction.state.log.min.isr": copies // 2 + 1,
+        "group.initial.rebalance.delay.ms": 0,
+        "quorate.metrics.address": f"{HOST}:{ports['metrics']}",
+    }
+    return {_FILE: properties_file({**settings, **options.settings.get("kafka", {})})}
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -131,5 +141,7 @@ SERVICE = Service(
     probes=(StatusProbe(_METADATA, _is_complete, 9092), StatusProbe(_VERSIONS, _is_complete, 9092)),
     status=_status,
     internal_errors=_internal_errors,
+    managed=r"process\.roles|(node|broker)\.id|(advertised\.)?listeners|log\.dirs?|metadata\.log\.dir"
+    r"|controller\.(listener\.names|quorum\.(voters|bootstrap\.servers))|quorate\.metrics\.address",
     measure=LagMeasure("metadata records", _progress, (StatusProbe(_QUORUM, _is_complete, 9092),)),
 )

@@ -7,6 +7,7 @@ from functools import partial
 from struct import Struct
 
 from quorate.cluster.services.table import (
+    HEADER,
     HOST,
     Address,
     LagMeasure,
@@ -24,38 +25,55 @@ _LENGTH = Struct(">I")
 _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
 """An encoded STATUS request. Importing ``kv.protocol.wire`` would slow the command down."""
 _HEAD = 9
+_TABLES = ("node", "registry", "acl", "tls", "page")
+"""The top-level tables besides ``[kv]``, to which all other keys of ``--set`` belong."""
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
-    lines = [
-        "# Written by `quorate up` at every start; changes made here are lost.",
-        "[node]",
-        f"id = {layout.number}",
-        'data_dir = "data"',
-        "",
-        "[kv]",
-        'cluster = "up"',
-        f"cluster_key = {json.dumps(os.path.relpath(layout.key, layout.folder))}",
-    ]
+    options = layout.options
+    values: dict[str, object] = {
+        "node.id": layout.number,
+        "node.data_dir": "data",
+        "kv.cluster": "up",
+        "kv.cluster_key": os.path.relpath(layout.key, layout.folder),
+    }
+    if options.bind != options.host:
+        values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
+    if ensemble := layout.platform.get("zookeeper"):
+        values["registry.ensemble"] = ",".join(f"{options.local_host}:{ports['client']}" for ports in ensemble)
+        for name, members in layout.platform.items():
+            if name in layout.started:
+                shown = (f"{options.local_host}:{next(iter(ports.values()))}" for ports in members)
+                values[f"page.{name}"] = ",".join(shown)
+    texts = {key: json.dumps(value, ensure_ascii=False) for key, value in values.items()}
+    for key, value in options.settings.get("kv", {}).items():
+        texts[key if "." in key and key.partition(".")[0] in _TABLES else f"kv.{key}"] = _toml_value(value)
+    tables: dict[str, list[str]] = {}
+    for key, text in texts.items():
+        table, _, name = key.rpartition(".")
+        tables.setdefault(table, ["", f"[{table}]"]).append(f"{name} = {text}")
+    lines = [HEADER, *(line for table in tables.values() for line in table)]
     for number, ports in enumerate(layout.members, 1):
         lines += [
             "",
             "[[kv.members]]",
             f"id = {number}",
             f'peer = "{HOST}:{ports["peer"]}"',
-            f'client = "{HOST}:{ports["client"]}"',
-            f'http = "{HOST}:{ports["http"]}"',
+            f'client = "{options.host}:{ports["client"]}"',
+            f'http = "{options.host}:{ports["http"]}"',
         ]
-    ensemble = layout.platform.get("zookeeper")
-    if ensemble:
-        servers = ",".join(f"{HOST}:{ports['client']}" for ports in ensemble)
-        lines += ["", "[registry]", f'ensemble = "{servers}"', "", "[page]"]
-        for name, members in layout.platform.items():
-            if name not in layout.started:
-                continue
-            shown = ",".join(f"{HOST}:{next(iter(ports.values()))}" for ports in members)
-            lines.append(f'{name} = "{shown}"')
     return {_FILE: "\n".join(lines) + "\n"}
+
+
+def _toml_value(text: str) -> str:
+    """Return ``text`` if it is a TOML value, and otherwise a TOML string that contains it."""
+    import tomllib
+
+    try:
+        tomllib.loads(f"value = {text}")
+    except tomllib.TOMLDecodeError:
+        return json.dumps(text, ensure_ascii=False)
+    return text
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -107,5 +125,6 @@ SERVICE = Service(
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
+    managed=r"node\.(id|data_dir)|cluster(_key)?|join|(members|listen)(\..*)?|registry\.(ensemble|http|listen)",
     measure=LagMeasure("entries", _progress),
 )

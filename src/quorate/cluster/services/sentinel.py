@@ -17,6 +17,7 @@ from quorate.cluster.services.table import (
     Progress,
     Service,
     StatusProbe,
+    directives_file,
     number_after,
 )
 
@@ -24,8 +25,8 @@ MASTER = "mymaster"
 """The master name that Redis's documentation uses."""
 _FILE = "sentinel.conf"
 _STATE = "state.conf"
-_ADDRESS = re.compile(rf"(?<= {re.escape(HOST)} )\d+(?= )|(?<= {re.escape(HOST)} )\d+$", re.MULTILINE)
-_MONITOR = re.compile(rf"^sentinel monitor {MASTER} {re.escape(HOST)} (\d+) ", re.MULTILINE)
+_ADDRESS = re.compile(rf"^(sentinel (?:monitor|known-replica|known-sentinel) {MASTER}) \S+ (\d+)", re.MULTILINE)
+_MONITOR = re.compile(rf"^sentinel monitor {MASTER} \S+ (\d+) (\d+)", re.MULTILINE)
 _EPOCH = re.compile(rf"^sentinel config-epoch {MASTER} (\d+)$", re.MULTILINE)
 _MASTER_INFO_LINE = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
 _MAX_MASTER_NAMES = 2
@@ -38,29 +39,58 @@ _FIELD = re.compile(r"\$\d+\r\n([^\r]*)\r\n\$\d+\r\n([^\r]*)\r\n")
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
-    quorum = len(layout.members) // 2 + 1
-    lines = [
-        "# Written by `quorate up` at every start; changes made here are lost.",
-        f"port {layout.ports['client']}",
-        f"bind {HOST}",
-        f'dir "{layout.folder}"',
-        f"sentinel state-config-file {_STATE}",
-        f"sentinel monitor {MASTER} {HOST} {elected(layout)} {quorum}",
-        f"sentinel down-after-milliseconds {MASTER} 1000",
-        f"sentinel failover-timeout {MASTER} 10000",
-    ]
-    files = {_FILE: "\n".join(lines) + "\n"}
-    state = _state(layout, layout.number)
-    if state and layout.moved:
-        files[_STATE] = _ADDRESS.sub(lambda port: str(layout.moved.get(int(port[0]), port[0])), state)
-    return files
+    options = layout.options
+    settings = dict(options.settings.get("sentinel", {}))
+    quorum = settings.pop("quorum", str(len(layout.members) // 2 + 1))
+    directives = {
+        "port": layout.ports["client"],
+        "bind": options.bind,
+        "dir": f'"{layout.folder}"',
+        "sentinel state-config-file": _STATE,
+        f"sentinel monitor {MASTER}": f"{options.host_ip} {elected(layout)} {quorum}",
+        f"sentinel down-after-milliseconds {MASTER}": 1000,
+        f"sentinel failover-timeout {MASTER}": 10000,
+    }
+    if options.bind != HOST:
+        directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
+    text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
+    state = _read(layout, layout.number, _STATE)
+    updated = _updated_state(layout, state, text, quorum)
+    return {_FILE: text} if updated == state else {_STATE: updated, _FILE: text}
+
+
+def _directive(key: str) -> str:
+    """Return the start of the line for a key of ``--set``, such as ``sentinel parallel-syncs mymaster``."""
+    from quorate.sentinel.config.sentinel_directives import line_start
+
+    return line_start(key, MASTER)
+
+
+def _updated_state(layout: MemberLayout, state: str, text: str, quorum: str) -> str:
+    """Return the state with the current addresses, and without the settings that ``text`` changes.
+
+    The state overrides the configuration ``text``, and holds a copy of its settings from the last start.
+    """
+    before = _read(layout, layout.number, _FILE)
+    given = layout.options.settings.get("sentinel", {})
+    changed = {_name(line) for line in set(before.splitlines()) ^ set(text.splitlines())} | set(given)
+    monitor = _MONITOR.search(before)
+    if "quorum" in given or (monitor and monitor[2] != quorum):
+        state = _MONITOR.sub(lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
+    state = "".join(line for line in state.splitlines(True) if _name(line) not in changed - {"monitor"})
+    host, moved = layout.options.host_ip, layout.moved
+    return _ADDRESS.sub(lambda found: f"{found[1]} {host} {moved.get(int(found[2]), found[2])}", state)
+
+
+def _name(line: str) -> str:
+    return line.removeprefix("sentinel ").partition(" ")[0]
 
 
 def elected(layout: MemberLayout) -> int:
     """Return the master's port: the one that the sentinels last agreed on, or otherwise the first server's."""
     found = []
-    for number in range(1, len(layout.members) + 1):
-        state = _state(layout, number)
+    for number in range(1, len(layout.platform["sentinel"]) + 1):
+        state = _read(layout, number, _STATE)
         monitor, epoch = _MONITOR.search(state), _EPOCH.search(state)
         if monitor and epoch:
             port = int(monitor[1])
@@ -70,9 +100,9 @@ def elected(layout: MemberLayout) -> int:
     return max(known)[1] if known else servers[0]
 
 
-def _state(layout: MemberLayout, number: int) -> str:
-    """Return the content of a sentinel's state file, or "" if it has none."""
-    path = os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), _STATE)
+def _read(layout: MemberLayout, number: int, name: str) -> str:
+    """Return the content of one of a sentinel's files, or "" if it does not exist."""
+    path = os.path.normpath(os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), name))
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:
             return file.read()
@@ -126,6 +156,7 @@ SERVICE = Service(
     probes=(StatusProbe(b"INFO sentinel\r\n", is_complete, 26379),),
     status=_status,
     internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
+    managed=r"port|bind|dir|daemonize|logfile|include|sentinel|monitor|state-config-file|myid|announce-port",
     measure=LagMeasure("epochs", _progress, (_MASTERS,)),
     no_clock_advance_reason="sentinels keep no client data that could expire",
 )

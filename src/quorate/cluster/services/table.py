@@ -4,9 +4,32 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.common.properties import escape
+
 HOST = "127.0.0.1"
-"""The address on which the members of ``quorate up`` listen."""
+"""The address on which the members of ``quorate up`` listen for each other, and by default for clients."""
+ANY_HOST = "0.0.0.0"
+HEADER = "# Written by `quorate up` at every start; changes made here are lost."
+_EMPTY = '""'
 Address = tuple[str, int]
+
+
+class ClusterOptions(NamedTuple):
+    """The options of ``quorate up`` that shape the members' configuration. They apply to one start."""
+
+    settings: Mapping[str, Mapping[str, str]] = {}
+    """The user's settings by service and key. They replace the generated ones."""
+    bind: str = HOST
+    """The IPv4 address on which the client ports listen."""
+    host: str = HOST
+    """The name or address that is advertised to clients."""
+    host_ip: str = HOST
+    """The IPv4 address of ``host``."""
+
+    @property
+    def local_host(self) -> str:
+        """The address at which a process on this machine reaches the client ports."""
+        return HOST if self.bind == ANY_HOST else self.bind
 
 
 class MemberLayout(NamedTuple):
@@ -26,6 +49,7 @@ class MemberLayout(NamedTuple):
     """The absolute path of the cluster key file."""
     started: Sequence[str] = ()
     """The names of the running services."""
+    options: ClusterOptions = ClusterOptions()
 
     @property
     def ports(self) -> Mapping[str, int]:
@@ -109,11 +133,33 @@ class Service(NamedTuple):
     """The delay in seconds before a member that died is restarted."""
     internal_errors: Callable[[Sequence[bytes]], int] = lambda responses: 0
     """Extracts the member's ``common.internal_errors.repeated()`` from the responses to ``probes``."""
+    managed: str = ""
+    """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
+    credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}
+    """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands."""
+
+    def port(self, ports: Mapping[str, int], endpoint: str = "") -> int:
+        """Return the port of an endpoint (by default the first) among a member's ports.
+
+        An endpoint that shares its port by default may have been given its own, under the endpoint's name.
+        """
+        endpoint = endpoint or next(iter(self.endpoints))
+        return ports.get(endpoint) or ports[self.endpoints[endpoint]]
 
     def failing(self, responses: Sequence[bytes]) -> str:
         """Return the suffix for the role of a member with repeated internal errors, or ""."""
         errors = self.internal_errors(responses)
         return f"failing: {errors} recent internal errors" if errors else ""
+
+
+def properties_file(settings: Mapping[str, object]) -> str:
+    """Return the text of a Java properties file."""
+    return "".join([f"{HEADER}\n", *(f"{key}={escape(str(value))}\n" for key, value in settings.items())])
+
+
+def directives_file(directives: Mapping[str, object]) -> str:
+    """Return the text of a file in Redis's format. The values must already be quoted where necessary."""
+    return "".join([f"{HEADER}\n", *(f"{key} {str(value) or _EMPTY}\n" for key, value in directives.items())])
 
 
 def number_after(marker: bytes, responses: Sequence[bytes]) -> int:

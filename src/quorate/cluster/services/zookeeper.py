@@ -12,9 +12,9 @@ from quorate.cluster.services.table import (
     Service,
     StatusProbe,
     number_after,
+    properties_file,
     until_closed,
 )
-from quorate.common.properties import escape
 
 _FILE = "zoo.cfg"
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
@@ -22,28 +22,26 @@ _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
 
 def _files(layout: MemberLayout) -> dict[str, str]:
     ports = layout.ports
-    lines = [
-        "# Written by `quorate up` at every start; changes made here are lost.",
-        f"dataDir={escape(layout.folder)}",
-        f"clientPort={ports['client']}",
-        f"clientPortAddress={HOST}",
-        "tickTime=500",
-        "initLimit=20",
-        "syncLimit=6",
-        "maxClientCnxns=0",
-        "maxSessionTimeout=40000",
-        "4lw.commands.whitelist=*",
-        "extendedTypesEnabled=true",
-        "autopurge.purgeInterval=1",
-        f"admin.serverAddress={HOST}",
-        f"admin.serverPort={ports['admin']}",
-    ]
+    settings = {
+        "dataDir": layout.folder,
+        "clientPort": ports["client"],
+        "clientPortAddress": layout.options.bind,
+        "tickTime": 500,
+        "initLimit": 20,
+        "syncLimit": 6,
+        "maxClientCnxns": 0,
+        "maxSessionTimeout": 40000,
+        "4lw.commands.whitelist": "*",
+        "extendedTypesEnabled": "true",
+        "autopurge.purgeInterval": 1,
+        "admin.serverAddress": HOST,
+        "admin.serverPort": ports["admin"],
+    }
     if len(layout.members) > 1:
-        lines += [
-            f"server.{number}={HOST}:{peer['quorum']}:{peer['election']}:participant"
-            for number, peer in enumerate(layout.members, 1)
-        ]
-    return {"myid": f"{layout.number}\n", _FILE: "\n".join(lines) + "\n"}
+        for number, peer in enumerate(layout.members, 1):
+            settings[f"server.{number}"] = f"{HOST}:{peer['quorum']}:{peer['election']}:participant"
+    settings.update(layout.options.settings.get("zookeeper", {}))
+    return {"myid": f"{layout.number}\n", _FILE: properties_file(settings)}
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -100,5 +98,6 @@ SERVICE = Service(
     probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
     status=_status,
     internal_errors=partial(number_after, b"\nInternal errors:"),
+    managed=r"data(Log)?Dir|clientPort(Address)?|admin\.server(Address|Port)|server\..*|dynamicConfigFile",
     measure=LagMeasure("transactions", _progress),
 )

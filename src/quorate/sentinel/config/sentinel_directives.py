@@ -38,6 +38,13 @@ def canonical_name(name: str) -> str:
     return _ALIASES.get(name, name)
 
 
+def line_start(name: str, master: str) -> str:
+    """Return the words that precede the value in the line that sets ``name``, for ``master`` if it is per master."""
+    if name in _PER_MASTER:
+        return f"sentinel {name} {master}"
+    return f"sentinel {name}" if name in _GLOBAL else name
+
+
 # ---- Reading
 
 

@@ -1,0 +1,111 @@
+"""The options of ``quorate up`` that choose the services, their sizes, their settings and their addresses."""
+
+import argparse
+import re
+from collections.abc import Collection, Iterable
+
+from quorate.cluster.data_dir import MAX_NODES
+from quorate.cluster.services import SERVICES
+from quorate.errors import UsageError
+from quorate.runtime.disk.secret_files import hide_arguments
+
+_PARTS = {
+    "registry": ("kv", "zookeeper"),
+    "consul": ("kv", "zookeeper"),
+    "eureka": ("kv", "zookeeper"),
+    "sentinel": ("sentinel", "redis"),
+}
+"""The names in ``--services`` that stand for a service and the one that it needs."""
+_SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
+_SECRET = re.compile(r"pass|secret|token|credentials|jaas\.config|\.key$", re.IGNORECASE)
+_PORT_MAX = 65536 - MAX_NODES
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--services",
+        metavar="NAME[=N],…",
+        default=",".join(SERVICES),
+        help="the services to start, each with an optional number of members (default: %(default)s); registry, "
+        "consul and eureka start kv and zookeeper, and sentinel also starts redis",
+    )
+    parser.add_argument(
+        "--set",
+        metavar="SERVICE.KEY=VALUE",
+        action="append",
+        default=[],
+        help="a setting for all members of a service, such as kafka.num.partitions=6 (may be repeated)",
+    )
+    parser.add_argument(
+        "--port",
+        metavar="NAME=PORT",
+        action="append",
+        default=[],
+        help="the client port of a service's first member, such as kafka=9092; the other members use the "
+        "following ports (may be repeated)",
+    )
+
+
+def services(arguments: argparse.Namespace) -> dict[str, int | None]:
+    """Return the services to start, each with its number of members if one was given. Raises UsageError."""
+    named: dict[str, int | None] = {}
+    needed: dict[str, int | None] = {}
+    for item in arguments.services.split(","):
+        name, separator, text = item.strip().partition("=")
+        if name not in SERVICES and name not in _PARTS:
+            raise UsageError(f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_PARTS})}")
+        count = _number(f"--services {name}", text, MAX_NODES) if separator else None
+        service, *others = _PARTS.get(name, (name,))
+        if count and named.get(service) not in (None, count):
+            raise UsageError(f"--services: {service} is given both {named[service]} and {count} members")
+        named[service] = count or named.get(service)
+        needed |= dict.fromkeys(others, count)
+    return {**needed, **named}
+
+
+def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, int]:
+    """Return the first port by endpoint. Raises UsageError."""
+    endpoints = [endpoint for name in started for endpoint in SERVICES[name].endpoints]
+    found = {}
+    for item in _items(arguments.port):
+        name, _, text = item.partition("=")
+        name = "consul" if name == "registry" else name
+        if name not in endpoints:
+            raise UsageError(f"--port: {name!r} is not started, expected one of {', '.join(endpoints)}")
+        found[name] = _number(f"--port {name}", text, _PORT_MAX)
+    return found
+
+
+def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, dict[str, str]]:
+    """Return the settings by service and key. Raises UsageError, which never shows a value."""
+    hide_arguments(item for item in arguments.set if _SECRET.search(item.partition("=")[0]))
+    found: dict[str, dict[str, str]] = {}
+    for position, item in enumerate(arguments.set, 1):
+        match = _SETTING.fullmatch(item)
+        if match is None:
+            raise UsageError(
+                f"--set number {position} is invalid, expected SERVICE.KEY=VALUE on one line, "
+                "such as kafka.num.partitions=6"
+            )
+        name, key, value = match.groups()
+        option = f"--set {name}.{key}"
+        if name in ("registry", "consul", "eureka"):
+            name, key = "kv", f"registry.eureka.{key}" if name == "eureka" else f"{name}.{key}"
+        if name not in started:
+            raise UsageError(f"{option}: {name} is not started, expected one of {', '.join(started)}")
+        if name in ("sentinel", "redis"):
+            key = key.lower()
+        if re.fullmatch(SERVICES[name].managed, key):
+            raise UsageError(f"{option}: `quorate up` manages this setting; see its options in `quorate up --help`")
+        found.setdefault(name, {})[key] = value
+    return found
+
+
+def _items(options: Iterable[str]) -> list[str]:
+    return [item.strip() for option in options for item in option.split(",")]
+
+
+def _number(option: str, text: str, most: int) -> int:
+    if not re.fullmatch(r"[0-9]{1,5}", text) or not 1 <= int(text) <= most:
+        raise UsageError(f"{option}: expected a number from 1 to {most}, found {text!r}")
+    return int(text)

@@ -1,0 +1,154 @@
+"""Discovery of the running ``quorate up``, so that commands need no addresses.
+
+The addresses always come from the live supervisor, through its control socket. Files only say where to ask. So a
+stopped cluster is never confused with another one that now has its ports.
+
+The per-user record is the directory ``$XDG_STATE_HOME/quorate/running``, with a symbolic link to each data directory.
+"""
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from typing import Any, NamedTuple
+
+from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.data_dir import MARKER, DataFolder
+from quorate.cluster.services import SERVICES
+from quorate.errors import UsageError
+
+VARIABLE = "QUORATE_DATA_DIR"
+"""The environment variable that names the data directory if ``--data-dir`` is not given."""
+DEFAULT_DATA_DIR = "./data"
+
+
+class NotRunningError(UsageError):
+    """No running ``quorate up`` was found."""
+
+
+class RunningCluster(NamedTuple):
+    """A running ``quorate up``. Its members may still be starting."""
+
+    data_dir: str
+    """The absolute path of the data directory, which ``ControlClient`` takes."""
+    control: str
+    """The path of the control socket."""
+    endpoints: Mapping[str, Sequence[str]]
+    """Each member's ``host:port``, by endpoint: zookeeper, kv, consul, eureka, sentinel, redis or kafka."""
+    credentials: Mapping[str, Mapping[str, str]]
+    """The client credentials by service (``Service.credentials``), for the services that have any."""
+
+    def addresses(self, endpoint: str) -> Sequence[str]:
+        """Return the ``host:port`` of each member. Raises UsageError if the cluster does not have the endpoint."""
+        if endpoint not in self.endpoints:
+            raise UsageError(
+                f"the cluster in {self.data_dir} does not run {endpoint}; it has {', '.join(self.endpoints)}"
+            )
+        return self.endpoints[endpoint]
+
+
+def find(data_dir: str | None = None) -> RunningCluster:
+    """Return the running cluster.
+
+    The first of these decides: ``data_dir``, the variable ``QUORATE_DATA_DIR``, ``./data`` if it is a data directory,
+    and the user's record of running clusters. Another user's cluster is only used if one of the first two names it.
+
+    Raises:
+        NotRunningError: That cluster is not running.
+        UsageError: The record has several running clusters.
+    """
+    named = data_dir or os.environ.get(VARIABLE)
+    if named:
+        found = _query(named, any_user=True)
+        if found is None:
+            source = "" if data_dir else f" (${VARIABLE})"
+            raise NotRunningError(
+                f"no `quorate up` runs with the data folder {named}{source}; name one with --data-dir"
+            )
+        return found
+    if found := _query(DEFAULT_DATA_DIR):
+        return found
+    others = running()
+    folders = ", ".join(other.data_dir for other in others)
+    if os.path.exists(os.path.join(DEFAULT_DATA_DIR, MARKER)):
+        # The user is in a project with its own cluster, and does not expect to change the data of another one.
+        hint = f"name another with --data-dir (running: {folders})" if others else "name another with --data-dir"
+        raise NotRunningError(
+            f"no `quorate up` of yours runs with the data folder {DEFAULT_DATA_DIR}; start it, or {hint}"
+        )
+    if not others:
+        raise NotRunningError("no `quorate up` is running; start one with `quorate up --detach`")
+    if len(others) > 1:
+        raise UsageError(f"several clusters are running; choose one with --data-dir or ${VARIABLE}: {folders}")
+    return others[0]
+
+
+def running() -> list[RunningCluster]:
+    """Return the user's running clusters from the record. Clusters of tests are not recorded."""
+    folder = _record_dir()
+    try:
+        names = sorted(os.listdir(folder))
+    except OSError:
+        return []
+    found = (_query(os.path.join(folder, name)) for name in names)
+    return list({cluster.data_dir: cluster for cluster in found if cluster is not None}.values())
+
+
+def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
+    """Return the description that the supervisor gives to ``find``."""
+
+    def endpoints(host: str) -> dict[str, list[str]]:
+        return {
+            endpoint: [f"{host}:{SERVICES[name].port(ports, endpoint)}" for ports in folder.ports[name]]
+            for name in started
+            for endpoint in SERVICES[name].endpoints
+        }
+
+    credentials = {name: dict(SERVICES[name].credentials(folder.layout(name, 1, started))) for name in started}
+    return {
+        "data_dir": os.path.realpath(folder.path),
+        "endpoints": endpoints(folder.options.local_host),
+        "advertised": endpoints(folder.options.host),
+        "credentials": {name: found for name, found in credentials.items() if found},
+    }
+
+
+@contextmanager
+def recorded(data_dir: str) -> Iterator[None]:
+    """List ``data_dir`` in the user's record for the duration of the block, unless the record cannot be written."""
+    folder = _record_dir()
+    link = ""
+    with suppress(OSError):
+        os.makedirs(folder, 0o700, exist_ok=True)
+        target = os.path.realpath(data_dir)
+        for entry in os.scandir(folder):
+            # A supervisor that was killed has left its link behind.
+            with suppress(OSError):
+                if not os.path.exists(entry.path) or os.readlink(entry.path) == target:
+                    os.unlink(entry.path)
+        link = os.path.join(folder, os.urandom(8).hex())
+        os.symlink(target, link)
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            os.unlink(link)
+
+
+def _record_dir() -> str:
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return os.path.join(state, "quorate", "running")
+
+
+def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
+    """Ask the supervisor of ``data_dir`` for its description. Return None if there is none, or it is stopping."""
+    try:
+        with closing(ControlClient(data_dir)) as control:
+            if not any_user and control.owner != os.geteuid():
+                return None
+            found = control.request("describe")
+        # A copy of a running cluster's directory names the control socket of the original.
+        if not os.path.samefile(found["data_dir"], data_dir):
+            return None
+    except (UsageError, ClusterError, OSError):
+        return None
+    return RunningCluster(found["data_dir"], control.path, found["endpoints"], found["credentials"])

@@ -1,0 +1,89 @@
+"""Validation of ``quorate up --set``, before the data directory is changed.
+
+Each server's own parser reads a trial configuration in a temporary directory. As with ``--strict-config``, a setting
+that is unknown or has no effect is an error.
+"""
+
+import os
+import re
+import subprocess
+import tempfile
+from collections.abc import Callable
+
+from quorate.cluster.services import HOST, MemberLayout, Service
+from quorate.common import properties
+from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.errors import ConfigError, UsageError
+
+_END = "end-of-the-trial-configuration"
+_REDIS_SECONDS = 60.0
+
+
+def check(service: Service, layout: MemberLayout) -> None:
+    """Raise UsageError if the member with this layout would refuse or ignore one of its settings."""
+    with tempfile.TemporaryDirectory(prefix="quorate-") as scratch:
+        folder = os.path.join(scratch, service.name, "1")
+        os.makedirs(folder)
+        for name, text in service.files(layout._replace(folder=folder)).items():
+            with open(os.path.join(folder, name), "w", encoding="utf-8", errors="surrogateescape") as file:
+                file.write(text)
+        path = os.path.join(folder, service.file)
+        try:
+            if service.program is not None:
+                _redis(service.program(layout.folder if os.path.isdir(layout.folder) else folder), path)
+            elif service.name in _PARSERS:
+                _PARSERS[service.name](path)
+        except ConfigError as error:
+            # The user has not seen the file, so its name and line numbers would not help.
+            message = re.sub(rf"{re.escape(path)}(:\d+)?: ", "", str(error)).replace(path, service.file)
+            message = message.removesuffix(" (refused because of --strict-config)")
+            raise UsageError(f"--set for {service.name}: {message}") from None
+
+
+def _kafka(path: str) -> None:
+    from quorate.kafka.config.parser import build
+
+    build(from_properties(properties.read(path), path), path, HOST, os.environ, IgnoredSettings(strict=True))
+
+
+def _zookeeper(path: str) -> None:
+    from quorate.zookeeper.config.parser import load
+
+    load(path, strict=True)
+
+
+def _sentinel(path: str) -> None:
+    from quorate.sentinel.config.file import load
+
+    load(path, strict=True)
+
+
+def _kv(path: str) -> None:
+    from quorate.node.config import load
+
+    load(path)
+
+
+def _redis(program: str, path: str) -> None:
+    """Let Redis read the file. It has no option for that, so an unknown directive at the end keeps it from starting."""
+    with open(path, "a", encoding="utf-8") as file:
+        file.write(f"{_END}\n")
+    try:
+        done = subprocess.run([program, path], stdin=subprocess.DEVNULL, capture_output=True, timeout=_REDIS_SECONDS)
+    except subprocess.TimeoutExpired:
+        raise ConfigError(f"{program} did not read its configuration within {_REDIS_SECONDS:g} s") from None
+    output = (done.stdout + done.stderr).decode(errors="replace").strip()
+    # Redis quotes the line, which may hold a password, and then gives the reason.
+    found = re.search(r"^>>> '([\w.-]+).*\n(.*)", output, re.MULTILINE)
+    if found is None:
+        raise ConfigError(output.rpartition("\n")[2])
+    if found[1] != _END:
+        raise ConfigError(f"{found[1]}: {found[2]}")
+
+
+_PARSERS: dict[str, Callable[[str], None]] = {
+    "kafka": _kafka,
+    "zookeeper": _zookeeper,
+    "sentinel": _sentinel,
+    "kv": _kv,
+}
