@@ -2,20 +2,22 @@
 
 import argparse
 import re
+import socket
 from collections.abc import Collection, Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address
 
 from quorate.cluster.data_dir import MAX_NODES
-from quorate.cluster.services import SERVICES
+from quorate.cluster.services import ALIASES, HOST, SERVICES
+from quorate.cluster.services.table import ANY_HOST
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 
-_PARTS = {
-    "registry": ("kv", "zookeeper"),
-    "consul": ("kv", "zookeeper"),
-    "eureka": ("kv", "zookeeper"),
-    "sentinel": ("sentinel", "redis"),
-}
+_PARTS = {**{alias: (name, "zookeeper") for alias, name in ALIASES.items()}, "sentinel": ("sentinel", "redis")}
 """The names in ``--services`` that stand for a service and the one that it needs."""
+_STANDARD_PORTS = {"kafka": 9092, "zookeeper": 2181, "consul": 8500, "eureka": 8761, "sentinel": 26379, "redis": 6379}
+_OUTSIDE = ("192.0.2.1", 9)
+"""An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(r"(\w+)\.([\w-]+(?:\.[\w-]+)*)=([^\0\r\n]*)", re.ASCII)
 _SECRET = re.compile(r"pass|secret|token|credentials|jaas\.config|\.key$", re.IGNORECASE)
 _PORT_MAX = 65536 - MAX_NODES
@@ -44,6 +46,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the client port of a service's first member, such as kafka=9092; the other members use the "
         "following ports (may be repeated)",
     )
+    parser.add_argument(
+        "--standard-ports",
+        action="store_true",
+        help=f"use the usual first ports: {', '.join(f'{name} {port}' for name, port in _STANDARD_PORTS.items())}",
+    )
+    parser.add_argument(
+        "--bind",
+        metavar="ADDRESS",
+        default=HOST,
+        help="the IPv4 address of the client ports, or 0.0.0.0 for all (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--advertise",
+        metavar="HOST",
+        help="the name or address that servers give to clients (default: --bind, or for 0.0.0.0 this machine's "
+        "main address)",
+    )
 
 
 def services(arguments: argparse.Namespace) -> dict[str, int | None]:
@@ -66,7 +85,7 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
 def ports(arguments: argparse.Namespace, started: Collection[str]) -> dict[str, int]:
     """Return the first port by endpoint. Raises UsageError."""
     endpoints = [endpoint for name in started for endpoint in SERVICES[name].endpoints]
-    found = {}
+    found = {name: port for name, port in _STANDARD_PORTS.items() if arguments.standard_ports and name in endpoints}
     for item in _items(arguments.port):
         name, _, text = item.partition("=")
         name = "consul" if name == "registry" else name
@@ -89,7 +108,7 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
             )
         name, key, value = match.groups()
         option = f"--set {name}.{key}"
-        if name in ("registry", "consul", "eureka"):
+        if name in ALIASES:
             name, key = "kv", f"registry.eureka.{key}" if name == "eureka" else f"{name}.{key}"
         if name not in started:
             raise UsageError(f"{option}: {name} is not started, expected one of {', '.join(started)}")
@@ -99,6 +118,54 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
             raise UsageError(f"{option}: `quorate up` manages this setting; see its options in `quorate up --help`")
         found.setdefault(name, {})[key] = value
     return found
+
+
+def hosts(arguments: argparse.Namespace) -> tuple[str, str, str]:
+    """Return the address to bind, the host to advertise, and that host's address. Raises UsageError."""
+    bind = _resolve("--bind", arguments.bind)
+    if bind not in (HOST, ANY_HOST):
+        with socket.socket() as probe:
+            try:
+                probe.bind((bind, 0))
+            except OSError:
+                raise UsageError(f"--bind: {bind} is not an address of this machine") from None
+    host = arguments.advertise or (_main_address() if bind == ANY_HOST else bind)
+    # Members also use the advertised address, so it must lead to their ports.
+    address = _resolve("--advertise", host)
+    if address == ANY_HOST:
+        raise UsageError(
+            f"--advertise: clients cannot connect to {ANY_HOST}, expected a name or address of this machine"
+        )
+    if bind not in (address, ANY_HOST):
+        raise UsageError(f"--advertise: {host} is {address}, but the ports listen on {bind}; add --bind {ANY_HOST}")
+    return bind, host, address
+
+
+def exposure_warning(bind: str) -> str:
+    """Return a line that warns of ports that other machines can reach, or ""."""
+    if IPv4Address(bind).is_loopback:
+        return ""
+    return (
+        f"warning: the client ports listen on {bind}, by default without authentication or encryption. Anyone who "
+        "can reach them can read and change all data, and through Redis write files as your user.\n"
+    )
+
+
+def _resolve(option: str, host: str) -> str:
+    with suppress(OSError, UnicodeError):
+        if re.fullmatch(r"[\w.-]+", host, re.ASCII):
+            return socket.gethostbyname(host)
+    raise UsageError(f"{option}: expected an IPv4 address, or a name that resolves to one, found {host!r}")
+
+
+def _main_address() -> str:
+    """Return the source address of the default route, or loopback if there is none. This sends no packet."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect(_OUTSIDE)
+        except OSError:
+            return HOST
+        return str(probe.getsockname()[0])
 
 
 def _items(options: Iterable[str]) -> list[str]:

@@ -19,12 +19,17 @@ class ClusterError(QuorateError):
     """The cluster rejected a request, or did not complete it in time."""
 
 
+class SupervisorTimeoutError(ClusterError):
+    """The supervisor exists, but did not respond."""
+
+
 class ControlClient:
     """A thread-safe control connection. Raises UsageError if no ``quorate up`` is running in ``data_dir``."""
 
     def __init__(self, data_dir: str) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(_TIMEOUT_S)
+        self._data_dir = data_dir
         self._turn = threading.Lock()
         self._received = b""
         self.faults: list[tuple[float, str]] = []
@@ -58,6 +63,11 @@ class ControlClient:
                     if not data:
                         raise ClusterError("`quorate up` has ended")
                     self._received += data
+            except TimeoutError:
+                raise SupervisorTimeoutError(
+                    f"`quorate up` in {os.path.realpath(self._data_dir)} did not respond within {_TIMEOUT_S:g} s; "
+                    "it may be suspended"
+                ) from None
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not respond: {error}") from None
             line, _, self._received = self._received.partition(b"\n")

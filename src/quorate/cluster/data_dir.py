@@ -5,6 +5,7 @@ Layout, version 3::
     quorate.json     the marker: the layout version, all members' ports, the services started last and ever
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
+    up.log           the output of a supervisor that was started with ``--detach``
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
 
 Versions 1 and 2 named the ports differently, and are migrated. A service that is new to the directory gets free ports.
@@ -25,7 +26,7 @@ from typing import Any
 
 from quorate import __version__
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout
-from quorate.errors import UnavailableError, UsageError
+from quorate.errors import QuorateError, UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
 from quorate.runtime.process import syscalls
 
@@ -36,6 +37,8 @@ KEY = "cluster.key"
 """The key file that all services with a cluster key share."""
 CONTROL = ".quorate.control"
 """The file that contains the path of the control socket of a running ``quorate up``."""
+SUPERVISOR_LOG = "up.log"
+MEMBER_LOG = "log"
 MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
 """The number of ports, from --port-base on, that one cluster may use."""
@@ -286,8 +289,36 @@ def recorded_ports(path: str) -> Ports:
     """
     ports, started, _ = _recorded(os.path.join(path, MARKER))
     if not ports:
-        raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir, or addresses")
+        raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir")
     return {name: ports.get(name, []) if name in started else [] for name in SERVICES}
+
+
+def log_files(path: str) -> dict[str, str]:
+    """Return the logs of the members that were started last, by member, and as ``up`` that of a detached supervisor.
+
+    Raises:
+        UsageError: The directory has no valid marker.
+    """
+    own = os.path.join(path, SUPERVISOR_LOG)
+    return ({"up": own} if os.path.exists(own) else {}) | {
+        f"{name}/{number}": os.path.join(path, name, str(number), MEMBER_LOG)
+        for name, members in recorded_ports(path).items()
+        for number in range(1, len(members) + 1)
+    }
+
+
+def wait_until_unlocked(path: str, seconds: float) -> None:
+    """Wait until the supervisor of a data directory and all its members have exited. Raises QuorateError."""
+    deadline = time.monotonic() + seconds
+    with open(os.path.join(path, LOCK), "rb") as lock:
+        while True:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                return
+            except BlockingIOError:
+                if time.monotonic() > deadline:
+                    raise QuorateError(f"the data folder {path} is still in use after {seconds:g} s") from None
+            time.sleep(0.01)
 
 
 def _recorded(marker: str) -> tuple[Ports, list[str], list[str]]:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from typing import Any, NamedTuple
 
-from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.control_client import ClusterError, ControlClient, SupervisorTimeoutError
 from quorate.cluster.data_dir import MARKER, DataFolder
 from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
@@ -55,6 +55,7 @@ def find(data_dir: str | None = None) -> RunningCluster:
     Raises:
         NotRunningError: That cluster is not running.
         UsageError: The record has several running clusters.
+        SupervisorTimeoutError: A supervisor is suspended.
     """
     named = data_dir or os.environ.get(VARIABLE)
     if named:
@@ -82,14 +83,21 @@ def find(data_dir: str | None = None) -> RunningCluster:
     return others[0]
 
 
+def find_folder(data_dir: str | None = None) -> str:
+    """Return the directory that ``find`` would choose, even if its cluster has stopped. Raises as ``find`` does."""
+    if named := data_dir or os.environ.get(VARIABLE):
+        return named
+    return DEFAULT_DATA_DIR if os.path.exists(os.path.join(DEFAULT_DATA_DIR, MARKER)) else find().data_dir
+
+
 def running() -> list[RunningCluster]:
     """Return the user's running clusters from the record. Clusters of tests are not recorded."""
-    folder = _record_dir()
+    record = _record_dir()
     try:
-        names = sorted(os.listdir(folder))
+        names = sorted(os.listdir(record))
     except OSError:
         return []
-    found = (_query(os.path.join(folder, name)) for name in names)
+    found = (_query(os.path.join(record, name)) for name in names)
     return list({cluster.data_dir: cluster for cluster in found if cluster is not None}.values())
 
 
@@ -115,17 +123,17 @@ def describe(folder: DataFolder, started: Sequence[str]) -> dict[str, Any]:
 @contextmanager
 def recorded(data_dir: str) -> Iterator[None]:
     """List ``data_dir`` in the user's record for the duration of the block, unless the record cannot be written."""
-    folder = _record_dir()
+    record = _record_dir()
     link = ""
     with suppress(OSError):
-        os.makedirs(folder, 0o700, exist_ok=True)
+        os.makedirs(record, 0o700, exist_ok=True)
         target = os.path.realpath(data_dir)
-        for entry in os.scandir(folder):
+        for entry in os.scandir(record):
             # A supervisor that was killed has left its link behind.
             with suppress(OSError):
                 if not os.path.exists(entry.path) or os.readlink(entry.path) == target:
                     os.unlink(entry.path)
-        link = os.path.join(folder, os.urandom(8).hex())
+        link = os.path.join(record, os.urandom(8).hex())
         os.symlink(target, link)
     try:
         yield
@@ -149,6 +157,8 @@ def _query(data_dir: str, any_user: bool = False) -> RunningCluster | None:
         # A copy of a running cluster's directory names the control socket of the original.
         if not os.path.samefile(found["data_dir"], data_dir):
             return None
+    except SupervisorTimeoutError:
+        raise
     except (UsageError, ClusterError, OSError):
         return None
     return RunningCluster(found["data_dir"], control.path, found["endpoints"], found["credentials"])

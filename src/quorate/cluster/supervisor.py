@@ -8,6 +8,7 @@ Children cannot outlive the supervisor, because they are killed when it dies
 (``runtime.process.pdeathsig``). Their storage survives that like any other crash.
 """
 
+import math
 import os
 import selectors
 import shutil
@@ -75,6 +76,8 @@ class Supervisor:
         network: bool = False,
         with_parent: bool = False,
         description: Mapping[str, object] | None = None,
+        repeat_table: bool = True,
+        ready_seconds: float = math.inf,
     ) -> None:
         """Create a supervisor.
 
@@ -88,7 +91,14 @@ class Supervisor:
             network: Whether to enable network and clock faults.
             with_parent: Whether to stop when the parent process exits.
             description: What the control socket tells ``cluster.discovery`` about the cluster.
+            repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
+                serving, and each later change is one line.
+            ready_seconds: The time after which the start fails, unless all children are serving.
         """
+        self._repeat_table = repeat_table
+        self._ready_seconds = ready_seconds
+        self._shown: dict[str, str] = {}
+        """The role of each child in the last output."""
         self._description = description or {}
         self._title = title
         self._children = children
@@ -179,6 +189,12 @@ class Supervisor:
             ready, self._ready = self._ready, None
             self._show()
             ready()
+        elif self._ready is not None and now >= self._started_at + self._ready_seconds:
+            late = [child for child in self._children if not child.serves]
+            raise QuorateError(
+                f"not ready within {self._ready_seconds:g} s: {_roles(late)}; "
+                f"the log {late[0].log} ends with: {_last_line(late[0].log)}"
+            )
         elif self._show_at is not None and self._show_due(self._show_at) <= now:
             self._show()
         if self._control is not None:
@@ -205,6 +221,8 @@ class Supervisor:
                     times.append(child.probe_at)
         if self._show_at is not None:
             times.append(self._show_due(self._show_at))
+        if self._ready is not None:
+            times.append(self._started_at + self._ready_seconds)
         if self._parent:
             times.append(time.monotonic() + _PARENT_SECONDS)
         if self._control is not None:
@@ -311,6 +329,15 @@ class Supervisor:
 
     def _show(self) -> None:
         self._show_at = None
+        if self._repeat_table or (self._ready is None and not self._shown):
+            self._show_table()
+        elif self._ready is not None:
+            return
+        elif changed := [child for child in self._children if self._shown[child.name] != child.role]:
+            _print(f"{_roles(changed)}\n")
+        self._shown = {child.name: child.role for child in self._children}
+
+    def _show_table(self) -> None:
         rows = [("member", "pid", "role", "client", "page", "log")]
         for child in self._children:
             pid = str(child.process.pid) if child.process is not None else "-"
@@ -341,6 +368,10 @@ class Supervisor:
                 _print(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
                 _signal(child, signal.SIGKILL)
                 process.wait()
+
+
+def _roles(children: list[Child]) -> str:
+    return ", ".join(f"{child.name} is {child.role}" for child in children)
 
 
 def _signal(child: Child, number: signal.Signals) -> None:

@@ -4,6 +4,7 @@ For example::
 
     [registry.eureka]
     peers = ["http://10.0.0.9:8761/eureka/"]    # Netflix Eureka servers that treat the members as their peers
+    listen = "0.0.0.0:8761"                     # a second bind address for the HTTP port
     self_preservation = true                    # no lease is evicted while more than 15 % are overdue
 """
 
@@ -35,6 +36,8 @@ class EurekaSettings(NamedTuple):
 
     peers: Sequence[Peer] = ()
     self_preservation: bool = False
+    listen: str = ""
+    """A second "host:port" for the node's HTTP server, so that Eureka's clients can keep their port; or empty."""
 
 
 def load(table: Table) -> EurekaSettings:
@@ -45,7 +48,8 @@ def load(table: Table) -> EurekaSettings:
         if peer is None:
             raise ConfigError(f'{table.key("peers")}: expected "http://host:port/eureka/", found {text!r}', table.file)
         peers.append(peer)
-    settings = EurekaSettings(peers, table.boolean("self_preservation", False))
+    listen = table.address("listen") if table.has("listen") else ""
+    settings = EurekaSettings(peers, table.boolean("self_preservation", False), listen)
     table.reject_unknown_keys()
     return settings
 

@@ -10,6 +10,7 @@ from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
+from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.api import create_router
@@ -138,6 +139,8 @@ class KvProcess:
         self._listeners.append(self._tls.clients.listen(*config.address("client"), self.front.accept))
         http = create_http_server(env, route, consul, self._hosts, self._backlog)
         self._listeners.append(self._tls.clients.listen(*config.address("http"), http.accept))
+        if registry is not None:
+            registry.listen_for_eureka(self._tls.clients, http)
         http_address = config.address("http")
         exposure.warn([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])
 
@@ -170,9 +173,16 @@ class KvProcess:
         else:
             self._env.report_role(ELECTING)
 
+    def _members(self) -> list[PaxosMember]:
+        """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
+        assert self.host is not None
+        configured = {(member.sid, member.addresses[PEER]): member for member in self._config.members}
+        members = self.host.groups[1].peer.members
+        return [configured.get((member.sid, member.addresses.get(PEER, "")), member) for member in members]
+
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None
-        members = self.host.groups[1].peer.members
+        members = self._members()
         return {
             "id": self._config.sid,
             "members": [{"id": member.sid, **member.addresses} for member in members],
@@ -180,8 +190,7 @@ class KvProcess:
         }
 
     def _client_addresses(self) -> dict[int, str]:
-        assert self.host is not None
-        members = self.host.groups[1].peer.members
+        members = self._members()
         return {member.sid: member.addresses["client"] for member in members if "client" in member.addresses}
 
     def _fail(self, reason: str) -> None:

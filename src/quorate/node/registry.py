@@ -20,6 +20,7 @@ from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import DnsListener
@@ -64,6 +65,8 @@ class RegistryPart:
             partial(Script, env.loop) if config.script_checks else None,
         )
         self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
+        self._eureka_address = config.eureka.listen
+        self._eureka_listener: Listener | None = None
         backend = self.consul = CatalogBackend(env, self.registry, config.address, backlog)
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
@@ -92,7 +95,14 @@ class RegistryPart:
             return self._eureka_router(request)
         return self._peer_router(request) if request.path in PATHS else self._dashboard_router(request)
 
+    def listen_for_eureka(self, env: AsyncioEnvironment, http: HttpServer) -> None:
+        """Also serve ``http`` on the port of ``registry.eureka.listen``, if there is one. Raises UsageError."""
+        if self._eureka_address:
+            self._eureka_listener = env.listen(*split_host_port(self._eureka_address), http.accept)
+
     def stop(self, stopped: Callable[[], None]) -> None:
+        if self._eureka_listener is not None:
+            self._eureka_listener.close()
         if self._dns is not None:
             self._dns.close()
         self._eureka.stop()
@@ -106,7 +116,10 @@ def open_http(
     if access.enabled:
         return
     if tls is None or tls.client_certificates != REQUIRED:
-        yield OpenPort(*address, "use the HTTP API", 'a table [acl], or client_certificates = "required" in [tls]')
+        closed_by = 'a table [acl], or client_certificates = "required" in [tls]'
+        yield OpenPort(*address, "use the HTTP API", closed_by)
+        if registry is not None and registry.eureka.listen:
+            yield OpenPort(*split_host_port(registry.eureka.listen), "use the HTTP API", closed_by)
     if registry is not None and registry.dns:
         yield OpenPort(*split_host_port(registry.dns), "look up services over DNS", "a table [acl]")
 
@@ -144,6 +157,7 @@ class RegistryProcess:
         http = create_http_server(env, route, consul, [*hosts, split_host_port(config.address)[0]], backlog)
         try:
             self._listener: Listener = self._tls.clients.listen(*split_host_port(config.listen), http.accept)
+            part.listen_for_eureka(self._tls.clients, http)
         except UsageError:
             self._tls.close()
             raise

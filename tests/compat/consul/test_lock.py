@@ -315,9 +315,11 @@ def test_usage_errors(addresses: str) -> None:
         capture_output=True,
         text=True,
         env=environment,
+        cwd="/",
         check=False,
     )
     assert (found.returncode, found.stderr) == (
         2,
-        "quorate: no address: name members with --address or in $QUORATE_HTTP\n",
+        "quorate: no `quorate up` is running; start one with `quorate up --detach`; "
+        "for other servers, use --address or $QUORATE_HTTP\n",
     )

@@ -1,7 +1,6 @@
 """``quorate status`` and its probes, against fake servers with valid and invalid responses."""
 
 import argparse
-import os
 import socket
 import sys
 import threading
@@ -10,9 +9,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from tests.support.up import Up
 
 from quorate.cli.commands import status
-from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services.zookeeper import fields
 from quorate.cluster.status import MAX_REPLY_BYTES
 
@@ -171,18 +170,22 @@ def test_waits_for_data_folder_to_be_created(
 ) -> None:
     """``quorate up &`` and ``quorate status --wait`` start at the same time."""
     folder = str(tmp_path / "data")
-    with server(lambda word: SRVR.encode()) as address:
+    started: list[Up] = []
 
-        def make(seconds: float) -> None:
-            made = DataFolder(folder)
-            made.choose_ports(1, None)
-            made.ports["zookeeper"][0]["client"] = int(address.split(":")[1])
-            made.write(["zookeeper"])
-            os.close(made.lock)
+    def start(seconds: float) -> None:
+        if not started:
+            started.append(Up("--data-dir", folder, "--services", "zookeeper=1"))
+            addresses.extend(started[0].addresses())
 
-        monkeypatch.setattr("quorate.cli.commands.status.time.sleep", make)
-        assert status.run(argparse.Namespace(**PLAIN, members=[], data_dir=folder, wait=60.0, timeout=10.0)) == 0
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", address]
+    addresses: list[str] = []
+    monkeypatch.setattr("quorate.cli.commands.status.time.sleep", start)
+    try:
+        assert status.run(argparse.Namespace(**PLAIN, members=[], data_dir=folder, wait=120.0, timeout=10.0)) == 0
+    finally:
+        monkeypatch.undo()
+        for up in started:
+            up.end()
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", *addresses]
 
 
 def test_waiting_message_is_printed_once_on_a_terminal(

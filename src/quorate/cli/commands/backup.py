@@ -6,8 +6,15 @@ started.
 """
 
 import argparse
+import os
 import sys
+from contextlib import closing
 
+from quorate.cli import running_cluster
+from quorate.cluster import discovery
+from quorate.cluster.control_client import ControlClient
+from quorate.cluster.services import SERVICES
+from quorate.errors import QuorateError
 from quorate.node import backup
 
 
@@ -16,14 +23,37 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     zookeeper = services.add_parser(
         "zookeeper", help="back up a Quorate or Apache ensemble; run this on a member's machine"
     )
-    zookeeper.add_argument("source", metavar="ZOO.CFG", help="the running member's configuration file")
+    zookeeper.add_argument(
+        "source",
+        metavar="ZOO.CFG",
+        nargs="?",
+        help="the running member's configuration file (default: the running cluster)",
+    )
     kv = services.add_parser("kv", help="back up a key-value store; run this on a member's machine")
-    kv.add_argument("source", metavar="FILE.toml", help="the running member's configuration file, or its data folder")
+    kv.add_argument(
+        "source",
+        metavar="FILE.toml",
+        nargs="?",
+        help="the running member's configuration file, or its data folder (default: the running cluster)",
+    )
     for sub in (zookeeper, kv):
         sub.add_argument("folder", metavar="FOLDER", help="the folder to create for the backup")
+        running_cluster.add_argument(sub)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    summary = backup.create(arguments.service, arguments.source, arguments.folder)
+    source = arguments.source or _discovered(arguments.service, arguments.data_dir)
+    summary = backup.create(arguments.service, source, arguments.folder)
     sys.stdout.write(f"{arguments.folder}: {summary}\n")
     return 0
+
+
+def _discovered(service: str, data_dir: str | None) -> str:
+    """Return the configuration file of a serving member of the running ``quorate up``."""
+    cluster = discovery.find(data_dir)
+    addresses = cluster.addresses(service)
+    with closing(ControlClient(cluster.data_dir)) as control:
+        for member in control.request("members"):
+            if member["address"] in addresses and member["serves"]:
+                return os.path.join(cluster.data_dir, member["name"], SERVICES[service].file)
+    raise QuorateError(f"no member of {service} in {cluster.data_dir} is serving; see `quorate status`")

@@ -9,6 +9,8 @@ import re
 import sys
 from contextlib import closing
 
+from quorate.cli import running_cluster
+from quorate.cluster import discovery
 from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
@@ -26,9 +28,7 @@ _MEMBER_HELP = "a member by number or role, such as zookeeper/2 or zookeeper/lea
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--data-dir", metavar="DIR", default="./data", help="the data folder of `quorate up` (default: ./data)"
-    )
+    running_cluster.add_argument(parser)
     faults = parser.add_subparsers(dest="fault", metavar="FAULT", required=True)
     for name, purpose in _MEMBER.items():
         faults.add_parser(name, help=purpose, description=purpose).add_argument(
@@ -75,7 +75,7 @@ def _password(text: str) -> bytes:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return 0. Raises UsageError or ClusterError."""
-    with closing(ServiceSet(arguments.data_dir)) as parts:
+    with closing(ServiceSet(discovery.find(arguments.data_dir).data_dir)) as parts:
         _inject(parts, arguments)
     return 0
 

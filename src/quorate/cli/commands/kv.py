@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from quorate.cli import tls
+from quorate.cli import running_cluster, tls
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client import records
 from quorate.kv.client.errors import ConflictError
@@ -30,9 +30,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common.add_argument(
         "--address",
         metavar="HOST:PORT[,…]",
-        default=os.environ.get(ENVIRONMENT),
-        help=f"member addresses, as `quorate up` prints them after `kv` (default: ${ENVIRONMENT})",
+        help=f"member addresses, as `quorate up` prints them after `kv` (default: ${ENVIRONMENT}, "
+        "or the running cluster)",
     )
+    running_cluster.add_argument(common)
     common.add_argument(
         "--timeout",
         type=float,
@@ -82,10 +83,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return its exit status. Raises UsageError or QuorateError."""
-    if not arguments.address:
-        raise UsageError(f"no address: name members with --address or in ${ENVIRONMENT}")
+    address = running_cluster.address(arguments, "kv", ENVIRONMENT)
     action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
-    with Client(arguments.address, timeout=arguments.timeout, tls=tls.context(arguments)) as client:
+    with Client(address, timeout=arguments.timeout, tls=tls.context(arguments)) as client:
         try:
             return action(client, arguments)
         except ConflictError as error:

@@ -8,6 +8,7 @@ the completed groups and continues with the rest.
 import argparse
 import sys
 
+from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
 from quorate.common.text_table import table
@@ -24,8 +25,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     place.add_argument(
         "--data-dir",
         metavar="DIR",
-        default="./data",
-        help="the data folder of `quorate up`, or of a member on this machine (default: ./data)",
+        help="the data folder of `quorate up`, or of a member on this machine (default: the running cluster)",
     )
     place.add_argument("--file", metavar="FILE.toml", help="the configuration of a member on this machine")
     where.add_argument(
@@ -69,7 +69,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(
             f"--timeout: expected more than 0 and at most {_DAY_SECONDS} seconds, found {arguments.timeout:g}"
         )
-    cluster = AdminClient(sockets(arguments.file or arguments.data_dir), arguments.timeout)
+    cluster = AdminClient(sockets(arguments.file or discovery.find_folder(arguments.data_dir)), arguments.timeout)
     query = f"?timeout_ms={int(arguments.timeout * 1000)}"
     if arguments.action == "list":
         _list(cluster)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from quorate.cli import duration, tls
+from quorate.cli import duration, running_cluster, tls
 from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
@@ -29,9 +29,10 @@ def connection_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--address",
         metavar="HOST:PORT[,…]",
-        default=os.environ.get(ENVIRONMENT),
-        help=f"HTTP addresses of members, as `quorate up` prints them after `consul` (default: ${ENVIRONMENT})",
+        help=f"HTTP addresses of members, as `quorate up` prints them after `consul` (default: ${ENVIRONMENT}, "
+        "or the running cluster)",
     )
+    running_cluster.add_argument(parser)
     parser.add_argument(
         "--timeout", type=float, default=5.0, metavar="SECONDS", help="timeout for each request (default: %(default)g)"
     )
@@ -66,9 +67,7 @@ def token_of(arguments: argparse.Namespace) -> str:
 
 def address_of(arguments: argparse.Namespace) -> str:
     """Return the members' addresses. Raises UsageError if there are none."""
-    if not arguments.address:
-        raise UsageError(f"no address: name members with --address or in ${ENVIRONMENT}")
-    return str(arguments.address)
+    return running_cluster.address(arguments, "consul", ENVIRONMENT)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -1,6 +1,6 @@
 """``quorate status``: prints one line per member of any service, from the member's own status response.
 
-Without addresses, it shows the members of the ``quorate up`` in ``--data-dir``. It also works with Apache ZooKeeper; a
+Without addresses, it shows the members of the running ``quorate up``. It also works with Apache ZooKeeper; a
 server that allows only ``srvr`` (the default) fills fewer columns.
 """
 
@@ -11,9 +11,9 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-from quorate.cli import tls
-from quorate.cluster.data_dir import recorded_ports
-from quorate.cluster.services import HOST, SERVICES, Service
+from quorate.cli import running_cluster, tls
+from quorate.cluster import discovery
+from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
 from quorate.common.text_table import table
 from quorate.errors import UsageError
@@ -34,11 +34,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "members",
         metavar="HOST:PORT",
         nargs="*",
-        help="member addresses, separated by spaces or commas (default: all members in --data-dir)",
+        help="member addresses, separated by spaces or commas (default: all members of the running cluster)",
     )
-    parser.add_argument(
-        "--data-dir", metavar="DIR", default="./data", help="the data folder of `quorate up` (default: ./data)"
-    )
+    running_cluster.add_argument(parser)
     parser.add_argument(
         "--timeout", metavar="SECONDS", type=float, default=3.0, help="timeout for a response (default: 3)"
     )
@@ -63,9 +61,9 @@ def run(arguments: argparse.Namespace) -> int:
     context = tls.context(arguments) if given else None
     while True:
         try:
-            members = given or _recorded(arguments.data_dir)
-        except UsageError:
-            # ``quorate up`` may be about to create the directory.
+            members = given or _discovered(arguments.data_dir)
+        except discovery.NotRunningError:
+            # ``quorate up`` may be about to start.
             if time.monotonic() >= until:
                 raise
             time.sleep(_PAUSE)
@@ -94,11 +92,12 @@ def _given(addresses: list[str]) -> "list[_Member]":
     ]
 
 
-def _recorded(data_dir: str) -> "list[_Member]":
+def _discovered(data_dir: str | None) -> "list[_Member]":
+    endpoints = discovery.find(data_dir).endpoints
     return [
-        _Member(HOST, ports[next(iter(service.endpoints.values()))], (service,))
-        for name, service in SERVICES.items()
-        for ports in recorded_ports(data_dir)[name]
+        _Member(*_address(address), (service,))
+        for service in SERVICES.values()
+        for address in endpoints.get(next(iter(service.endpoints)), ())
     ]
 
 

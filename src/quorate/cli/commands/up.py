@@ -1,31 +1,34 @@
-"""``quorate up``: runs a local cluster on loopback, with one process per member.
+"""``quorate up``: runs a local cluster, with one process per member.
 
 Once all members are serving, it prints lines for scripts on standard output: ``ready``, then each service's name and
 addresses. Messages for people go to standard error.
 """
 
 import argparse
+import math
 import os
 import sys
 from contextlib import nullcontext
 
 from quorate import __version__
-from quorate.cli import logs, up_options
+from quorate.cli import detach, logs, up_options
 from quorate.cluster import discovery
 from quorate.cluster.child import Child, RoleProbe
-from quorate.cluster.data_dir import CONTROL, PORTS_SPANNED, USUAL_BASE, DataFolder
+from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
 from quorate.cluster.services import SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
+
+_DETACH_SECONDS = 120.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--data-dir",
         metavar="DIR",
-        default="./data",
-        help="the folder for configuration, data and logs (default: ./data)",
+        default=os.environ.get(discovery.VARIABLE) or discovery.DEFAULT_DATA_DIR,
+        help="the folder for configuration, data and logs (default: $QUORATE_DATA_DIR, or ./data)",
     )
     parser.add_argument(
         "--port-base",
@@ -37,7 +40,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
     )
     up_options.add_arguments(parser)
-    parser.add_argument("--with-parent", action="store_true", help="stop when the parent process exits")
+    lifetime = parser.add_mutually_exclusive_group()
+    lifetime.add_argument(
+        "-d", "--detach", action="store_true", help="return once the cluster is ready; `quorate down` stops it"
+    )
+    lifetime.add_argument("--with-parent", action="store_true", help="stop when the parent process exits")
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=float,
+        help=f"fail if the start takes longer (default: {_DETACH_SECONDS:g} with --detach, otherwise no limit)",
+    )
     parser.add_argument(
         "--faults",
         action="store_true",
@@ -51,11 +64,14 @@ def run(arguments: argparse.Namespace) -> int:
     sizes = up_options.services(arguments)
     wanted = [name for name in SERVICES if name in sizes]
     fixed = up_options.ports(arguments, wanted)
-    options = ClusterOptions(up_options.settings(arguments, wanted))
+    options = ClusterOptions(up_options.settings(arguments, wanted), *up_options.hosts(arguments))
+    if arguments.timeout is not None and not arguments.timeout > 0:
+        raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
     restrict_umask()
+    release = detach.fork() if arguments.detach else None
     folder = DataFolder(arguments.data_dir, options)
     first = None if arguments.with_parent else USUAL_BASE
     changes = folder.choose_ports(arguments.nodes, base, first, sizes=sizes, fixed=fixed)
@@ -65,6 +81,7 @@ def run(arguments: argparse.Namespace) -> int:
         for name in options.settings:
             check(SERVICES[name], folder.layout(name, 1, wanted))
     sys.stderr.writelines(f"{change}\n" for change in changes)
+    sys.stderr.write(up_options.exposure_warning(options.bind))
     folder.write(wanted)
     children = _children(folder, wanted, arguments.log_level)
     description = discovery.describe(folder, wanted)
@@ -77,6 +94,8 @@ def run(arguments: argparse.Namespace) -> int:
         except BrokenPipeError:
             # The reader has exited. Keep the interpreter from flushing again at shutdown.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        if release is not None:
+            release(os.path.join(folder.path, SUPERVISOR_LOG))
 
     supervisor = Supervisor(
         f"quorate {__version__}, data in {folder.path}",
@@ -87,6 +106,8 @@ def run(arguments: argparse.Namespace) -> int:
         network=arguments.faults,
         with_parent=arguments.with_parent,
         description=description,
+        repeat_table=sys.stderr.isatty() and not arguments.detach,
+        ready_seconds=arguments.timeout or (_DETACH_SECONDS if arguments.detach else math.inf),
     )
     # A test's cluster is not recorded, so that commands never find it by accident.
     with nullcontext() if arguments.with_parent else discovery.recorded(folder.path):
@@ -118,7 +139,7 @@ def _child(
 ) -> Child:
     """Describe one member. ``program`` is empty for Quorate's own servers; ``first`` is the service's first member."""
     where = folder.member(service.name, number)
-    file, log = os.path.join(where, service.file), os.path.join(where, "log")
+    file, log = os.path.join(where, service.file), os.path.join(where, MEMBER_LOG)
     ports = folder.ports[service.name][number - 1]
     host, port = folder.options.local_host, service.port(ports)
     name, address, page = f"{service.name}/{number}", f"{host}:{port}", service.page(ports)

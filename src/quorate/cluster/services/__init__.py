@@ -11,5 +11,7 @@ SERVICES: dict[str, Service] = {
     row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)
 }
 """The services by name, in the order in which they are started and shown."""
+ALIASES = {"registry": "kv", "consul": "kv", "eureka": "kv"}
+"""The other names of services. The store's members also run the registry, which keeps its data in ZooKeeper."""
 
-__all__ = ["HOST", "SERVICES", "ClusterOptions", "MemberLayout", "Service", "StatusProbe"]
+__all__ = ["ALIASES", "HOST", "SERVICES", "ClusterOptions", "MemberLayout", "Service", "StatusProbe"]

@@ -39,6 +39,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     }
     if options.bind != options.host:
         values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
+    if "eureka" in layout.ports:
+        values["registry.eureka.listen"] = f"{options.bind}:{layout.ports['eureka']}"
     if ensemble := layout.platform.get("zookeeper"):
         values["registry.ensemble"] = ",".join(f"{options.local_host}:{ports['client']}" for ports in ensemble)
         for name, members in layout.platform.items():
@@ -125,6 +127,6 @@ SERVICE = Service(
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
-    managed=r"node\.(id|data_dir)|cluster(_key)?|join|(members|listen)(\..*)?|registry\.(ensemble|http|listen)",
+    managed=r"node\.(id|data_dir)|cluster(_key)?|join|(members|listen)(\..*)?|registry\.(ensemble|http|(eureka\.)?listen)",
     measure=LagMeasure("entries", _progress),
 )
