@@ -26,7 +26,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net import resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, SocketOptions, check_address
-from quorate.runtime.process import allocator
+from quorate.runtime.process import allocator, syscalls
 from quorate.runtime.process.sd_notify import ELECTING
 
 log = logging.getLogger(__name__)
@@ -120,6 +120,7 @@ class KafkaProcess:
             is_new = not os.path.lexists(f"{folder}/{_LOCK}")
             try:
                 self._locks.append(lock(folder))
+                config.ignores_case |= syscalls.ignores_case(f"{folder}/{_LOCK}")
                 if is_new:
                     self._created.append(Path(folder, _LOCK))
             except UsageError as error:

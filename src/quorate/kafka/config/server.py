@@ -65,6 +65,7 @@ class ServerConfig:
         "controller_listeners",
         "controller_protocol",
         "file",
+        "ignores_case",
         "inter_broker_listener",
         "listeners",
         "locate",
@@ -128,6 +129,8 @@ class ServerConfig:
         """Adds the line or the variable to an error about a setting. The parser sets it."""
         self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())
         """Looks up a host name and passes its IP addresses to a callback. The process sets it."""
+        self.ignores_case = False
+        """True if a log directory is on a file system that ignores the case of names. The process sets it."""
         self.salvage: Sequence[str] = ()
         """The partitions (such as ``orders-0``) whose damaged records are discarded at this start."""
         self.security = security or SecurityConfig()

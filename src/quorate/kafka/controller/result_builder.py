@@ -21,18 +21,24 @@ class ResultBuilder:
     """The records of one request, and the image and configs from which they are computed.
 
     ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
-    known to be alive.
+    known to be alive. ``ignores_case`` is True if the file system ignores the case of names.
     """
 
-    __slots__ = ("get", "has_session", "image", "random", "records")
+    __slots__ = ("get", "has_session", "ignores_case", "image", "random", "records")
 
     def __init__(
-        self, image: MetadataImage, random: Random, get: Callable[[str], Any], has_session: Callable[[int], bool]
+        self,
+        image: MetadataImage,
+        random: Random,
+        get: Callable[[str], Any],
+        has_session: Callable[[int], bool],
+        ignores_case: bool = False,
     ) -> None:
         self.image = image
         self.random = random
         self.get = get
         self.has_session = has_session
+        self.ignores_case = ignores_case
         self.records: list[MetadataRecord] = []
 
     def add(self, name: str, message: Message) -> None:

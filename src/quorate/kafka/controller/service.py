@@ -74,6 +74,7 @@ class QuorumController:
         initial_state: Callable[[Callable[[bytes], None]], None],
         role_changed: Callable[[], None],
         scram_users: Sequence[ScramUser] = (),
+        ignores_case: bool = False,
     ) -> None:
         """Create the controller with an empty image.
 
@@ -88,6 +89,7 @@ class QuorumController:
             initial_state: Finds the snapshot that a new cluster begins with (``InitialState.find``).
             role_changed: Called when the leadership changes.
             scram_users: The users that a new cluster begins with.
+            ignores_case: ``ServerConfig.ignores_case``.
         """
         self.env = env
         self.replica = replica
@@ -99,6 +101,7 @@ class QuorumController:
         self.voters = voters
         self._initial_state = initial_state
         self._scram_users = scram_users
+        self._ignores_case = ignores_case
         self._role_changed = role_changed
         self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
@@ -178,7 +181,7 @@ class QuorumController:
 
     def _new_builder(self) -> ResultBuilder:
         assert self._pending_image is not None
-        return ResultBuilder(self._pending_image, self.env.random, self._get, self._has_session)
+        return ResultBuilder(self._pending_image, self.env.random, self._get, self._has_session, self._ignores_case)
 
     def _has_session(self, broker: int) -> bool:
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)

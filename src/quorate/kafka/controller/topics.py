@@ -45,6 +45,8 @@ def create(builder: ResultBuilder, request: Message) -> Message:
     """Handle CreateTopics. With ``validate_only``, the caller discards the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
     taken = {_in_metrics(name): name for name in builder.image.topics}
+    # Topics that share their directories would overwrite each other's records.
+    folders = {name.lower(): name for name in builder.image.topics} if builder.ignores_case else {}
     responses = []
     left = PARTITIONS_MAX
     for wanted in request["topics"]:
@@ -65,9 +67,15 @@ def create(builder: ResultBuilder, request: Message) -> Message:
                 raise KafkaError(
                     ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {collision}"
                 )
+            if builder.ignores_case and name.lower() in folders:
+                raise KafkaError(
+                    ErrorCode.INVALID_TOPIC_EXCEPTION,
+                    f"Topic '{name}' collides with existing topic: {folders[name.lower()]} "
+                    "(the file system of the log directories ignores case)",
+                )
             response, count = _create(builder, wanted, left)
             left -= count
-            taken[_in_metrics(name)] = name
+            taken[_in_metrics(name)] = folders[name.lower()] = name
             responses.append(response)
         except KafkaError as error:
             del builder.records[kept:]

@@ -140,6 +140,7 @@ class ControllerMember:
             self._initial_state.find,
             self._role_changed,
             config.scram_users,
+            config.ignores_case,
         )
         self._services.append(service)
         return service

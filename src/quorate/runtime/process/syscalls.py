@@ -162,6 +162,15 @@ def memory_file(data: bytes) -> Iterator[str]:
         os.close(reader)
 
 
+def ignores_case(path: str) -> bool:
+    """Return whether the file system of an existing file with a lower-case name ignores case, as macOS's does."""
+    folder, name = os.path.split(path)
+    try:
+        return os.path.samefile(path, os.path.join(folder, name.upper()))
+    except OSError:
+        return False
+
+
 def raise_file_limit() -> None:
     """Raise the soft limit on open files as far as possible.
 
