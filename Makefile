@@ -30,9 +30,11 @@ else
 PYTEST := $(BIN)/python -m pytest
 TESTS := tests/integration tests/simulation tests/unit
 endif
+# macOS has no nproc.
+CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
-BY_FILE := -n $(shell echo $$((2 * $$(nproc)))) --dist loadfile --no-loadscope-reorder
-CPU_BOUND := -n $(shell nproc) --dist worksteal
+BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
+CPU_BOUND := -n $(CPUS) --dist worksteal
 TIERS := test-unit test test-compat test-faults test-mutation
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
@@ -82,6 +84,7 @@ lint: $(VENV)/test.stamp
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/conventions.py
 	$(BIN)/mypy
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin src
 
 docs: $(VENV)/docs.stamp
 	$(BIN)/python -m mkdocs build --strict

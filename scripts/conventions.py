@@ -68,6 +68,20 @@ TWIN_MODULES = ("aio.py", "blocking.py", "sync.py")
 PER_SIMULATION = ("Run", "World", "Nemesis")
 AMBIGUOUS_CLASSES = ("Member", "Entry", "Settings", "Replica", "Outcome")
 """Words that all services use. Each names at most one class in all of Quorate."""
+PLATFORM_MODULE = PACKAGE / "runtime/process/syscalls.py"
+NOT_PORTABLE = re.compile(
+    r"os\.(fsync|fdatasync|sched_[gs]et\w+|pipe2|preadv|sendfile|splice|copy_file_range|getrandom|unshare|setns|waitid"
+    r"|[gs]etres[ug]id|\w+xattr|(eventfd|memfd|pidfd|timerfd|posix_f|RWF_|MFD_|EFD_|POSIX_FADV)\w*"
+    r"|P_PIDFD|O_(DIRECT|NOATIME|PATH|TMPFILE))"
+    r"|socket\.(SOCK_(CLOEXEC|NONBLOCK|SEQPACKET)|MSG_(MORE|NOSIGNAL)|SO_(PEERCRED|PASSCRED|INCOMING_CPU|SNDBUFFORCE)"
+    r"|TCP_(?!NODELAY)\w+|IPPROTO_MPTCP|getfqdn)"
+    r"|select\.(epoll|kqueue)|selectors\.(Epoll|Kqueue)Selector|fcntl\.F_(\w*SEAL\w*|\wETPIPE_SZ|OFD_\w+|FULLFSYNC)"
+    r"|signal\.(sigwaitinfo|sigtimedwait|pidfd_send_signal|SIGRT\w+|SIGPWR)|time\.CLOCK_(BOOTTIME|TAI)"
+    r"|resource\.(prlimit|setrlimit|RUSAGE_THREAD)|ctypes\.CDLL|sys\.platform"
+)
+"""Names that some supported system lacks, or that do something else there. ``os.fsync`` is not durable on macOS."""
+MOUNT_TABLE = PACKAGE / "common/mounts.py"
+"""This module names a file in /proc, but does no I/O, and is only used in containers."""
 
 Problem = tuple[Path, int, str]
 
@@ -115,6 +129,23 @@ def check_determinism(path: Path, tree: ast.AST) -> Iterator[Problem]:
             yield path, node.lineno, "a core must not read the clock"
 
 
+def check_portability(path: Path, tree: ast.AST) -> Iterator[Problem]:
+    """Only the platform module uses what Linux, macOS or a build of Python may lack."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            names = [f"{node.value.id}.{node.attr}"]
+        elif isinstance(node, ast.ImportFrom):
+            names = [f"{node.module}.{alias.name}" for alias in node.names]
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and path != MOUNT_TABLE:
+            if re.match(r"/(proc|sys|dev/shm)(/|$)", node.value):
+                yield path, node.lineno, f"macOS has no {node.value}; use or extend {PLATFORM_MODULE.name}"
+            continue
+        else:
+            continue
+        for name in filter(NOT_PORTABLE.fullmatch, names):
+            yield path, node.lineno, f"{name} is not portable; use or extend {PLATFORM_MODULE.name}"
+
+
 def is_core(path: Path) -> bool:
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
@@ -130,6 +161,8 @@ def check_package() -> Iterator[Problem]:
         tree = ast.parse(source)
         yield from check_names(path, tree)
         yield from check_prose(path, source, tree)
+        if path != PLATFORM_MODULE:
+            yield from check_portability(path, tree)
         if is_core(path):
             yield from check_determinism(path, tree)
         modules[path.parent] += path.name != "__init__.py"

@@ -13,6 +13,7 @@ from typing import Any
 from tests.support import soaking
 
 from quorate.cli.commands.simulate import parse_seeds
+from quorate.runtime.process import syscalls
 from quorate.simulation.engine.batch import Batch, RunSummary, Totals
 from quorate.simulation.protocols import load, location
 
@@ -31,7 +32,7 @@ def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0) -> Tot
     def report(summary: RunSummary) -> None:
         failures.append(f"seed {summary.seed}: {summary.failure or summary.crash}")
 
-    workers = len(os.sched_getaffinity(0))
+    workers = syscalls.cpu_count()
     totals = Batch(location(protocol), seeds, workers=workers, time_budget=time_budget).run(report)
     assert not failures, "\n".join(failures)
     return totals
