@@ -63,7 +63,7 @@ class _PeerEnvironment:
         """The first time and the count of each recent failure, by host, port and reason."""
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        watched: Handler = _WatchedHandler(handler, partial(self._report, host, port))
+        watched: Handler = WatchedHandler(handler, partial(self._report, host, port))
         if self._login is not None:
             client = handler if isinstance(handler, NodeConnection) else None
             watched = SaslClientAuthenticator(self._env, watched, self._login, timeout_ms, client)
@@ -85,7 +85,7 @@ class _PeerEnvironment:
         log.log(level, "cannot connect to the listener %s at %s:%d: %s", self._listener, host, port, reason)
 
 
-class _WatchedHandler:
+class WatchedHandler:
     """A ``Handler`` that calls ``failed`` with the reason if the connection ends before the peer has responded.
 
     A completed handshake proves nothing: with TLS 1.3, a server refuses the client's certificate only after it.

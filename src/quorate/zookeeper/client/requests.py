@@ -7,6 +7,7 @@ Each function builds one :class:`Request`. If the code of its :class:`Reply` is 
     set_data                     Stat
     exists                       Stat, or None if the node does not exist
     get_children                 (names, Stat)
+    get_acl                      (Acl, Stat)
     multi                        a list with the value of each operation
     delete, check, sync, CLOSE,
     add_watch                    None
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.jute import BOOL, INT, LONG, Reader, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl
+from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl, read_acl
 from quorate.zookeeper.protocol.constants import (
     CONTAINER,
     EPHEMERAL,
@@ -176,6 +177,11 @@ def get_children(path: str, watch: bool = False) -> Request:
     return Request(Op.GET_CHILDREN2, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
+def get_acl(path: str) -> Request:
+    """Read a znode's ACL and Stat."""
+    return Request(Op.GET_ACL, path, pack_string(path))
+
+
 def add_watch(path: str, recursive: bool = False) -> Request:
     """Set a persistent watch on a node and its list of children, which lasts until the session ends.
 
@@ -218,6 +224,8 @@ def _value(op: int, reader: Reader) -> Any:
         return reader.buffer() or b"", _stat(reader)
     if op in (Op.SET_DATA, Op.EXISTS):
         return _stat(reader)
+    if op == Op.GET_ACL:
+        return read_acl(reader), _stat(reader)
     if op == Op.GET_CHILDREN2:
         return [reader.text() for _ in range(reader.count(4))], _stat(reader)
     if op in (Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL):

@@ -1,0 +1,38 @@
+"""A Kafka client for topics, records and groups. It works with brokers from Apache Kafka 2.5 on.
+
+``client`` is the entry point, and ``model`` has its results. ``security`` reads client properties files.
+``connections`` sends and retries requests, for ``topics``, ``producer``, ``consumer`` and ``groups``.
+"""
+
+from quorate.inspection.kafka.client import KafkaClient
+from quorate.inspection.kafka.model import (
+    Broker,
+    ClusterInfo,
+    Group,
+    GroupMember,
+    GroupOffset,
+    NewRecord,
+    Partition,
+    Record,
+    Topic,
+    TopicSetting,
+)
+from quorate.inspection.kafka.security import ClientProperties, read_client_properties
+from quorate.kafka.security.login import Login
+
+__all__ = [
+    "Broker",
+    "ClientProperties",
+    "ClusterInfo",
+    "Group",
+    "GroupMember",
+    "GroupOffset",
+    "KafkaClient",
+    "Login",
+    "NewRecord",
+    "Partition",
+    "Record",
+    "Topic",
+    "TopicSetting",
+    "read_client_properties",
+]

@@ -1,0 +1,207 @@
+"""The Kafka client of the commands, the console and the fixtures."""
+
+import ssl
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
+from typing import Final, Self
+
+from quorate.errors import UsageError
+from quorate.inspection.errors import AlreadyExistsError
+from quorate.inspection.kafka import groups, topics
+from quorate.inspection.kafka.connections import Connections, address_of, gather
+from quorate.inspection.kafka.consumer import Consumer
+from quorate.inspection.kafka.model import Broker, ClusterInfo, Group, NewRecord, Record, Topic, TopicSetting
+from quorate.inspection.kafka.producer import Producer
+from quorate.kafka.protocol import Api, Message
+from quorate.kafka.security.login import Login
+
+_GROUPS_AT_ONCE: Final = 50
+
+
+class KafkaClient:
+    """A client of one cluster. It connects on demand, and tasks of one event loop may share it.
+
+    Use it with ``async with``, or call ``close``. Every method raises an ``InspectionError`` if it fails, or UsageError
+    for an invalid argument. Changes of leader or coordinator are retried until the timeout. If no broker has ever
+    responded, a failure to connect is raised at once.
+
+    Args:
+        bootstrap: Some of the brokers, as ``host:port,...``.
+        tls: The context for TLS, or None for plain TCP.
+        login: The credentials for SASL, or None.
+        timeout: How long each step is retried, in seconds.
+    """
+
+    def __init__(
+        self, bootstrap: str, *, tls: ssl.SSLContext | None = None, login: Login | None = None, timeout: float = 30.0
+    ) -> None:
+        self._connections = Connections(bootstrap, tls, login, timeout)
+        self._retry = self._connections.retry
+        self._producer = Producer(self._connections)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._connections.close()
+
+    async def cluster(self) -> ClusterInfo:
+        """Return the cluster's id and its live brokers."""
+        response = await self._retry(lambda: self._connections.metadata([]))
+        brokers = [Broker(row["node_id"], address_of(row), row["rack"]) for row in response["brokers"]]
+        return ClusterInfo(response["cluster_id"], sorted(brokers, key=lambda broker: broker.id))
+
+    async def request(self, address: str, api: Api, message: Message) -> Message:
+        """Send one request to one broker, once, and return the response without looking at its error codes.
+
+        The version is negotiated, so ``api`` must be listed in ``connections``.
+        """
+        return await self._connections.request(address, api, message)
+
+    # ---- topics
+
+    async def topics(self, *, internal: bool = False, offsets: bool = True) -> list[Topic]:
+        """Return the topics by name. ``internal`` includes Kafka's own. Without ``offsets``, no leader is asked."""
+        found = await self._retry(lambda: topics.find_all(self._connections, None))
+        found = [topic for topic in found if internal or not topic.internal]
+        return await topics.with_offsets(self._connections, found) if offsets else found
+
+    async def topic(self, name: str, *, offsets: bool = True) -> Topic:
+        """Return one topic. Raises NotFoundError."""
+        found = await self._retry(lambda: topics.find(self._connections, name))
+        return (await topics.with_offsets(self._connections, [found]))[0] if offsets else found
+
+    async def topic_settings(self, name: str) -> list[TopicSetting]:
+        """Return all settings of a topic by name, including defaults. Raises NotFoundError."""
+        return await self._retry(lambda: topics.settings(self._connections, name))
+
+    async def create_topic(
+        self,
+        name: str,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, str] | None = None,
+    ) -> None:
+        """Create a topic, and wait until the brokers know it. None is the broker's default.
+
+        Raises AlreadyExistsError.
+        """
+        counts = (-1 if count is None else count for count in (partitions, replication_factor))
+        if not await topics.create(self._connections, name, next(counts), next(counts), config or {}):
+            raise AlreadyExistsError(f"topic {name} already exists")
+
+    async def delete_topic(self, name: str) -> None:
+        """Delete a topic, and wait until the brokers know it. Raises NotFoundError."""
+        await topics.delete(self._connections, name)
+
+    # ---- records
+
+    async def produce(self, topic: str, records: Sequence[NewRecord], *, compression: str = "none") -> list[Record]:
+        """Write records to an existing topic, once each, and return them with their partitions and offsets.
+
+        Keys are partitioned as by Kafka's Java producer. Records without a key or a partition all go to one partition,
+        which the client chooses at random, so that they keep their order. After an error, some records may have been
+        written. ``compression`` is none, gzip, snappy, lz4 or zstd.
+        """
+        return await self._producer.produce(topic, records, compression)
+
+    async def stream(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int] | None = None,
+        offset: int | Mapping[int, int] | None = None,
+        timestamp: int | None = None,
+        last: int | None = None,
+        follow: bool = False,
+        committed: bool = True,
+        last_max_bytes: int | None = None,
+    ) -> AsyncGenerator[list[Record], None]:
+        """Yield a topic's records in non-empty lists, from the beginning unless an argument says otherwise.
+
+        Each partition is in offset order, and partitions are merged by timestamp. No group is joined.
+
+        Args:
+            topic: The topic's name.
+            partitions: The partitions to read, or None for all.
+            offset: The first offset, for all partitions or by partition.
+            timestamp: Start at each partition's first record from this time on (milliseconds since the Unix epoch).
+            last: Start with this many of the newest records, counted over all the partitions.
+            follow: Wait for new records, instead of stopping where the topic ended at the start of the call.
+            committed: Skip aborted transactions and stop before open ones (``isolation.level=read_committed``).
+            last_max_bytes: With ``last``, drop the oldest records that exceed this total size.
+        """
+        if sum(start is not None for start in (offset, timestamp, last)) > 1:
+            raise UsageError("only one of an offset, a time and a number of last records can be given")
+        consumer = Consumer(self._connections, await self.topic(topic, offsets=False), partitions, committed)
+        await consumer.seek(offset, timestamp)
+        if last is not None and (newest := await consumer.last(last, last_max_bytes)):
+            yield newest
+        for source in (consumer.existing, consumer.follow) if follow else (consumer.existing,):
+            async with aclosing(source()) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+
+    async def read(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int] | None = None,
+        offset: int | Mapping[int, int] | None = None,
+        timestamp: int | None = None,
+        last: int | None = None,
+        committed: bool = True,
+        limit: int | None = 1000,
+        max_bytes: int | None = 16 << 20,
+    ) -> list[Record]:
+        """Return the first records of ``stream``: at most ``limit``, and beyond the first, at most ``max_bytes``.
+
+        With ``last``, the limits keep the newest records. None means no limit.
+        """
+        chunks = self.stream(
+            topic,
+            partitions=partitions,
+            offset=offset,
+            timestamp=timestamp,
+            last=last if last is None or limit is None else min(last, limit),
+            committed=committed,
+            last_max_bytes=max_bytes,
+        )
+        found: list[Record] = []
+        size = 0
+        async with aclosing(chunks):
+            async for chunk in chunks:
+                for record in chunk:
+                    size += record.size
+                    if len(found) == limit or (found and max_bytes is not None and size > max_bytes):
+                        return found
+                    found.append(record)
+        return found
+
+    # ---- groups
+
+    async def group_ids(self) -> list[str]:
+        """Return the ids of all groups, sorted."""
+        return await self._retry(lambda: groups.list_ids(self._connections))
+
+    async def groups(self, *, limit: int | None = 1000) -> list[Group]:
+        """Return the first ``limit`` groups by id, with their members and lag."""
+        ids = (await self.group_ids())[:limit]
+        found: list[Group] = []
+        for at in range(0, len(ids), _GROUPS_AT_ONCE):
+            some = ids[at : at + _GROUPS_AT_ONCE]
+            found += filter(None, await gather(groups.describe_if_visible(self._connections, id) for id in some))
+        return await groups.with_lag(self._connections, found)
+
+    async def group(self, id: str) -> Group:
+        """Return one group, with its members and lag. Raises NotFoundError."""
+        found = await self._retry(lambda: groups.describe(self._connections, id))
+        return (await groups.with_lag(self._connections, [found]))[0]
+
+    async def delete_group(self, id: str) -> None:
+        """Delete a group that has no members, with its committed offsets. Raises NotFoundError."""
+        await self._retry(lambda: groups.delete(self._connections, id))

@@ -1,0 +1,277 @@
+"""Connections to the brokers of one cluster: authentication, version negotiation and retries."""
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Any, Final, TypeVar
+
+from quorate.common.address import split_host_port
+from quorate.common.environment import MILLISECOND, Handler
+from quorate.errors import RemoteProtocolError
+from quorate.inspection.addresses import split_addresses
+from quorate.inspection.errors import (
+    AccessDeniedError,
+    AlreadyExistsError,
+    InspectionError,
+    NotFoundError,
+    UnreachableError,
+)
+from quorate.kafka.network.network_client import NodeConnection
+from quorate.kafka.network.sasl_client import SaslClientAuthenticator
+from quorate.kafka.network.transports import WatchedHandler
+from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.kafka.security.login import Login
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+
+Value = TypeVar("Value")
+
+_CLIENT_ID: Final = "quorate"
+_VERSIONS: Final = {
+    Api.PRODUCE: (3, 9),
+    Api.FETCH: (4, 12),
+    Api.LIST_OFFSETS: (2, 7),
+    Api.METADATA: (4, 12),
+    Api.OFFSET_FETCH: (2, 7),
+    Api.FIND_COORDINATOR: (1, 3),
+    Api.DESCRIBE_GROUPS: (0, 5),
+    Api.LIST_GROUPS: (0, 5),
+    Api.CREATE_TOPICS: (4, 7),
+    Api.DELETE_TOPICS: (1, 5),
+    Api.INIT_PRODUCER_ID: (0, 4),
+    Api.DESCRIBE_CONFIGS: (1, 4),
+    Api.DELETE_GROUPS: (0, 2),
+    Api.CONSUMER_GROUP_DESCRIBE: (0, 1),
+}
+"""The oldest and newest version that this client sends. Within each range, the fields that it uses are the same."""
+_RETRIABLE: Final = frozenset(
+    (
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.LEADER_NOT_AVAILABLE,
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.REQUEST_TIMED_OUT,
+        ErrorCode.REPLICA_NOT_AVAILABLE,
+        ErrorCode.NETWORK_EXCEPTION,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.NOT_COORDINATOR,
+        ErrorCode.NOT_ENOUGH_REPLICAS,
+        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+        ErrorCode.NOT_CONTROLLER,
+        ErrorCode.KAFKA_STORAGE_ERROR,
+        ErrorCode.FENCED_LEADER_EPOCH,
+        ErrorCode.UNKNOWN_LEADER_EPOCH,
+        ErrorCode.OFFSET_NOT_AVAILABLE,
+        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
+        ErrorCode.UNKNOWN_TOPIC_ID,
+    )
+)
+_ERRORS: Final[dict[ErrorCode, type[InspectionError]]] = {
+    ErrorCode.TOPIC_AUTHORIZATION_FAILED: AccessDeniedError,
+    ErrorCode.GROUP_AUTHORIZATION_FAILED: AccessDeniedError,
+    ErrorCode.CLUSTER_AUTHORIZATION_FAILED: AccessDeniedError,
+    ErrorCode.GROUP_ID_NOT_FOUND: NotFoundError,
+    ErrorCode.TOPIC_ALREADY_EXISTS: AlreadyExistsError,
+}
+_BACKOFF_S: Final = 0.02
+_BACKOFF_MAX_S: Final = 0.5
+_NEXT_BROKER_S: Final = 0.5
+"""If a broker has not sent the metadata after this long, the next one is asked too."""
+_PATIENCE_MAX_S: Final = 5.0
+
+
+class RetriableError(UnreachableError):
+    """A request failed in a way that may pass, such as a lost connection or a change of leader."""
+
+
+class UnsupportedApiError(InspectionError):
+    """The broker has no version of a request in common with this client."""
+
+
+def check(result: Message, action: str) -> None:
+    """Raise the exception for the ``error_code`` of ``result``, if any. ``action`` completes "cannot ..."."""
+    code = ErrorCode(result["error_code"])
+    if code:
+        kind = RetriableError if code in _RETRIABLE else _ERRORS.get(code, InspectionError)
+        detail = (result.get("error_message") or "").rstrip(". ")
+        raise kind(f"cannot {action}: {detail} ({code.name})" if detail else f"cannot {action}: {code.name}")
+
+
+def address_of(broker: Message) -> str:
+    """Return ``host:port`` for a response's fields of these names."""
+    host = broker["host"]
+    return f"[{host}]:{broker['port']}" if ":" in host else f"{host}:{broker['port']}"
+
+
+async def gather(work: Iterable[Awaitable[Value]]) -> list[Value]:
+    """Run all to their end, and return their results. Raises the first error, preferring one that is not retriable."""
+    results = await asyncio.gather(*work, return_exceptions=True)
+    errors = [result for result in results if isinstance(result, BaseException)]
+    if errors:
+        raise min(errors, key=lambda error: isinstance(error, RetriableError))
+    return [result for result in results if not isinstance(result, BaseException)]
+
+
+class _BrokerEnvironment(AsyncioEnvironment):
+    """The environment of one connection. It authenticates the connection, and keeps the reason if that fails."""
+
+    def __init__(self, login: Login | None) -> None:
+        super().__init__(asyncio.get_running_loop())
+        self._login = login
+        self.failure = ""
+
+    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+        assert isinstance(handler, NodeConnection)
+        watched: Handler = WatchedHandler(handler, self._failed)
+        if self._login is not None:
+            watched = SaslClientAuthenticator(self, watched, self._login, timeout_ms, handler)
+        super().connect(host, port, watched, timeout_ms)
+
+    def _failed(self, reason: str) -> None:
+        self.failure = reason
+
+
+class _BrokerConnection:
+    """A connection to one broker, with the versions that it supports."""
+
+    def __init__(self, address: str, tls: ssl.SSLContext | None, login: Login | None, timeout: float) -> None:
+        self._address = address
+        self._timeout = timeout
+        env = _BrokerEnvironment(login).secured(None, tls)
+        assert isinstance(env, _BrokerEnvironment)
+        self._env = env
+        self._versions: dict[int, Message] = {}
+        self.closed = False
+        # The connection's own timeout is only a backstop, because it logs a warning.
+        self._node = NodeConnection(
+            env, split_host_port(address), _CLIENT_ID, self._on_close, int(timeout * 4000) * MILLISECOND
+        )
+
+    def _on_close(self, _: NodeConnection) -> None:
+        self.closed = True
+
+    def close(self) -> None:
+        self.closed = True
+        self._node.abort()
+        self._env.close()
+
+    async def request(self, api: Api, message: Message) -> Message:
+        if not self._versions:
+            # Every broker understands version 0.
+            response = await self._exchange(Api.API_VERSIONS, 0, {})
+            check(response, f"negotiate versions with {self._address}")
+            self._versions = {row["api_key"]: row for row in response["api_keys"]}
+        oldest, newest = _VERSIONS[api]
+        theirs = self._versions.get(api)
+        if theirs is None or theirs["max_version"] < oldest or theirs["min_version"] > newest:
+            raise UnsupportedApiError(f"{self._address} does not support {api.name} in versions {oldest} to {newest}")
+        return await self._exchange(api, min(newest, theirs["max_version"]), message)
+
+    async def _exchange(self, api: Api, version: int, message: Message) -> Message:
+        arrived: asyncio.Future[bytes | None] = self._env.loop.create_future()
+        correlation_id = self._node.next_correlation_id()
+        request = encode_request(api, version, correlation_id, _CLIENT_ID, message)
+        self._node.send_frame(correlation_id, request, lambda f: None if arrived.done() else arrived.set_result(f))
+        try:
+            async with asyncio.timeout(self._timeout):
+                frame = await arrived
+        except TimeoutError:
+            self.close()
+            raise RetriableError(f"{self._address}: no response within {self._timeout:g} s") from None
+        if frame is None:
+            reason = self._env.failure or "the connection was closed"
+            denied = reason.startswith("cannot log in")
+            raise (AccessDeniedError if denied else RetriableError)(f"{self._address}: {reason}")
+        try:
+            return decode_response(api, version, frame)[1]
+        except RemoteProtocolError as error:
+            self.close()
+            raise InspectionError(f"{self._address} sent an invalid response: {error}") from None
+
+
+class Connections:
+    """The connections to a cluster's brokers, opened on demand. See ``KafkaClient`` for the arguments.
+
+    Attributes:
+        brokers: The address of each broker, from the latest metadata.
+        request_timeout_ms: How long a broker may work on one request.
+        patience: How many seconds to wait for something that a result can do without.
+    """
+
+    def __init__(self, bootstrap: str, tls: ssl.SSLContext | None, login: Login | None, timeout: float) -> None:
+        self._bootstrap = split_addresses(bootstrap)
+        self._tls = tls
+        self._login = login
+        self._timeout = timeout
+        self._open: dict[str, _BrokerConnection] = {}
+        self._responsive = self._bootstrap[0]
+        self.brokers: dict[int, str] = {}
+        self.request_timeout_ms = int(timeout * 400)
+        self.patience = min(timeout / 3, _PATIENCE_MAX_S)
+
+    def close(self) -> None:
+        for connection in self._open.values():
+            connection.close()
+        self._open.clear()
+
+    async def request(self, address: str, api: Api, message: Message) -> Message:
+        """Send one request, once. Raises InspectionError."""
+        connection = self._open.get(address)
+        if connection is None or connection.closed:
+            # Half of the time is left for another broker.
+            connection = self._open[address] = _BrokerConnection(address, self._tls, self._login, self._timeout / 2)
+        return await connection.request(api, message)
+
+    async def request_any(self, api: Api, message: Message) -> Message:
+        """Send one request to a broker that has just responded."""
+        await self.metadata([])
+        return await self.request(self._responsive, api, message)
+
+    async def metadata(self, topics: Iterable[str] | None) -> Message:
+        """Return the first Metadata response of any broker, for these topics or all. No topic is created."""
+        names = None if topics is None else [{"name": name} for name in topics]
+        message = {"topics": names, "allow_auto_topic_creation": False}
+        untried = list(dict.fromkeys((self._responsive, *self.brokers.values(), *self._bootstrap)))
+        asked: dict[asyncio.Task[Message], str] = {}
+        failures = []
+        try:
+            while untried or asked:
+                if untried:
+                    address = untried.pop(0)
+                    asked[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
+                done, _ = await asyncio.wait(asked, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    address = asked.pop(task)
+                    if isinstance(task.exception(), RetriableError):
+                        failures.append(str(task.exception()))
+                        continue
+                    response = task.result()
+                    self._responsive = address
+                    self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
+                    return response
+        finally:
+            for task in asked:
+                if not task.cancel():
+                    task.exception()
+        # Without any earlier response, the address or the security settings are probably wrong: do not retry.
+        reason = f"cannot reach Kafka at {failures[0]}"
+        if self.brokers:
+            raise RetriableError(reason)
+        hint = "; check whether the listener requires TLS or SASL" if "closed" in reason or "reset" in reason else ""
+        raise UnreachableError(reason + hint)
+
+    async def retry(self, attempt: Callable[[], Coroutine[Any, Any, Value]], timeout: float | None = None) -> Value:
+        """Call ``attempt`` until it raises no RetriableError. Raises UnreachableError when the time is up."""
+        timeout = timeout or self._timeout
+        reason = f"Kafka at {self._responsive} does not respond"
+        backoff = _BACKOFF_S
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    try:
+                        return await attempt()
+                    except RetriableError as error:
+                        reason = str(error)
+                    await asyncio.sleep(backoff)
+                    backoff = min(backoff * 2, _BACKOFF_MAX_S)
+        except TimeoutError:
+            raise UnreachableError(f"{reason} (tried for {timeout:.3g} s)") from None

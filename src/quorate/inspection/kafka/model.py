@@ -1,0 +1,154 @@
+"""The results of the Kafka client. Times are in milliseconds since the Unix epoch."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+Headers = Sequence[tuple[str, bytes | None]]
+"""A record's headers in order. A name may repeat. Bytes of a name that are not UTF-8 are lone surrogates."""
+
+
+@dataclass(frozen=True)
+class Broker:
+    """A broker that is registered and not fenced. ``address`` is its advertised ``host:port``."""
+
+    id: int
+    address: str
+    rack: str | None
+
+
+@dataclass(frozen=True)
+class ClusterInfo:
+    """A cluster's id, and its brokers in the order of their ids."""
+
+    id: str | None
+    brokers: list[Broker]
+
+
+@dataclass(frozen=True)
+class Partition:
+    """A partition. ``leader`` is None if it has none, and the offsets are None if the leader did not report them.
+
+    ``end_offset`` is the high watermark: the offset after the last record that consumers can read.
+    """
+
+    id: int
+    leader: int | None
+    replicas: list[int]
+    isr: list[int]
+    start_offset: int | None = None
+    end_offset: int | None = None
+
+
+@dataclass(frozen=True)
+class Topic:
+    """A topic, with its partitions in order. ``id`` is its UUID as Kafka's tools print it."""
+
+    name: str
+    id: str
+    internal: bool
+    partitions: list[Partition]
+
+    @property
+    def replication_factor(self) -> int:
+        return len(self.partitions[0].replicas) if self.partitions else 0
+
+    @property
+    def records(self) -> int | None:
+        """The number of retained offsets, or None if unknown. Compaction and transactions leave fewer records."""
+        total = 0
+        for partition in self.partitions:
+            if partition.start_offset is None or partition.end_offset is None:
+                return None
+            total += partition.end_offset - partition.start_offset
+        return total
+
+
+@dataclass(frozen=True)
+class TopicSetting:
+    """A topic's setting. ``value`` is None if it is secret. ``overridden`` is true if it is set on the topic itself."""
+
+    name: str
+    value: str | None
+    overridden: bool
+
+
+@dataclass(frozen=True, slots=True)
+class NewRecord:
+    """A record to produce. A value of None is a tombstone. The default timestamp is the current time."""
+
+    value: bytes | None
+    key: bytes | None = None
+    headers: Headers = ()
+    partition: int | None = None
+    timestamp: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """A record in a topic. A value of None is a tombstone."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+
+    @property
+    def size(self) -> int:
+        """The total length of the key, the value and the headers."""
+        headers = sum(len(name) + len(value or b"") for name, value in self.headers)
+        return len(self.key or b"") + len(self.value or b"") + headers
+
+
+@dataclass(frozen=True)
+class GroupMember:
+    """A member of a group. ``assignment`` has its partitions by topic."""
+
+    id: str
+    instance_id: str | None
+    client_id: str
+    host: str
+    assignment: dict[str, list[int]]
+
+
+@dataclass(frozen=True)
+class GroupOffset:
+    """A group's position in a partition that is assigned to a member, or has a committed offset.
+
+    ``lag`` is the high watermark minus the committed offset, or None if either is missing.
+    """
+
+    topic: str
+    partition: int
+    committed: int | None
+    end_offset: int | None
+    lag: int | None
+    member_id: str | None
+
+
+@dataclass(frozen=True)
+class Group:
+    """A group.
+
+    Attributes:
+        type: The group protocol: "classic", "consumer" (KIP-848), "share" or "streams". The members of the last two
+            are not listed.
+        state: Kafka's name of the state, such as "Stable" or "Empty".
+        coordinator: The id of the broker that coordinates it.
+    """
+
+    id: str
+    type: str
+    state: str
+    assignor: str
+    coordinator: int
+    members: list[GroupMember]
+    offsets: list[GroupOffset]
+
+    @property
+    def lag(self) -> int | None:
+        """The total lag of the partitions with a committed offset. None if there is none, or a lag is unknown."""
+        lags = [offset.lag for offset in self.offsets if offset.committed is not None]
+        return None if not lags or None in lags else sum(lag or 0 for lag in lags)

@@ -1,0 +1,229 @@
+"""Topics: their metadata, offsets and settings, and their creation and deletion."""
+
+import asyncio
+from base64 import urlsafe_b64encode
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from quorate.errors import UsageError
+from quorate.inspection.errors import InspectionError, NotFoundError, UnreachableError
+from quorate.inspection.kafka.connections import Connections, RetriableError, check, gather
+from quorate.inspection.kafka.model import Partition, Topic, TopicSetting
+from quorate.kafka.protocol import Api, ErrorCode, Message
+
+TopicPartition = tuple[str, int]
+
+EARLIEST: Final = -2
+LATEST: Final = -1
+"""The timestamps with which ListOffsets asks for the first offset and the end."""
+_TOPIC_RESOURCE: Final = 2
+_TOPIC_SOURCE: Final = 1
+"""The ``config_source`` of a setting that is set on the topic."""
+_PROPAGATION_S: Final = (0.05, 0.15, 0.3)
+"""The pauses before a topic is reported as missing. A broker may not have heard of a new topic yet."""
+_NAME_MAX: Final = 249
+
+
+def _topic(row: Message) -> Topic:
+    partitions = [
+        Partition(
+            each["partition_index"],
+            each["leader_id"] if each["leader_id"] >= 0 else None,
+            each["replica_nodes"],
+            each["isr_nodes"],
+        )
+        for each in sorted(row["partitions"], key=lambda each: each["partition_index"])
+    ]
+    return Topic(row["name"], urlsafe_b64encode(row["topic_id"]).decode().rstrip("="), row["is_internal"], partitions)
+
+
+def _check_name(name: str) -> None:
+    if not (0 < len(name) <= _NAME_MAX and name.isascii()):
+        raise UsageError(f"{name[:_NAME_MAX]!r} is not a topic name, expected 1 to {_NAME_MAX} ASCII characters")
+
+
+async def find_all(connections: Connections, names: Iterable[str] | None) -> list[Topic]:
+    """Return those of the topics that exist and that the user may describe, by name, without offsets."""
+    rows = (await connections.metadata(names))["topics"]
+    return sorted((_topic(row) for row in rows if row["partitions"]), key=lambda topic: topic.name)
+
+
+async def find(connections: Connections, name: str) -> Topic:
+    """Return a topic without its offsets. Raises NotFoundError."""
+    _check_name(name)
+    for pause in (0, *_PROPAGATION_S):
+        await asyncio.sleep(pause)
+        for row in (await connections.metadata([name]))["topics"]:
+            if row["error_code"] != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                check(row, f"describe topic {name}")
+                return _topic(row)
+    raise NotFoundError(f"topic {name} does not exist")
+
+
+def check_partitions(topic: Topic, partitions: Iterable[int]) -> None:
+    """Raise NotFoundError unless the topic has all these partitions."""
+    for partition in partitions:
+        if not 0 <= partition < len(topic.partitions):
+            last = len(topic.partitions) - 1
+            raise NotFoundError(f"topic {topic.name} has no partition {partition}, expected 0 to {last}")
+
+
+def leader_address(connections: Connections, topic: Topic, partition: int) -> str:
+    """Return the address of a partition's leader. Raises RetriableError if it has none."""
+    leader = topic.partitions[partition].leader if partition < len(topic.partitions) else None
+    if leader is None or leader not in connections.brokers:
+        raise RetriableError(f"partition {partition} of topic {topic.name} has no leader")
+    return connections.brokers[leader]
+
+
+# ---- offsets
+
+
+async def list_offsets(
+    connections: Connections,
+    partitions: Collection[TopicPartition],
+    timestamp: int,
+    *,
+    committed: bool = False,
+    partial: bool = False,
+) -> dict[TopicPartition, int]:
+    """Return the first offset at or after ``timestamp`` in each partition, or -1 if there is none.
+
+    With ``committed``, LATEST is the last stable offset instead of the high watermark. With ``partial``, partitions
+    whose leader is missing or silent are left out.
+    """
+    found: dict[TopicPartition, int] = {}
+
+    async def ask(address: str, wanted: dict[str, list[Message]]) -> None:
+        rows = [{"name": name, "partitions": each} for name, each in wanted.items()]
+        message = {"replica_id": -1, "isolation_level": int(committed), "topics": rows}
+        response = await connections.request(address, Api.LIST_OFFSETS, message)
+        results = [(row["name"], each) for row in response["topics"] for each in row["partitions"]]
+        found.update({(name, row["partition_index"]): row["offset"] for name, row in results if not row["error_code"]})
+        for name, row in results:
+            check(row, f"list the offsets of partition {row['partition_index']} of topic {name}")
+
+    async def attempt() -> None:
+        missing = [key for key in partitions if key not in found]
+        names = {name for name, _ in missing}
+        known = await find_all(connections, names) if partial else [await find(connections, name) for name in names]
+        by_name = {topic.name: topic for topic in known}
+        by_leader: dict[str, dict[str, list[Message]]] = {}
+        for name, partition in missing:
+            try:
+                address = leader_address(connections, by_name[name], partition)
+            except (RetriableError, KeyError):
+                if partial:
+                    continue
+                raise
+            row = {"partition_index": partition, "timestamp": timestamp}
+            by_leader.setdefault(address, {}).setdefault(name, []).append(row)
+        await gather(ask(address, wanted) for address, wanted in by_leader.items())
+
+    if partitions and partial:
+        with suppress(UnreachableError):
+            await connections.retry(attempt, connections.patience)
+    elif partitions:
+        await connections.retry(attempt)
+    return found
+
+
+async def with_offsets(connections: Connections, topics: list[Topic]) -> list[Topic]:
+    """Return the topics with the offsets that their leaders report."""
+    keys = [(topic.name, partition.id) for topic in topics for partition in topic.partitions]
+    starts, ends = await gather(list_offsets(connections, keys, at, partial=True) for at in (EARLIEST, LATEST))
+    return [
+        replace(
+            topic,
+            partitions=[
+                replace(
+                    each, start_offset=starts.get((topic.name, each.id)), end_offset=ends.get((topic.name, each.id))
+                )
+                for each in topic.partitions
+            ],
+        )
+        for topic in topics
+    ]
+
+
+# ---- administration
+
+
+async def settings(connections: Connections, name: str) -> list[TopicSetting]:
+    await find(connections, name)
+    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
+    found = []
+    for result in (await connections.request_any(Api.DESCRIBE_CONFIGS, {"resources": [resource]}))["results"]:
+        check(result, f"describe the settings of topic {name}")
+        found += [
+            TopicSetting(row["name"], row["value"], row["config_source"] == _TOPIC_SOURCE) for row in result["configs"]
+        ]
+    return sorted(found, key=lambda setting: setting.name)
+
+
+async def _change(connections: Connections, api: Api, message: Message, action: str, repeated: ErrorCode) -> int:
+    """Have the controller create or delete one topic. Return ``repeated`` if there was nothing to do, or else 0.
+
+    After an attempt with an unknown outcome, ``repeated`` counts as success.
+    """
+    attempted = False
+
+    async def attempt() -> int:
+        nonlocal attempted
+        # With KRaft, this is any broker, which forwards the request.
+        address = connections.brokers.get((await connections.metadata([]))["controller_id"])
+        retried, attempted = attempted, True
+        timed = {**message, "timeout_ms": connections.request_timeout_ms}
+        try:
+            if address is None:
+                raise RetriableError(f"cannot {action}: the cluster has no controller")
+            await connections.request(address, Api.METADATA, {"topics": []})
+        except RetriableError:
+            attempted = retried
+            raise
+        response = await connections.request(address, api, timed)
+        for result in response["topics" if api == Api.CREATE_TOPICS else "responses"]:
+            if result["error_code"] == repeated:
+                return 0 if retried else repeated
+            check(result, action)
+        return 0
+
+    return await connections.retry(attempt)
+
+
+async def _await_brokers(connections: Connections, name: str, seen: Callable[[Message], bool]) -> None:
+    """Give all brokers some time to learn of a change, so that a client that starts next finds it on any of them."""
+
+    async def ask(address: str) -> None:
+        message = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
+        if not all(map(seen, (await connections.request(address, Api.METADATA, message))["topics"])):
+            raise RetriableError(f"{address} has not seen the change of topic {name}")
+
+    with suppress(InspectionError):
+        await connections.retry(lambda: gather(map(ask, connections.brokers.values())), connections.patience)
+
+
+async def create(
+    connections: Connections, name: str, partitions: int, replication_factor: int, config: Mapping[str, str]
+) -> bool:
+    """Create a topic, and wait for the brokers to see it. Return False if it exists already."""
+    _check_name(name)
+    if not (-1 <= partitions < 1 << 31 and -1 <= replication_factor < 1 << 15):
+        raise UsageError(f"cannot create topic {name}: the partition count or the replication factor is out of range")
+    configs = [{"name": key, "value": value} for key, value in config.items()]
+    row = {"name": name, "num_partitions": partitions, "replication_factor": replication_factor, "configs": configs}
+    existed = await _change(
+        connections, Api.CREATE_TOPICS, {"topics": [row]}, f"create topic {name}", ErrorCode.TOPIC_ALREADY_EXISTS
+    )
+    await _await_brokers(connections, name, lambda topic: bool(topic["partitions"]))
+    return not existed
+
+
+async def delete(connections: Connections, name: str) -> None:
+    _check_name(name)
+    missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if await _change(connections, Api.DELETE_TOPICS, {"topic_names": [name]}, f"delete topic {name}", missing):
+        raise NotFoundError(f"topic {name} does not exist")
+    await _await_brokers(connections, name, lambda topic: not topic["partitions"])

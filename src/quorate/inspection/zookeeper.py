@@ -1,0 +1,290 @@
+"""A ZooKeeper client that reads and changes znodes, on top of ``quorate.zookeeper.client``."""
+
+import asyncio
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from quorate.common.address import split_host_port
+from quorate.errors import UsageError
+from quorate.inspection.addresses import split_addresses
+from quorate.inspection.errors import (
+    AccessDeniedError,
+    AlreadyExistsError,
+    InspectionError,
+    NotFoundError,
+    UnreachableError,
+)
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
+from quorate.zookeeper.client.requests import Stat
+from quorate.zookeeper.client.session import UnsentError
+from quorate.zookeeper.protocol.constants import Code, KeeperState, Op
+from quorate.zookeeper.protocol.paths import parent_path, valid_path
+
+__all__ = ["Permission", "Stat", "Znode", "ZooKeeperClient"]
+
+_ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
+    Code.NO_NODE: (NotFoundError, "it does not exist"),
+    Code.NODE_EXISTS: (AlreadyExistsError, "it already exists"),
+    Code.NO_AUTH: (AccessDeniedError, "the ACL does not permit it"),
+    Code.AUTH_FAILED: (AccessDeniedError, "the credentials were rejected"),
+    Code.BAD_VERSION: (InspectionError, "it has another version"),
+    Code.NOT_EMPTY: (InspectionError, "it has children"),
+    Code.NO_CHILDREN_FOR_EPHEMERALS: (InspectionError, "its parent is ephemeral"),
+    Code.CONNECTION_LOSS: (UnreachableError, "the connection was lost, so the outcome is unknown"),
+}
+_READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC)
+_PERMISSIONS: Final = (("c", 4), ("d", 8), ("r", 1), ("w", 2), ("a", 16))
+_PIPELINE: Final = 200
+"""The number of requests in flight while a tree is read or deleted."""
+_CLOSE_TIMEOUT_S: Final = 2.0
+
+
+@dataclass(frozen=True)
+class Znode:
+    """A znode's data and metadata."""
+
+    path: str
+    data: bytes
+    stat: Stat
+
+
+@dataclass(frozen=True)
+class Permission:
+    """An entry of an ACL. ``permissions`` has some of the letters ``cdrwa``, as in ``zkCli.sh``."""
+
+    scheme: str
+    id: str
+    permissions: str
+
+
+class _Client(Client):
+    """A client that keeps the reasons why its connections ended."""
+
+    failures: list[str]
+    changed: asyncio.Event
+
+    def closed(self, reason: str) -> None:
+        host, port = self.servers[self.next_server - 1]
+        self.failures = [*self.failures[-len(self.servers) :], f"{host}:{port}: {reason}"]
+        super().closed(reason)
+        self.changed.set()
+
+
+class ZooKeeperClient:
+    """A session with one ensemble. It connects on demand, and tasks of one event loop may share it.
+
+    Use it with ``async with``, or await ``close``. Every method raises an ``InspectionError`` if it fails, or
+    UsageError for an invalid path. Reads are repeated after a lost connection, and writes are not.
+
+    Args:
+        hosts: The connection string: ``host:port,...``, optionally followed by a chroot path.
+        tls: The context for TLS, or None for plain TCP.
+        credentials: Pairs such as ``("digest", b"user:password")`` or ``("sasl", b"user:password")``.
+        timeout: How long each request may take, in seconds.
+    """
+
+    def __init__(
+        self,
+        hosts: str,
+        *,
+        tls: ssl.SSLContext | None = None,
+        credentials: Sequence[tuple[str, bytes]] = (),
+        timeout: float = 30.0,
+    ) -> None:
+        self._hosts, slash, chroot = hosts.partition("/")
+        self._servers = [split_host_port(address) for address in split_addresses(self._hosts)]
+        self._chroot = _checked(slash + chroot) if chroot else ""
+        self._tls = tls
+        self._credentials = credentials
+        self._timeout = timeout
+        self._session: tuple[AsyncioEnvironment, _Client] | None = None
+        self._states: set[int] = set()
+        """The states that the session has been in."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """End the session."""
+        if self._session is None:
+            return
+        (env, client), self._session = self._session, None
+        connected = client.ready
+        client.stop()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
+                while connected and KeeperState.CLOSED not in self._states:
+                    client.changed.clear()
+                    await client.changed.wait()
+        env.close()
+
+    def _start(self) -> _Client:
+        if self._session is None:
+            env = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, self._tls)
+            states: set[int] = set()
+
+            def watcher(event: WatchedEvent) -> None:
+                states.add(event.state)
+                client.changed.set()
+
+            client = _Client(env, self._servers, watcher, credentials=self._credentials)
+            client.failures, client.changed = [], asyncio.Event()
+            client.start()
+            self._session, self._states = (env, client), states
+        return self._session[1]
+
+    async def _connected(self) -> _Client:
+        client = self._start()
+        while not client.ready:
+            if KeeperState.AUTH_FAILED in self._states:
+                await self.close()
+                raise AccessDeniedError(f"ZooKeeper at {self._hosts} rejected the credentials")
+            # A member without a quorum accepts and closes connections, which may pass. These failures do not.
+            hopeless = [each for each in client.failures if "refused" in each or "certificate" in each]
+            if KeeperState.SYNC_CONNECTED not in self._states and len(hopeless) > len(self._servers):
+                await self.close()
+                raise UnreachableError(f"cannot reach ZooKeeper at {hopeless[-1]}")
+            client.changed.clear()
+            await client.changed.wait()
+        return client
+
+    async def _call(self, request: Request, action: str) -> Any:
+        """Return the value of a request's reply. ``action`` completes "cannot ..."."""
+        try:
+            async with asyncio.timeout(self._timeout):
+                while (reply := await self._send(request)).unknown:
+                    if request.op not in _READS and KeeperState.AUTH_FAILED not in self._states:
+                        break
+        except UnsentError as error:
+            raise InspectionError(f"cannot {action}: {error}") from None
+        except TimeoutError:
+            client = self._session and self._session[1]
+            reason = client.failures[-1] if client and client.failures and not client.ready else self._hosts
+            raise UnreachableError(f"no response within {self._timeout:g} s from ZooKeeper at {reason}") from None
+        if reply.code:
+            name = next((code.name for code in Code if code == reply.code), f"error {reply.code}")
+            kind, reason = _ERRORS.get(reply.code, (InspectionError, name))
+            if reply.code == Code.NO_NODE and request.op == Op.CREATE:
+                reason = "its parent does not exist"
+            raise kind(f"cannot {action}: {reason}")
+        return reply.value
+
+    async def _send(self, request: Request) -> Reply:
+        client = await self._connected()
+        arrived: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        client.send(request, lambda reply: None if arrived.done() else arrived.set_result(reply))
+        return await arrived
+
+    def _full(self, path: str) -> str:
+        return (self._chroot + _checked(path)).rstrip("/") or "/"
+
+    # ---- reads
+
+    async def sync(self) -> None:
+        """Make later reads see every write that was acknowledged before this call, on whichever member."""
+        await self._call(requests.sync("/"), "sync with the leader")
+
+    async def get(self, path: str) -> Znode:
+        """Return a znode. Raises NotFoundError."""
+        data, stat = await self._call(requests.get_data(self._full(path)), f"read znode {path}")
+        return Znode(path, data, stat)
+
+    async def stat(self, path: str) -> Stat | None:
+        """Return a znode's metadata, or None if it does not exist."""
+        stat: Stat | None = await self._call(requests.exists(self._full(path)), f"read znode {path}")
+        return stat
+
+    async def acl(self, path: str) -> list[Permission]:
+        """Return a znode's ACL. Raises NotFoundError."""
+        acl, _ = await self._call(requests.get_acl(self._full(path)), f"read the ACL of znode {path}")
+        return [
+            Permission(scheme, id, "".join(letter for letter, bit in _PERMISSIONS if mask & bit))
+            for mask, scheme, id in acl
+        ]
+
+    async def children(self, path: str) -> list[str]:
+        """Return the names of a znode's children, sorted. Raises NotFoundError."""
+        names, _ = await self._call(requests.get_children(self._full(path)), f"list znode {path}")
+        return sorted(names)
+
+    async def descendants(self, path: str, *, limit: int | None = 100_000) -> list[str]:
+        """Return the paths below a znode in tree order, without the children of znodes that the user may not list.
+
+        Raises NotFoundError, or InspectionError if there are more than ``limit``.
+        """
+
+        async def below(parent: str) -> list[str]:
+            try:
+                return [f"{parent.rstrip('/')}/{name}" for name in await self.children(parent)]
+            except (NotFoundError, AccessDeniedError):
+                if parent == path:
+                    raise
+                return []
+
+        found = [path]
+        at = 0
+        while parents := found[at : at + _PIPELINE]:
+            at += len(parents)
+            for paths in await asyncio.gather(*map(below, parents)):
+                found += paths
+            if limit is not None and len(found) - 1 > limit:
+                raise InspectionError(f"znode {path} has more than {limit} descendants")
+        return sorted(found[1:], key=lambda each: each.split("/"))
+
+    # ---- writes
+
+    async def create(self, path: str, data: bytes = b"", *, parents: bool = False, sequential: bool = False) -> str:
+        """Create a persistent znode that is open to all, and return its path. Raises AlreadyExistsError.
+
+        ``parents`` creates missing ancestors. ``sequential`` appends a sequence number to the path.
+        """
+        full = self._full(path + "0")[:-1] if sequential else self._full(path)
+        request = requests.create(full, data, sequential=sequential)
+        try:
+            created: str = await self._call(request, f"create znode {path}")
+        except NotFoundError:
+            if not parents or path == "/":
+                raise
+            with suppress(AlreadyExistsError):
+                await self.create(parent_path(path), parents=True)
+            created = await self._call(request, f"create znode {path}")
+        return created.removeprefix(self._chroot) or "/"
+
+    async def set(self, path: str, data: bytes, *, version: int = -1) -> Stat:
+        """Replace a znode's data if it has this version (-1: any), and return its metadata. Raises NotFoundError."""
+        stat: Stat = await self._call(requests.set_data(self._full(path), data, version), f"set znode {path}")
+        return stat
+
+    async def delete(self, path: str, *, version: int = -1, recursive: bool = False) -> None:
+        """Delete a znode if it has this version (-1: any). Raises NotFoundError.
+
+        ``recursive`` deletes its descendants first, which is not atomic. It cannot be combined with a version.
+        """
+
+        async def delete_descendant(descendant: str) -> None:
+            with suppress(NotFoundError):
+                await self.delete(descendant)
+
+        if recursive:
+            if version != -1:
+                raise UsageError("a recursive delete cannot check a version")
+            if self._full(path) == "/":
+                raise UsageError("the root znode cannot be deleted")
+            # A session's requests are executed in order, so children go before their parents.
+            found = (await self.descendants(path, limit=None))[::-1]
+            for at in range(0, len(found), _PIPELINE):
+                await asyncio.gather(*map(delete_descendant, found[at : at + _PIPELINE]))
+        await self._call(requests.delete(self._full(path), version), f"delete znode {path}")
+
+
+def _checked(path: str) -> str:
+    if not valid_path(path):
+        raise UsageError(f"{path!r} is not a znode path, expected one such as /app/config")
+    return path
