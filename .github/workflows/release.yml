@@ -1,0 +1,66 @@
+# Builds the plain wheel and the compiled wheels. For a tag, it attaches them to a draft release.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  plain:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - run: make wheel
+      - name: Use every service of the wheel
+        run: |
+          .venv/bin/pip install --force-reinstall --no-deps dist/*.whl
+          .venv/bin/pip install --constraint requirements/test.txt kazoo kafka-python redis py-consul py-eureka-client
+          .venv/bin/python tests/compat/packaging/smoke.py
+      - uses: actions/upload-artifact@v5
+        with:
+          name: wheel-plain
+          path: dist/*.whl
+          if-no-files-found: error
+
+  # pyproject.toml has the settings of cibuildwheel.
+  compiled:
+    name: compiled for Python ${{ matrix.python }} on ${{ matrix.os }}
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        python: ["311", "312", "313", "314", "315"]
+    steps:
+      - uses: actions/checkout@v5
+      - run: pipx run cibuildwheel==4.4.0 --output-dir dist
+        env:
+          CIBW_BUILD: cp${{ matrix.python }}-*
+      - uses: actions/upload-artifact@v5
+        with:
+          name: wheel-${{ matrix.os }}-${{ matrix.python }}
+          path: dist/*.whl
+          if-no-files-found: error
+
+  draft:
+    if: github.ref_type == 'tag'
+    needs: [plain, compiled]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          pattern: wheel-*
+          merge-multiple: true
+          path: dist
+      - run: gh release create "$GITHUB_REF_NAME" dist/*.whl --draft --verify-tag --repo "$GITHUB_REPOSITORY"
+        env:
+          GH_TOKEN: ${{ github.token }}
