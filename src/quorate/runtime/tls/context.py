@@ -231,6 +231,8 @@ def client_context(authority: str = "", certificate: str = "", key: str = "") ->
     path = authority
     try:
         context = ssl.create_default_context(cafile=authority or None)
+        # Python 3.13 changed both defaults. Strict checks reject CAs that the originals and the servers accept.
+        context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
         if certificate:
             path = certificate
             context.load_cert_chain(certificate, key or None, _no_password)
