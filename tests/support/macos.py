@@ -106,7 +106,7 @@ def install() -> None:
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
     vars(os).update(stat=stat, fsync=fsync)
     vars(resource).update(getrlimit=getrlimit, setrlimit=setrlimit)
-    ctypes.CDLL.__getitem__ = function  # type: ignore[method-assign,assignment]
+    ctypes.CDLL.__getitem__ = function  # type: ignore[method-assign]
     sys.addaudithook(audit)
     if MARKER not in os.environ:
         os.environ[MARKER] = "1"
