@@ -12,7 +12,10 @@ import uvloop
 
 from quorate.common.environment import Connection, Environment
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import syscalls
 
+SEES_PAGE_CACHE = "RWF_NOWAIT" not in syscalls.missing()
+"""False on conda-forge's Python, where all data counts as not in memory."""
 SIZE = 24 << 20
 """More bytes than the socket buffers hold."""
 CONTENT = array("I", range(SIZE // 4)).tobytes()

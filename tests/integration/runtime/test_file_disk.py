@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
+from tests.integration.runtime.harness import SEES_PAGE_CACHE
 
 from quorate.common.disk import (
     Allocate,
@@ -230,7 +231,7 @@ def test_asynchronous_reads(harness: Harness, in_memory: bool, monkeypatch: pyte
     assert harness.read("f") == b"0123456789"
     assert harness.read("f", 3, 5) == b"34567"
     assert harness.read("f", 10) == b""
-    assert (threads == {threading.get_ident()}) is in_memory
+    assert (threads == {threading.get_ident()}) is (in_memory and SEES_PAGE_CACHE)
     with pytest.raises(StorageError, match="none: no such file or directory"):
         harness.read("none")
     harness.run([Write("f", 0, [b"A"])])
@@ -258,7 +259,7 @@ def test_asynchronous_reads(harness: Harness, in_memory: bool, monkeypatch: pyte
 def test_in_memory_detects_evicted_pages(tmp_path: Path) -> None:
     file = OpenFile(os.open(tmp_path / "f", os.O_RDWR | os.O_CREAT), False)
     os.pwrite(file.fd, bytes(1 << 20), 0)
-    assert file.in_memory(0, 1 << 20)
+    assert file.in_memory(0, 1 << 20) is SEES_PAGE_CACHE
     os.fsync(file.fd)
     os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
     assert not file.in_memory(0, 1 << 20)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.integration.runtime.harness import CONTENT, SIZE, Harness, Recorder, contexts
+from tests.integration.runtime.harness import CONTENT, SEES_PAGE_CACHE, SIZE, Harness, Recorder, contexts
 
 from quorate.common.disk import File
 from quorate.runtime.disk.file_disk import FileDisk
@@ -58,7 +58,7 @@ def sender(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.M
     monkeypatch.setattr(os, "sendfile", sendfile)
     sender = Sender(tmp_path, request.param == "tls")
     yield sender
-    assert bool(calls) is (request.param == "sendfile")
+    assert bool(calls) is (request.param == "sendfile" and SEES_PAGE_CACHE)
     sender.close()
 
 

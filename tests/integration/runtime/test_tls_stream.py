@@ -171,7 +171,7 @@ def test_good_records_before_a_damaged_one_are_delivered(harness: Harness, call:
     caller.socket.sendall(sent)
     harness.until(lambda: server.reason and caller.ended())
     assert server.data == b"one two"
-    assert "bad record mac" in server.reason
+    assert "bad record mac" in server.reason or "record layer failure" in server.reason  # newer OpenSSL
     with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
         caller.tls.read()
 
