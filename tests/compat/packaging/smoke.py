@@ -68,7 +68,7 @@ def use_eureka(hosts: list[str]) -> None:
 
 
 def use_sentinel(hosts: list[str]) -> None:
-    master = Sentinel([(host.split(":")[0], int(host.split(":")[1])) for host in hosts]).master_for("mymaster")  # type: ignore[no-untyped-call]
+    master = Sentinel([(host.split(":")[0], int(host.split(":")[1])) for host in hosts]).master_for("mymaster")
     master.set("smoke", "1")
     assert master.get("smoke") == b"1"
 

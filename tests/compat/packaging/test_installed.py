@@ -67,7 +67,7 @@ class Installation:
         environment = self._environment | variables
         done = subprocess.run(command, cwd=self.home, env=environment, capture_output=True, text=True, **UNPRIVILEGED)
         assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        return str(done.stdout)
 
 
 @pytest.fixture(scope="module")

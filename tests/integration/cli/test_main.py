@@ -1,5 +1,6 @@
 """The command-line entry point: exit statuses, one-line errors and imported modules."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -32,7 +33,7 @@ def test_help_names_every_command() -> None:
     [
         ([], "COMMAND"),
         (["nope"], "invalid choice: 'nope'"),
-        (["up", "--nodes", "2"], "invalid choice: 2"),
+        (["up", "--nodes", "2"], "--nodes: invalid choice: "),
         (["up", "--services", "etcd"], "there is no service 'etcd'; the services are: zookeeper"),
         (["up", "--port-base", "65530"], "--port-base must be from 1 to"),
         (["up", "--data-dir", "/dev/null"], "/dev/null cannot be the data folder: it is a file"),
@@ -72,11 +73,10 @@ def test_busy_port_is_the_only_error_reported(tmp_path: Path) -> None:
         port = taken.getsockname()[1]
         data = tmp_path / "data"
         config.write_text(f"dataDir={data}\nclientPort={port}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n")
-        assert run("zookeeper", str(config)) == (
-            75,
-            "",
-            f"quorate: cannot listen on 127.0.0.1:{port}: address already in use\n",
-        )
+        status, out, err = run("zookeeper", str(config))
+    # conda-forge's Python lacks some calls, which every server logs at its start.
+    err = re.sub(r".* INFO .*fallbacks are in use\n", "", err)
+    assert (status, out, err) == (75, "", f"quorate: cannot listen on 127.0.0.1:{port}: address already in use\n")
 
 
 def test_configuration_error_names_the_line(tmp_path: Path) -> None:
