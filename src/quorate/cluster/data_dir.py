@@ -132,7 +132,8 @@ class DataFolder:
             return self._complete(pinned)
         ports = list(_all_ports(self.ports))
         for port in ports:
-            reason = "it is assigned twice" if ports.count(port) > 1 else _unavailable_reason(port, self.options.bind)
+            reason = "" if port in pinned else _unavailable_reason(port, HOST, self.options.bind)
+            reason = "it is also given with --port" if ports.count(port) > 1 else reason
             if reason:
                 raise UsageError(f"port {port} of --port-base {base} is unavailable: {reason}")
         return []
@@ -267,7 +268,7 @@ class DataFolder:
             for number, ports in enumerate(self.ports[name], 1):
                 for port in list({**service.ports, **ports}):
                     before = ports.get(port)
-                    reason = "" if before is None else _unavailable_reason(before, bind)
+                    reason = "" if before is None else _unavailable_reason(before, HOST, bind)
                     if before in pinned:
                         reason = "" if pinned[before] == (name, number - 1, port) else "it is given with --port"
                     if before is None or reason:
@@ -386,7 +387,7 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> Port
         if first is not None and not attempt:
             base = first
         found = _from_base(base, counts)
-        if _reserved(base) and not any(_unavailable_reason(port, bind) for port in _all_ports(found)):
+        if _reserved(base) and not any(_unavailable_reason(port, HOST, bind) for port in _all_ports(found)):
             return found
     raise UsageError("no free ports were found; name some with --port-base")
 
@@ -414,14 +415,14 @@ def _free_port(excluded: set[int], bind: str) -> int:
     pick = random.SystemRandom()
     for _ in range(_TRIES):
         port = pick.choice(_FREE_RANGE)
-        if port not in excluded and not _unavailable_reason(port, bind):
+        if port not in excluded and not _unavailable_reason(port, HOST, bind):
             return port
     raise UsageError("no free port was found; name some with --port-base")
 
 
-def _unavailable_reason(port: int, bind: str) -> str:
-    """Return the reason why a server could not listen on ``port`` at loopback or at ``bind``, or "" if it could."""
-    for host in dict.fromkeys((HOST, bind)):
+def _unavailable_reason(port: int, *hosts: str) -> str:
+    """Return the reason why a server could not listen on ``port`` at one of ``hosts``, or "" if it could."""
+    for host in dict.fromkeys(hosts):
         with socket.socket() as probe:
             # Servers set this too, so that connections in TIME_WAIT do not count.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -265,3 +265,29 @@ def test_waits_for_orphans_that_hold_the_lock(tmp_path: Path, monkeypatch: pytes
     finally:
         orphan.kill()
         orphan.communicate()
+
+
+def test_only_a_service_that_never_ran_can_change_its_size(tmp_path: Path) -> None:
+    folder = opened(tmp_path)
+    folder.choose_ports(None, None, sizes={"kafka": 1})
+    folder.write(["kafka"])
+    closed(folder)
+    folder = opened(tmp_path)
+    with pytest.raises(UsageError, match=r"kafka in .* holds an ensemble of 1; start it with --services kafka=1"):
+        folder.choose_ports(None, None, sizes={"kafka": 3})
+    folder.choose_ports(None, None, sizes={"kafka": None, "zookeeper": 5, "redis": 2})
+    closed(folder)
+    assert [len(folder.ports[name]) for name in ("kafka", "zookeeper", "redis", "kv")] == [1, 5, 2, 3]
+    assert len(set(all_of(folder.ports))) == len(all_of(folder.ports))
+
+
+def test_a_given_port_displaces_a_recorded_one(tmp_path: Path) -> None:
+    base = free_row(PORTS_SPANNED)
+    written(tmp_path, 3, base)
+    folder = opened(tmp_path)
+    with pytest.raises(UsageError, match=f"port {base + 2} for kafka .member 1. is unavailable: it is also given to"):
+        folder.choose_ports(None, None, fixed={"zookeeper": base, "kafka": base + 2})
+    assert len(folder.choose_ports(None, None, fixed={"kafka": base})) == 3
+    closed(folder)
+    assert [member["client"] for member in folder.ports["kafka"]] == [base, base + 1, base + 2]
+    assert len(set(all_of(folder.ports))) == len(all_of(folder.ports))
