@@ -10,6 +10,7 @@ import pytest
 from tests.unit.transactions.local_logs import NOW, decisions, entries, fill, gtid, record
 
 from quorate.errors import CorruptionError, QuorateError, StorageError
+from quorate.runtime.process import syscalls
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.decision_log import TOO_LATE
@@ -61,7 +62,7 @@ def test_only_one_sweeper_claims_each_interval(path: Path) -> None:
 
 def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushes = 0
-    original = os.fdatasync
+    original = syscalls.fdatasync
     gate = threading.Event()
 
     def counted(descriptor: int) -> None:
@@ -72,7 +73,7 @@ def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: p
             assert gate.wait(10.0)
         original(descriptor)
 
-    monkeypatch.setattr(os, "fdatasync", counted)
+    monkeypatch.setattr(syscalls, "fdatasync", counted)
     log = LocalLog(path)
 
     def decide(number: int) -> None:
@@ -215,7 +216,7 @@ def test_failed_flush_fails_all_later_calls(path: Path, monkeypatch: pytest.Monk
     def fails(descriptor: int) -> None:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(os, "fdatasync", fails)
+    monkeypatch.setattr(syscalls, "fdatasync", fails)
     with pytest.raises(StorageError, match="Input/output error"):
         log.decide(record(2))
     monkeypatch.undo()
@@ -254,7 +255,7 @@ def test_interrupted_flush_does_not_block_other_threads(path: Path, monkeypatch:
     def interrupted(descriptor: int) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(os, "fdatasync", interrupted)
+    monkeypatch.setattr(syscalls, "fdatasync", interrupted)
     with pytest.raises(KeyboardInterrupt):
         log.decide(record(1))
     monkeypatch.undo()
@@ -318,7 +319,7 @@ def test_other_writers_switch_to_compacted_file(path: Path, monkeypatch: pytest.
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
     log, other = LocalLog(path), LocalLog(path)
     old = path.stat().st_ino
-    original = os.fdatasync
+    original = syscalls.fdatasync
     rewritten: list[int] = []
 
     def rewrites_first(descriptor: int) -> None:
@@ -327,7 +328,7 @@ def test_other_writers_switch_to_compacted_file(path: Path, monkeypatch: pytest.
             fill(other, 20, first=100)
         original(descriptor)
 
-    monkeypatch.setattr(os, "fdatasync", rewrites_first)
+    monkeypatch.setattr(syscalls, "fdatasync", rewrites_first)
     log.decide(record(1))
     assert path.stat().st_ino != old
     assert list(decisions(LocalLog(path))) == [gtid(1).text]
