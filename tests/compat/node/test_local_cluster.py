@@ -116,7 +116,8 @@ def http(address: str, path: str, body: bytes | None = None) -> Any:
         except urllib.error.HTTPError as error:
             error.close()
             # A member responds with 500 or 503 during an election, or before it has reached ZooKeeper.
-            assert error.code >= 500, error
+            if error.code < 500:
+                raise
         return bool(responses)
 
     wait_until(answered, TIMEOUT_S, f"{address} answers {path}")
