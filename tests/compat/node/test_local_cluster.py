@@ -127,7 +127,7 @@ def http(address: str, path: str, body: bytes | None = None) -> Any:
 def command(address: str, *words: str) -> Any:
     host, port = address.split(":")
     with redis.Redis(host, int(port), socket_timeout=TIMEOUT_S, decode_responses=True, protocol=2) as connection:
-        return connection.execute_command(*words)  # type: ignore[no-untyped-call]  # redis-py has no types here
+        return connection.execute_command(*words)
 
 
 def master(address: str) -> dict[str, str]:

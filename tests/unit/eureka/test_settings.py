@@ -13,8 +13,9 @@ def test_peer_urls_are_parsed() -> None:
     assert settings == (
         [Peer("10.0.0.9", 8761, "/eureka/"), Peer("::1", 80, "/eureka/", "Basic bWU6YUBi")],
         True,
+        "",
     )
-    assert load(Table({}, "registry.eureka", "node.toml")) == ([], False)
+    assert load(Table({}, "registry.eureka", "node.toml")) == ([], False, "")
 
 
 @pytest.mark.parametrize("text", ["10.0.0.9:8761", "https://10.0.0.9/eureka/", "http:///eureka/", "http://h:x/", ""])

@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _select(paths: Mapping[str, str], names: Sequence[str]) -> Mapping[str, str]:
-    selected = {}
+    selected: dict[str, str] = {}
     for name in names:
         service, separator, number = name.partition("/")
         wanted = ALIASES.get(service, service) + separator + number
