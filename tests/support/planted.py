@@ -30,12 +30,9 @@ def planted(real: Callable[..., Any], text: Callable[..., object], lost: Any = N
 
 
 def plant(command: str) -> None:
-    from quorate.common import internal_errors
-
     def patch(owner: Any, name: str, text: Callable[..., object], lost: Any = None) -> None:
         setattr(owner, name, planted(getattr(owner, name), text, lost))
 
-    vars(internal_errors)["GRACE"] //= 10
     if command == "kafka":
         from quorate.kafka.network.dispatch import Dispatcher
 
@@ -60,5 +57,10 @@ def plant(command: str) -> None:
 
 
 if __name__ == "sitecustomize":
-    for served in {"kafka", "zookeeper", "sentinel", "serve"} & set(sys.orig_argv[3:4]):
+    from quorate.common import internal_errors
+
+    vars(internal_errors)["GRACE"] //= 10
+    servers = {"kafka", "zookeeper", "sentinel", "serve"}
+    # The members inherit the bugs if the supervisor forks them.
+    for served in servers if sys.orig_argv[3:4] == ["up"] else servers & set(sys.orig_argv[3:4]):
         plant(served)

@@ -1,11 +1,11 @@
 """The state that the supervisor keeps for each child process."""
 
 import socket
-import subprocess
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
+from quorate.cluster.launcher import Process
 from quorate.cluster.services import StatusProbe
 from quorate.runtime.process.sd_notify import ELECTING
 
@@ -91,7 +91,7 @@ class Child:
         """True if the child was stopped deliberately and must not be restarted."""
         self.line: socket.socket | None = None
         """The socket on which its process receives injected faults (``runtime.net.faults``)."""
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.role = DOWN
         self.reported_role = STARTING
         """The role that it last reported."""

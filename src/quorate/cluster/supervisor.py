@@ -14,7 +14,6 @@ import selectors
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import time
@@ -23,6 +22,7 @@ from contextlib import nullcontext
 
 from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
 from quorate.cluster.control import ControlServer
+from quorate.cluster.launcher import Process, launch
 from quorate.cluster.status import Prober
 from quorate.common.text_table import table
 from quorate.errors import QuorateError
@@ -180,9 +180,9 @@ class Supervisor:
             if process is None:
                 if child.restart_at <= now and not child.held:
                     self._start(child)
-            elif process.poll() is not None:
+            elif (status := process.poll()) is not None:
                 if not self._stopping:
-                    self._died(child, process.returncode)
+                    self._died(child, status)
             elif child.heard_at + SILENT_SECONDS <= now and child.reported_role != STARTING:
                 self._set_role(child, SILENT)
         if self._ready is not None and all(child.role not in NOT_SERVING for child in self._children):
@@ -250,7 +250,7 @@ class Supervisor:
         if child.process is not None:
             self._set_role(child, child.reported_role)
 
-    def _probe(self, child: Child, role_probe: RoleProbe, process: "subprocess.Popen[bytes]") -> None:
+    def _probe(self, child: Child, role_probe: RoleProbe, process: Process) -> None:
         # Do not probe again while this probe is in flight.
         child.probe_at = time.monotonic() + SILENT_SECONDS
 
@@ -282,17 +282,7 @@ class Supervisor:
             inherited.append(theirs.fileno())
         with open(child.log, "ab") as log, theirs or nullcontext():
             try:
-                child.process = subprocess.Popen(
-                    child.command,
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env=environment,
-                    pass_fds=inherited,
-                    preexec_fn=self._preexec,
-                    # Only the supervisor gets Ctrl-C. It then signals each child once.
-                    process_group=0,
-                )
+                child.process = launch(child.name, child.command, log.fileno(), environment, inherited, self._preexec)
             except OSError as error:
                 raise QuorateError(f"{child.name} cannot be started: {error.strerror}") from None
         self._set_role(child, STARTING)
@@ -376,7 +366,6 @@ def _roles(children: list[Child]) -> str:
 
 def _signal(child: Child, number: signal.Signals) -> None:
     if child.process is not None:
-        # Popen first checks that the process has not been reaped, so the PID cannot have been reused.
         child.process.send_signal(number)
 
 

@@ -311,14 +311,30 @@ def read_procfs(name: str) -> str:
 
 def overwrite_arguments(values: Collection[bytes]) -> None:
     """Overwrite these arguments in the process list, also after ``--option=``. Do nothing if that is impossible."""
-    status = read_procfs("self/stat")
     with contextlib.suppress(OSError, ValueError), open("/proc/self/mem", "r+b", 0) as memory:
-        # arg_start and arg_end of proc_pid_stat(5)
-        at, end = map(int, status.rpartition(")")[2].split()[45:47])
+        at, end = _argument_addresses()
         for word in os.pread(memory.fileno(), end - at, at).split(b"\0"):
             at += len(word) + 1
             for value in {word, word.partition(b"=")[2]}.intersection(values):
                 os.pwrite(memory.fileno(), b"*" * len(value), at - 1 - len(value))
+
+
+def set_process_title(title: str) -> None:
+    """Replace the command line in the process list, cut to its length. Do nothing if that is impossible."""
+    with contextlib.suppress(OSError, ValueError), open("/proc/self/mem", "r+b", 0) as memory:
+        at, end = _argument_addresses()
+        os.pwrite(memory.fileno(), os.fsencode(title)[: end - at - 1].ljust(end - at, b"\0"), at)
+
+
+def _argument_addresses() -> tuple[int, int]:
+    """Return arg_start and arg_end of proc_pid_stat(5). Raises ValueError if the system does not have them."""
+    start, end = map(int, read_procfs("self/stat").rpartition(")")[2].split()[45:47])
+    return start, end
+
+
+def thread_count() -> int | None:
+    """Return the number of this process's threads, including those of C libraries, or None if it is unknown."""
+    return len(os.listdir("/proc/self/task")) if _PROCFS else None
 
 
 def remove_timer_slack() -> None:

@@ -1,0 +1,189 @@
+"""Starts the supervisor's children, by forking Quorate's servers where that is safe.
+
+Importing a server takes most of its start time. So the supervisor imports it once, and forks each member without exec.
+The member is then reset to the state that exec would give it: its own process group, standard streams, signal handlers
+and name in ``ps``, and only the descriptors that it is meant to have. ``random`` and OpenSSL reseed after a fork.
+
+Other programs are executed. So are the servers if the supervisor has threads, or on a system without procfs: macOS's
+system libraries do not support a fork without exec.
+"""
+
+import contextlib
+import gc
+import os
+import runpy
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from importlib import import_module
+from typing import NoReturn, Protocol
+
+from quorate.runtime.process import syscalls
+
+_QUORATE = [sys.executable, "-m", "quorate"]
+_SERVERS = {
+    "zookeeper": ("node.zookeeper",),
+    "sentinel": ("node.sentinel",),
+    "serve": ("node.kv",),
+    "kafka": (
+        "node.kafka",
+        "kafka.config.broker_table",
+        "kafka.config.topic_table",
+        "kafka.metrics.endpoint",
+        *(
+            f"kafka.protocol.schemas.{name}"
+            for name in ("brokers", "cluster", "groups", "metadata", "records", "security", "topics", "transactions")
+        ),
+    ),
+}
+"""The subcommands that are forked, and the modules that each imports while it starts."""
+_CODECS = ("encodings.idna", "encodings.utf_8_sig")
+
+
+class Process(Protocol):
+    """A child process. The methods are those of ``subprocess.Popen``."""
+
+    pid: int
+
+    def poll(self) -> int | None: ...
+
+    def wait(self) -> int: ...
+
+    def send_signal(self, number: int, /) -> None: ...
+
+
+def launch(
+    name: str,
+    command: Sequence[str],
+    log: int,
+    environment: Mapping[str, str],
+    inherited: Sequence[int],
+    preexec: Callable[[], None],
+) -> Process:
+    """Start a child in its own process group, so that only the supervisor gets Ctrl-C. Raises OSError.
+
+    Args:
+        name: The name that ``ps`` shows for a forked child, after ``quorate``.
+        command: The program and its arguments.
+        log: The descriptor for its standard output and standard error.
+        environment: All of its environment variables.
+        inherited: The other descriptors that stay open in it.
+        preexec: Called in the child before anything else.
+    """
+    program, arguments = list(command[: len(_QUORATE)]), command[len(_QUORATE) :]
+    if program != _QUORATE or arguments[0] not in _SERVERS or not _preload(arguments[0]):
+        return subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            env=environment,
+            pass_fds=inherited,
+            preexec_fn=preexec,
+            process_group=0,
+        )
+    _flush()
+    # Signals wait until the child has dropped the supervisor's handlers.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        pid = os.fork()
+        if not pid:
+            try:
+                preexec()
+                _reset(name, log, environment, inherited)
+                signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+                _run(arguments)
+            except BaseException as error:
+                sys.excepthook(type(error), error, error.__traceback__)
+                _flush()
+            finally:
+                # Never unwind: the stack and the exit handlers are the supervisor's.
+                os._exit(1)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return _Forked(pid)
+
+
+def _preload(subcommand: str) -> bool:
+    """Import a server, and return whether it can be forked."""
+    if syscalls.thread_count() != 1:
+        return False
+    gc.disable()  # imports create only long-lived objects
+    try:
+        for name in (f"cli.commands.{subcommand}", *_SERVERS[subcommand]):
+            import_module(f"quorate.{name}")
+        for name in _CODECS:
+            import_module(name)
+        # A collection in the child would copy the shared pages.
+        gc.freeze()
+    except ImportError:
+        return False  # the executed server reports the error in its log
+    finally:
+        gc.enable()
+    return syscalls.thread_count() == 1
+
+
+def _reset(name: str, log: int, environment: Mapping[str, str], inherited: Sequence[int]) -> None:
+    """Drop the supervisor's state in a forked child."""
+    # The supervisor's objects must never be finalized here, because their descriptors' numbers are reused.
+    gc.freeze()
+    os.setpgid(0, 0)
+    signal.set_wakeup_fd(-1)
+    for number in signal.valid_signals():
+        if callable(signal.getsignal(number)):
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+    os.dup2(log, 1)
+    os.dup2(log, 2)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    for descriptor in map(int, os.listdir(syscalls.DESCRIPTORS)):
+        if descriptor > 2 and descriptor not in inherited:
+            with contextlib.suppress(OSError):  # the listing's own descriptor is closed already
+                os.close(descriptor)
+    os.environ.clear()
+    os.environ.update(environment)
+    syscalls.set_process_title(f"quorate {name}")
+
+
+def _run(arguments: Sequence[str]) -> NoReturn:
+    """Run ``python -m quorate`` in this process, and exit with its status."""
+    sys.argv[1:] = arguments
+    sys.orig_argv = [*_QUORATE, *arguments]
+    status = 0
+    try:
+        runpy.run_module("quorate", run_name="__main__")
+    except SystemExit as end:
+        status = int(end.code or 0)
+    _flush()
+    os._exit(status)
+
+
+def _flush() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(AttributeError, OSError, ValueError):  # it is missing or closed
+            stream.flush()
+
+
+class _Forked:
+    """The ``Process`` of a forked child."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self._status: int | None = None
+
+    def poll(self) -> int | None:
+        if self._status is None:
+            pid, status = os.waitpid(self.pid, os.WNOHANG)
+            if pid:
+                self._status = os.waitstatus_to_exitcode(status)
+        return self._status
+
+    def wait(self) -> int:
+        if self._status is None:
+            self._status = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        return self._status
+
+    def send_signal(self, number: int, /) -> None:
+        # The PID cannot be reused before the child is reaped.
+        if self.poll() is None:
+            os.kill(self.pid, number)
