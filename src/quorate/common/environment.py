@@ -17,6 +17,14 @@ MILLISECOND: Final = 1_000_000
 """Nanoseconds in a millisecond."""
 
 
+def next_multiple(now: int, period: int) -> int:
+    """Return the first multiple of ``period`` after ``now``.
+
+    Periodic timers that are set to such times expire together, so an idle process wakes up less often.
+    """
+    return (now // period + 1) * period
+
+
 class Timer(Protocol):
     """A scheduled call."""
 

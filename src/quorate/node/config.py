@@ -58,8 +58,10 @@ from typing import Final, NamedTuple
 from quorate.cluster.services import SERVICES
 from quorate.common import toml
 from quorate.common.address import is_host_port, split_host_port
+from quorate.common.environment import MILLISECOND
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
+from quorate.consensus.paxos.settings import default_heartbeat
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.acl.resolver import load as load_access
 from quorate.consul.kv.settings import ConsulSettings
@@ -210,8 +212,10 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         raise ConfigError(f"node.id: {sid} is not listed in kv.members ({sids})", table.file)
     shards = _shards(table)
     accept_quorum = table.number("accept_quorum", 0, len(sids), 0)
-    heartbeat = table.number("heartbeat_ms", 1, 60_000, 50)
     election = table.number("election_timeout_ms", 10, 600_000, 500)
+    lease = table.number("lease_ms", 0, election, 0)
+    usual = default_heartbeat(election * MILLISECOND, lease * MILLISECOND) // MILLISECOND
+    heartbeat = table.number("heartbeat_ms", 1, 60_000, usual)
     if election < 3 * heartbeat:
         raise ConfigError(
             f"kv.election_timeout_ms: {election} is too short for a heartbeat every {heartbeat} ms, "
@@ -230,7 +234,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         accept_quorum=accept_quorum,
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,
-        lease_ms=table.number("lease_ms", 0, election, 0),
+        lease_ms=lease,
         clock_error_ppm=table.number("clock_error_ppm", 0, 500_000, 1000),
         snapshot_mib=table.number("snapshot_mib", 1, 1 << 16, 64),
         journal_segment_mib=table.number("journal_segment_mib", 1, 1024, 64),

@@ -24,7 +24,7 @@ from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install,
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
-from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
+from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings, default_heartbeat
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.watermark import Watermark
@@ -67,7 +67,7 @@ class HostSettings:
         cluster: str = "quorate",
         groups: Sequence[int] = (1,),
         accept_quorum: int = 0,
-        heartbeat: int = 50 * MILLISECOND,
+        heartbeat: int = 0,
         election_timeout: int = 500 * MILLISECOND,
         lease: int = 0,
         clock_error: int = 1000,
@@ -88,7 +88,7 @@ class HostSettings:
             cluster: The cluster's name. Members compare its hash in the handshake.
             groups: The numbers of the groups.
             accept_quorum: The size of phase-2 quorums, or 0 for majorities.
-            heartbeat: The interval between the leader's heartbeats, in nanoseconds.
+            heartbeat: The interval between the leader's heartbeats in nanoseconds, or 0 for the default.
             election_timeout: The minimum silence of the leader before an election, in nanoseconds.
             lease: The duration of a leader lease in nanoseconds, or 0 for no leases.
             clock_error: The maximum drift of a clock, in parts per million.
@@ -105,7 +105,7 @@ class HostSettings:
         self.cluster = int.from_bytes(blake2b(cluster.encode(), digest_size=8).digest())
         self.groups = tuple(groups)
         self.accept_quorum = accept_quorum
-        self.heartbeat = heartbeat
+        self.heartbeat = heartbeat or default_heartbeat(election_timeout, lease)
         self.election_timeout = election_timeout
         self.lease = lease
         self.clock_error = clock_error

@@ -16,7 +16,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer, next_multiple
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 
@@ -69,7 +69,8 @@ class _Link:
         self.process = b""
         """The id of the peer's process; see ``handshake``."""
         self.opened_at = self.heard_at = links.env.now()
-        self.sent_at = self.heard_at
+        self.sent = True
+        """True if something was sent since the last check of the links."""
         self.connection: Connection | None = None
         self.dialled = expected != 0
         self._links = links
@@ -421,7 +422,7 @@ class Links:
             log.warning("member %d is not reading its messages: closing the connection", sid)
             link.connection.abort()
             return
-        link.sent_at = self.env.now()
+        link.sent = True
         link.connection.write(frame)
 
     def timed_out(self, sid: int) -> bool:
@@ -454,7 +455,8 @@ class Links:
                     log.info("member %d timed out: closing the connection", link.sid)
                     self._silent[link.sid] = now
                 connection.abort()
-            elif link.sid and now - link.sent_at >= self._idle // 4:
+            elif link.sid and not link.sent:
                 self.send(link.sid, wire.frame([]))
-        self._check_at = now + self._idle // 4
+            link.sent = False
+        self._check_at = next_multiple(now, self._idle // 4)
         self._timer = self.env.call_at(self._check_at, self._check_links)

@@ -15,6 +15,7 @@ after a stable period. A process that dies closes its connections, so it is repl
 from collections.abc import Hashable, Sequence
 from random import Random
 
+from quorate.common.environment import next_multiple
 from quorate.consensus.contract import NEVER, Outbox, until
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.leader import PaxosLeader
@@ -292,7 +293,7 @@ class PaxosPeer:
             if self.following and now - self._heard_at < self._election_timeout:
                 self._reset_election_timer(self._heard_at)
             elif self._paused:
-                self._deadline = now + settings.heartbeat
+                self._deadline = now + settings.turn
             else:
                 self._start_probe()
         elif now - leader.confirmed_at >= self._election_timeout and not self._paused:
@@ -353,7 +354,7 @@ class PaxosPeer:
         sids = self.acceptor.log.sids
         available = sorted(sid for sid in sids if sid in self._reachable or sid == self.settings.sid)
         if self.settings.sid in available and len(available) >= self.settings.quorums(len(sids))[0]:
-            turn = self._now + available.index(self.settings.sid) * self.settings.heartbeat
+            turn = self._now + available.index(self.settings.sid) * self.settings.turn
             self._deadline = min(self._deadline, turn)
 
     def _start_probe(self) -> None:
@@ -398,8 +399,7 @@ class PaxosPeer:
 
     def _next_heartbeat_time(self) -> int:
         """Return the next heartbeat time. All groups of a process use the same instants, so they share frames."""
-        heartbeat = self.settings.heartbeat
-        return (self._now // heartbeat + 1) * heartbeat
+        return next_multiple(self._now, self.settings.heartbeat)
 
     def _check_preempted(self) -> None:
         leader = self.leader

@@ -6,6 +6,19 @@ MILLISECOND = 1_000_000
 SID_MAX = 0xFFFF
 
 
+_TURN = 50 * MILLISECOND
+_RARE_HEARTBEAT = 125 * MILLISECOND
+
+
+def default_heartbeat(election_timeout: int, lease: int) -> int:
+    """Return the default interval between heartbeats. All times are in nanoseconds.
+
+    Heartbeats are most of an idle group's work, and four per election timeout are enough. A lease needs more, because
+    they renew it, and because a new leader repeats its Prepare with them until the old lease ends.
+    """
+    return _RARE_HEARTBEAT if election_timeout >= 4 * _RARE_HEARTBEAT and not lease else _TURN
+
+
 class PaxosSettings:
     """The settings of one member of a group. Times are in nanoseconds."""
 
@@ -55,6 +68,11 @@ class PaxosSettings:
             raise UsageError(f"a phase-2 quorum of {accept_quorum} among {size} members: expected 1 to {size}")
         if lease > election_timeout:
             raise UsageError(f"a lease of {lease} ns is longer than the election timeout of {election_timeout} ns")
+
+    @property
+    def turn(self) -> int:
+        """The nanoseconds that a member waits for another member's message before it starts an election itself."""
+        return min(self.heartbeat, _TURN)
 
     def quorums(self, size: int) -> tuple[int, int]:
         """Return the sizes of a phase-1 and a phase-2 quorum among ``size`` members."""

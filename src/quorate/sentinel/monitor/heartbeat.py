@@ -11,7 +11,7 @@ SDOWN just because no connection has been attempted yet.
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND, Environment, next_multiple
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG, Events
@@ -40,6 +40,10 @@ INFO_PERIOD_FAST = 1000
 """The INFO period, in milliseconds, of a replica that has lost its master or whose master is failing."""
 TIMER_LAG_MAX = 10 * MILLISECOND
 """The lag beyond which a timer may have been delayed together with the replies that it checks for."""
+BATCH_LINKS = 16
+"""This many links send their periodic commands at the same instants, which saves wakeups."""
+BATCH_SPACING = 7 * MILLISECOND
+"""The time between two batches, so that a sentinel with many masters keeps serving its clients."""
 
 
 class HeartbeatListener(Protocol):
@@ -79,10 +83,14 @@ class Heartbeat:
         self._sdown = sdown
         self._hellos = hellos
         self._listener = listener
+        self._links_created = 0
 
     def new_link(self) -> InstanceLink:
         """Create a link. It connects after ``watch``."""
-        return Link(self._env, self._config, self._parameters, self._resolver, self)
+        link: InstanceLink = Link(self._env, self._config, self._parameters, self._resolver, self)
+        link.phase = self._links_created // BATCH_LINKS * BATCH_SPACING
+        self._links_created += 1
+        return link
 
     def watch(self, link: InstanceLink, delay: int = 0) -> None:
         """Open the link in ``delay`` nanoseconds."""
@@ -195,7 +203,7 @@ class Heartbeat:
         has_capacity = link.pending < PENDING_MAX * len(link.users)
         link.hold()
         if now >= link.ping_due:
-            link.ping_due = now + self._ping_period(link)
+            link.ping_due = link.phase + next_multiple(now - link.phase, self._ping_period(link))
             if has_capacity:
                 self._ping(link, now)
         if link.users[0].kind != SENTINEL and now >= link.info_due:
@@ -203,7 +211,7 @@ class Heartbeat:
             if has_capacity:
                 self.request_info(link.users[0])
         if now >= link.hello_due:
-            link.hello_due = now + self._parameters.publish_period * MILLISECOND
+            link.hello_due = link.phase + next_multiple(now - link.phase, self._parameters.publish_period * MILLISECOND)
             if has_capacity:
                 for user in link.users:
                     self._hellos.send(user)

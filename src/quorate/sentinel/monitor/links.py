@@ -180,6 +180,7 @@ class Link(Generic[User]):
         "last_ok_at",
         "last_pong_at",
         "muted",
+        "phase",
         "ping_due",
         "ping_since",
         "retry_at",
@@ -227,6 +228,8 @@ class Link(Generic[User]):
         """The time of the last reply of any kind to PING (last-ping-reply)."""
         self.last_message_at = now
         """The time of the last message on the subscription."""
+        self.phase = 0
+        """The offset of its periodic commands from the multiples of their periods."""
         self.ping_due = self.info_due = self.hello_due = self.retry_at = 0
         """The next deadline of each periodic action."""
         self.failures = 0
