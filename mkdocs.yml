@@ -104,6 +104,7 @@ nav:
       - benchmarks/kv.md
       - benchmarks/transactions.md
       - benchmarks/tls.md
+      - benchmarks/up.md
       - benchmarks/simulation.md
   - Project:
       - architecture.md
