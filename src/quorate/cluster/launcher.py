@@ -136,6 +136,7 @@ def _reset(name: str, log: int, environment: Mapping[str, str], inherited: Seque
     os.dup2(log, 1)
     os.dup2(log, 2)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    sys.stdin, sys.stdout, sys.stderr = sys.__stdin__, sys.__stdout__, sys.__stderr__
     for descriptor in map(int, os.listdir(syscalls.DESCRIPTORS)):
         if descriptor > 2 and descriptor not in inherited:
             with contextlib.suppress(OSError):  # the listing's own descriptor is closed already
