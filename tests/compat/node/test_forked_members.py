@@ -70,7 +70,7 @@ def test_members_draw_different_random_ids(running: Running) -> None:
     ids = set()
     for address in running.addresses["sentinel"]:
         with redis.Redis.from_url(f"redis://{address}") as sentinel:
-            ids.add(sentinel.execute_command("SENTINEL", "MYID"))  # type: ignore[no-untyped-call]
+            ids.add(sentinel.execute_command("SENTINEL", "MYID"))
     assert len(ids) == 3
 
 
