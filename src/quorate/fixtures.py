@@ -1,30 +1,45 @@
-"""The pytest plugin with the fixtures ``zookeeper``, ``kv``, ``registry``, ``redis_sentinel`` and ``kafka``.
+"""The pytest plugin with the fixtures ``kafka``, ``zookeeper``, ``redis_sentinel``, ``kv`` and ``registry``.
 
-The first test that uses a fixture starts its cluster, which the whole session then shares. Before each test, all data
-is removed and all faults are healed. ``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per
-service (default: 3).
+Each test gets an empty, healthy cluster. The cluster of an earlier test is reused if that test passed and left nothing
+behind except data; otherwise a new one is started. The fixtures ``session_kafka`` and so on are separate clusters that
+keep their addresses and data for the whole session.
+
+``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per service (default: 3). The marker
+``quorate`` takes the arguments of ``Cluster``: ``@pytest.mark.quorate(kafka=Kafka(nodes=1, sasl="PLAIN"))``.
 
 The report of a failed test lists the injected faults and what the members logged during the test.
+
+pytest imports this module in every run, so it imports the rest of Quorate only when a test needs a cluster.
 """
 
+import sys
 import time
-from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.testing.cluster import Cluster
-    from quorate.testing.kafka import Kafka
-    from quorate.testing.redis import Sentinel
-    from quorate.testing.store import Kv, Registry
-    from quorate.testing.zookeeper import ZooKeeper
+    from quorate.testing import Cluster, KafkaService, KvService, RegistryService, SentinelService, ZooKeeperService
+    from quorate.testing.pool import ClusterPool
+    from quorate.testing.specs import Spec
 
 _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
-_CLUSTERS: Final = pytest.StashKey[dict[str, "Cluster"]]()
-_MARKS: Final = pytest.StashKey[list[tuple["Cluster", float, dict[str, int]]]]()
-"""For each cluster that a test uses: the cluster, the time when the test got it, and the sizes of its logs then."""
+
+
+class _Mark(NamedTuple):
+    """The state of a cluster when a test began to use it."""
+
+    time: float
+    log_sizes: dict[str, tuple[Path, int]]
+
+
+_POOL: Final["pytest.StashKey[ClusterPool]"] = pytest.StashKey()
+_MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
+_FAILED: Final = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,28 +47,69 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
 
 
-def _cluster(request: pytest.FixtureRequest, service: str) -> "Cluster":
-    """Return the service's cluster, running, empty and without faults."""
-    from quorate.testing.cluster import Cluster
-
-    clusters = request.config.stash.setdefault(_CLUSTERS, {})
-    cluster = clusters.get(service)
-    if cluster is None:
-        nodes = int(request.config.getini("quorate_nodes"))
-        choice: dict[str, Any] = {service: nodes}
-        clusters[service] = cluster = Cluster(**choice).start()
-    else:
-        cluster.heal()
-        cluster.reset()
-    sizes = {name: path.stat().st_size for name, path in cluster.logs().items()}
-    request.node.stash.setdefault(_MARKS, []).append((cluster, time.time(), sizes))
-    return cluster
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker (pytest hook)."""
+    config.addinivalue_line(
+        "markers", "quorate(**services): configure quorate's fixtures with the arguments of quorate.testing.Cluster"
+    )
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
     """Close the clusters that the fixtures started (pytest hook)."""
-    for cluster in config.stash.get(_CLUSTERS, {}).values():
-        cluster.close()
+    if _POOL in config.stash:
+        config.stash[_POOL].close()
+
+
+def _spec(request: pytest.FixtureRequest, service: str) -> "Spec":
+    """Return the service's specification from the closest marker that has one, or else from ``quorate_nodes``."""
+    from quorate.errors import UsageError
+    from quorate.testing.specs import spec_of
+
+    for marker in request.node.iter_markers("quorate"):
+        if marker.args:
+            raise UsageError("the marker quorate takes only keywords, such as quorate(kafka=Kafka(nodes=1))")
+        specs = {name: spec_of(name, given) for name, given in marker.kwargs.items()}
+        if service in specs:
+            return specs[service]
+    nodes = request.config.getini("quorate_nodes")
+    if nodes not in ("1", "3", "5"):
+        raise UsageError(f"quorate_nodes in pytest's configuration is {nodes!r}, expected 1, 3 or 5")
+    return spec_of(service, int(nodes))
+
+
+@contextmanager
+def _for_test(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+    from quorate.testing.pool import ClusterPool
+
+    spec = _spec(request, service)
+    pool = request.config.stash.setdefault(_POOL, ClusterPool())
+    pooled = pool.acquire(spec)
+    try:
+        _mark(request.node, pooled.cluster)
+        yield pooled.cluster
+    finally:
+        # pytest keeps the frames of a failed test, and with them its clients, which may reconnect at any time.
+        (pool.discard if request.node.stash.get(_FAILED, False) else pool.release)(pooled)
+
+
+def _for_session(request: pytest.FixtureRequest, service: str) -> "Cluster":
+    from quorate.testing import Cluster
+
+    return Cluster(**_spec(request, service).argument)
+
+
+def _mark(item: pytest.Item, cluster: "Cluster") -> None:
+    sizes = {name: (path, path.stat().st_size) for name, path in cluster.logs().items()}
+    item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(time.time(), sizes))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Include the clusters of wider scopes, and those of the project's own fixtures, in the report (pytest hook)."""
+    module = sys.modules.get("quorate.testing.cluster")
+    if module is not None:
+        for cluster in module.owners(getattr(item, "funcargs", {}).values()):
+            _mark(item, cluster)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -63,46 +119,89 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     Fault times are in seconds since the test first used a cluster. Of each log, only the last lines written during the
     test are shown.
     """
+    if call.excinfo is not None:
+        item.stash[_FAILED] = True
     report = (yield).get_result()
-    if report.failed and (marks := item.stash.get(_MARKS, [])):
-        began = marks[0][1]
-        faults = sorted([fault for cluster, since, _ in marks for fault in cluster.faults if fault[0] >= since])
+    marks = {cluster: mark for cluster, mark in item.stash.get(_MARKS, {}).items() if cluster.running}
+    if report.failed and marks:
+        began = min(mark.time for mark in marks.values())
+        faults = sorted(fault for cluster, mark in marks.items() for fault in cluster.faults if fault[0] >= mark.time)
         lines = [f"{at - began:8.3f} s  {what}" for at, what in faults]
         report.sections.append(("injected faults", "\n".join(lines) or "nothing"))
-        for cluster, _, sizes in marks:
-            for name, path in cluster.logs().items():
+        for mark in marks.values():
+            for name, (path, size) in mark.log_sizes.items():
                 with path.open("rb") as file:
-                    file.seek(sizes.get(name, 0))
+                    file.seek(size)
                     logged = file.read().decode("utf-8", "replace").splitlines()
                 if logged:
                     report.sections.append((f"log of {name}", "\n".join(logged[-_LINES:])))
 
 
 @pytest.fixture
-def zookeeper(request: pytest.FixtureRequest) -> "ZooKeeper":
-    """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``."""
-    return _cluster(request, "zookeeper").zookeeper
-
-
-@pytest.fixture
-def kv(request: pytest.FixtureRequest) -> "Kv":
-    """Return the key-value store, which also serves Consul's API."""
-    return _cluster(request, "kv").kv
-
-
-@pytest.fixture
-def registry(request: pytest.FixtureRequest) -> "Registry":
-    """Return the service registry. Clients connect to ``registry.consul`` or ``registry.eureka``."""
-    return _cluster(request, "registry").registry
-
-
-@pytest.fixture
-def redis_sentinel(request: pytest.FixtureRequest) -> "Sentinel":
-    """Return sentinels that monitor a real Redis or Valkey master and its replicas."""
-    return _cluster(request, "sentinel").sentinel
-
-
-@pytest.fixture
-def kafka(request: pytest.FixtureRequest) -> "Kafka":
+def kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
     """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``."""
-    return _cluster(request, "kafka").kafka
+    with _for_test(request, "kafka") as cluster:
+        yield cluster.kafka
+
+
+@pytest.fixture
+def zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
+    """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``."""
+    with _for_test(request, "zookeeper") as cluster:
+        yield cluster.zookeeper
+
+
+@pytest.fixture
+def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
+    """Return sentinels that monitor a real Redis or Valkey master and its replicas."""
+    with _for_test(request, "sentinel") as cluster:
+        yield cluster.sentinel
+
+
+@pytest.fixture
+def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
+    """Return the key-value store, which also serves Consul's API."""
+    with _for_test(request, "kv") as cluster:
+        yield cluster.kv
+
+
+@pytest.fixture
+def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
+    """Return the service registry. Clients connect to ``registry.consul`` or ``registry.eureka``."""
+    with _for_test(request, "registry") as cluster:
+        yield cluster.registry
+
+
+@pytest.fixture(scope="session")
+def session_kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
+    """Return a separate cluster like ``kafka`` that keeps its addresses and data for the whole session."""
+    with _for_session(request, "kafka") as cluster:
+        yield cluster.kafka
+
+
+@pytest.fixture(scope="session")
+def session_zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
+    """Return a separate cluster like ``zookeeper`` that keeps its addresses and data for the whole session."""
+    with _for_session(request, "zookeeper") as cluster:
+        yield cluster.zookeeper
+
+
+@pytest.fixture(scope="session")
+def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
+    """Return a separate cluster like ``redis_sentinel`` that keeps its addresses and data for the whole session."""
+    with _for_session(request, "sentinel") as cluster:
+        yield cluster.sentinel
+
+
+@pytest.fixture(scope="session")
+def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
+    """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session."""
+    with _for_session(request, "kv") as cluster:
+        yield cluster.kv
+
+
+@pytest.fixture(scope="session")
+def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
+    """Return a separate cluster like ``registry`` that keeps its addresses and data for the whole session."""
+    with _for_session(request, "registry") as cluster:
+        yield cluster.registry

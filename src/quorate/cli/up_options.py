@@ -39,6 +39,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="a setting for all members of a service, such as kafka.num.partitions=6 (may be repeated)",
     )
     parser.add_argument(
+        "--security",
+        metavar="FILE",
+        help="a TOML file that makes services require passwords, tokens or TLS (see docs/security.md)",
+    )
+    parser.add_argument(
         "--port",
         metavar="NAME=PORT",
         action="append",

@@ -57,6 +57,8 @@ _FREE_RANGE = range(10_000, 32_000)
 """This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
 USUAL_BASE = 31_101
 """The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
+_BASES = range(USUAL_BASE, _FREE_RANGE.start, -10 * -(-PORTS_SPANNED // 10))
+"""The first ports of ranges that do not overlap, so that clusters which start together never choose the same port."""
 _LOCK_WAIT_SECONDS = 12.0
 _TRIES = 200
 _USUAL_NODES = 3
@@ -381,15 +383,16 @@ def _from_base(base: int, counts: Mapping[str, int]) -> Ports:
 
 
 def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> Ports:
+    """Return ports that follow one base. If no base is free, return none, so that they are chosen one by one."""
     pick = random.SystemRandom()
     for attempt in range(_TRIES):
-        base = pick.randrange(_FREE_RANGE.start // 100, _FREE_RANGE.stop // 100 - 1) * 100 + 1
+        base = pick.choice(_BASES)
         if first is not None and not attempt:
             base = first
         found = _from_base(base, counts)
         if _reserved(base) and not any(_unavailable_reason(port, HOST, bind) for port in _all_ports(found)):
             return found
-    raise UsageError("no free ports were found; name some with --port-base")
+    return {}
 
 
 def _reserved(base: int) -> bool:

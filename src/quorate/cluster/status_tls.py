@@ -8,17 +8,21 @@ from quorate.cluster.status import PendingProbe, Prober
 
 
 class TlsProber(Prober):
-    """A prober that performs a TLS handshake before each request."""
+    """A prober that performs a TLS handshake before a request, if the probe or the prober has a context."""
 
     would_block = (BlockingIOError, ssl.SSLWantReadError)
 
-    def __init__(self, selector: selectors.BaseSelector, context: ssl.SSLContext) -> None:
+    def __init__(self, selector: selectors.BaseSelector, context: ssl.SSLContext | None = None) -> None:
         super().__init__(selector)
         self._context = context
 
     def begin(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
+        context = pending_probe.probe.tls or self._context
+        if context is None:
+            self.send(pending_probe, sock)
+            return
         try:
-            pending_probe.sock = self._context.wrap_socket(
+            pending_probe.sock = context.wrap_socket(
                 sock, server_hostname=pending_probe.host, do_handshake_on_connect=False
             )
         except (OSError, ValueError) as error:

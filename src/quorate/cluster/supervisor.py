@@ -106,6 +106,10 @@ class Supervisor:
         self._ready: Callable[[], None] | None = ready
         self._selector = selectors.DefaultSelector()
         self._prober = Prober(self._selector)
+        if any(child.role_probe is not None and child.role_probe.probe.tls for child in children):
+            from quorate.cluster.status_tls import TlsProber
+
+            self._prober = TlsProber(self._selector)
         self._sockets: dict[str, tuple[socket.socket, str]] = {}
         """The notification socket and its path, by child name."""
         self._stop_seconds = stop_seconds

@@ -11,7 +11,30 @@ empty, healthy ensemble.
 """
 
 from quorate.cluster.control_client import ClusterError
+from quorate.inspection.kafka import Record
 from quorate.testing.cluster import Cluster
+from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Member, Service
+from quorate.testing.redis import RedisService, SentinelService
+from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, ZooKeeper
+from quorate.testing.store import KvService, RegistryService
+from quorate.testing.zookeeper import ZooKeeperService
 
-__all__ = ["Cluster", "ClusterError", "Member", "Service"]
+__all__ = [
+    "Cluster",
+    "ClusterError",
+    "Kafka",
+    "KafkaService",
+    "Kv",
+    "KvService",
+    "Member",
+    "Record",
+    "RedisService",
+    "Registry",
+    "RegistryService",
+    "Sentinel",
+    "SentinelService",
+    "Service",
+    "ZooKeeper",
+    "ZooKeeperService",
+]

@@ -1,16 +1,16 @@
 """Runs Quorate's asynchronous protocol clients for blocking code, on an event loop thread."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
 from quorate.errors import UsageError
 from quorate.runtime.loop_thread import LoopThread
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 Value = TypeVar("Value")
 
-_TIMEOUT_S: Final = 20.0
+TIMEOUT_S: Final = 60.0
+"""The default timeout of a call, in seconds."""
 
 
 class BlockingClient:
@@ -19,18 +19,14 @@ class BlockingClient:
     def __init__(self) -> None:
         self._thread = LoopThread("quorate-testing", lambda: UsageError("this cluster is closed"))
 
-    def run(self, work: Callable[[AsyncioEnvironment], Coroutine[Any, Any, Value]]) -> Value:
-        """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError after 20 s."""
+    def run(self, work: Coroutine[Any, Any, Value], timeout: float = TIMEOUT_S) -> Value:
+        """Run ``work`` on the thread, and return its result or raise its exception. Raises TimeoutError."""
 
         async def run() -> Value:
-            environment = AsyncioEnvironment(asyncio.get_running_loop())
             try:
-                async with asyncio.timeout(_TIMEOUT_S):
-                    return await work(environment)
+                return await asyncio.wait_for(work, timeout)
             except TimeoutError:
-                raise TimeoutError(f"the members did not respond within {_TIMEOUT_S:g} s") from None
-            finally:
-                environment.close()
+                raise TimeoutError(f"the members did not respond within {timeout:g} s") from None
 
         return self._thread.run(run())
 

@@ -1,24 +1,32 @@
 """A local cluster that lives as long as a test or a test session needs it."""
 
 import asyncio
+import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+import weakref
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services import SERVICES
+from quorate.cluster.services.table import ADMIN
 from quorate.errors import UsageError
-from quorate.testing.kafka import Kafka
-from quorate.testing.parts import SERVICE_TYPES, ServiceSet
-from quorate.testing.redis import Redis, Sentinel
-from quorate.testing.store import Kv, Registry
-from quorate.testing.zookeeper import ZooKeeper
+from quorate.testing.kafka import KafkaService
+from quorate.testing.members import Service
+from quorate.testing.parts import ServiceSet
+from quorate.testing.redis import RedisService, SentinelService
+from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
+from quorate.testing.store import KvService, RegistryService
+from quorate.testing.zookeeper import ZooKeeperService
 
 _STOP_SECONDS = 20.0
+_RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
 
 
 class Cluster:
@@ -31,40 +39,37 @@ class Cluster:
     def __init__(
         self,
         *,
-        zookeeper: int = 0,
-        kv: int = 0,
-        registry: int = 0,
-        sentinel: int = 0,
-        kafka: int = 0,
+        zookeeper: int | ZooKeeper = 0,
+        kv: int | Kv = 0,
+        registry: int | Registry = 0,
+        sentinel: int | Sentinel = 0,
+        kafka: int | Kafka = 0,
         data_dir: str | os.PathLike[str] | None = None,
     ) -> None:
-        """Choose the services to start. Each count is 1, 3 or 5, and all non-zero counts must be equal.
+        """Choose the services to start, each by its specification or by its number of members: 1, 3 or 5.
 
         Args:
-            zookeeper: The number of ZooKeeper servers.
-            kv: The number of key-value store members.
-            registry: The number of registry members. This also starts the store and ZooKeeper.
-            sentinel: The number of sentinels. As many real Redis or Valkey servers are started: a master and its
-                replicas.
-            kafka: The number of Kafka nodes.
+            zookeeper: The ZooKeeper servers.
+            kv: The members of the key-value store.
+            registry: The members of the registry. They serve the store too, and also start ZooKeeper.
+            sentinel: The sentinels. They also start real Redis or Valkey servers: a master and its replicas.
+            kafka: The Kafka nodes.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
 
         Raises:
-            UsageError: No service was chosen, or the counts are invalid.
+            UsageError: No service was chosen, or an argument is invalid.
         """
-        wanted = {"zookeeper": zookeeper, "kv": kv, "registry": registry, "sentinel": sentinel, "kafka": kafka}
-        request = {name: count for name, count in wanted.items() if count}
-        sizes = set(request.values())
-        if not request:
+        # An ensemble that is given replaces the registry's own, so it comes later.
+        wanted = {"kv": kv, "registry": registry, "zookeeper": zookeeper, "sentinel": sentinel, "kafka": kafka}
+        specs = [spec_of(name, given) for name, given in wanted.items() if given]
+        if not specs:
             raise UsageError(
                 f"the cluster has no service; expected one of {', '.join(wanted)}, such as Cluster(zookeeper=3)"
             )
-        if len(sizes) > 1 or not sizes <= {1, 3, 5}:
-            raise UsageError(f"members of a cluster are 1, 3 or 5, the same for each service, found {request}")
-        self._nodes = sizes.pop()
-        self._services = list(
-            dict.fromkeys(part for name in request for part in (SERVICE_TYPES[name].name, *SERVICE_TYPES[name].needs))
-        )
+        if kv and registry and specs[0] != Kv(specs[1].nodes):
+            raise UsageError("the registry's members serve the store too; configure both with registry alone")
+        self._specs = {name: part for spec in specs for name, part in spec.services.items()}
+        self._security = _security_file(self._specs)
         self._given_data_dir = None if data_dir is None else os.fspath(data_dir)
         self._parts: ServiceSet | None = None
         self._process: subprocess.Popen[bytes] | None = None
@@ -74,25 +79,43 @@ class Cluster:
         """Start the cluster, and return it once all members are serving.
 
         Raises:
-            ClusterError: The cluster could not start.
+            ClusterError: The cluster could not start, for example because a setting is invalid or a port is in use.
         """
+        if self.running:
+            raise ClusterError("the cluster is already running")
         self.data_dir = self._given_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
-        command += ["--nodes", str(self._nodes), "--services", ",".join(self._services)]
-        with tempfile.TemporaryFile() as output:
+        command += _options(self._specs)
+        with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
+            if self._security:
+                security.write(self._security)
+                security.flush()
+                command += ["--security", security.name]
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=output)
             try:
                 assert self._process.stdout is not None
                 if self._process.stdout.readline() != b"ready\n":
                     self._process.wait()
                     output.seek(0)
-                    lines = output.read().decode("utf-8", "replace").splitlines()
+                    lines = output.read().decode("utf-8", "replace").replace(f"{security.name}: ", "").splitlines()
                     raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'no output'}")
-                self._parts = ServiceSet(self.data_dir)
+                self._parts = ServiceSet(self.data_dir, self._specs)
+                for name in self._specs.keys() - set(self._parts.names):
+                    # Only an external program can be missing. The search raises the error that says how to install it.
+                    if (find := SERVICES[name].program) is not None:
+                        find(os.path.join(self.data_dir, name, "1"))
+                for service in self._parts.all():
+                    service._prepare()
             except BaseException:
                 self.close()
                 raise
+        _RUNNING.add(self)
         return self
+
+    @property
+    def running(self) -> bool:
+        """Whether the cluster has been started and not closed."""
+        return self._parts is not None
 
     def _running(self) -> ServiceSet:
         if self._parts is None:
@@ -100,34 +123,34 @@ class Cluster:
         return self._parts
 
     @property
-    def zookeeper(self) -> ZooKeeper:
+    def zookeeper(self) -> ZooKeeperService:
         """The ZooKeeper ensemble."""
-        return self._running().get(ZooKeeper)
+        return self._running().get(ZooKeeperService)
 
     @property
-    def kv(self) -> Kv:
+    def kv(self) -> KvService:
         """The key-value store."""
-        return self._running().get(Kv)
+        return self._running().get(KvService)
 
     @property
-    def registry(self) -> Registry:
+    def registry(self) -> RegistryService:
         """The service registry, with its Consul and Eureka addresses."""
-        return self._running().get(Registry)
+        return self._running().get(RegistryService)
 
     @property
-    def sentinel(self) -> Sentinel:
+    def sentinel(self) -> SentinelService:
         """The sentinels."""
-        return self._running().get(Sentinel)
+        return self._running().get(SentinelService)
 
     @property
-    def redis(self) -> Redis:
+    def redis(self) -> RedisService:
         """The Redis servers that the sentinels monitor."""
-        return self._running().get(Redis)
+        return self._running().get(RedisService)
 
     @property
-    def kafka(self) -> Kafka:
+    def kafka(self) -> KafkaService:
         """The Kafka brokers."""
-        return self._running().get(Kafka)
+        return self._running().get(KafkaService)
 
     def reset(self) -> None:
         """Delete the data of every service, without a restart."""
@@ -152,7 +175,13 @@ class Cluster:
 
     def close(self) -> None:
         """Stop all processes, and remove the temporary directory."""
+        _RUNNING.discard(self)
         if self._parts is not None:
+            if self._given_data_dir is None:
+                # The data is discarded, and a clean shutdown would wait for members that a fault has removed.
+                with suppress(ClusterError):
+                    for name in self.logs():
+                        self._parts.control.request("kill", member=name)
             self._parts.close()
             self._parts = None
         process, self._process = self._process, None
@@ -183,3 +212,35 @@ class Cluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await asyncio.to_thread(self.close)
+
+
+def owners(values: Iterable[object]) -> list[Cluster]:
+    """Return the running clusters that are among ``values``, or that have a service among them."""
+    found = [value._parts for value in values if isinstance(value, Cluster | Service)]
+    return [cluster for cluster in _RUNNING if cluster._parts in found]
+
+
+def _options(specs: Mapping[str, Spec]) -> list[str]:
+    """Return the options of ``quorate up`` for the sizes, ports and settings."""
+    options = ["--services", ",".join(f"{name}={spec.nodes}" for name, spec in specs.items())]
+    for name, spec in specs.items():
+        if spec.port:
+            options += ["--port", f"{'consul' if name == 'kv' else name}={spec.port}"]
+        booleans = ("no", "yes") if isinstance(spec, Sentinel) else ("false", "true")
+        for key, value in spec.config.items():
+            own = key.removeprefix("kv.") if name == "kv" else key
+            options += ["--set", f"{name}.{own}={text_of(value, booleans)}"]
+    return options
+
+
+def _security_file(specs: Mapping[str, Spec]) -> str:
+    """Return the content of the file for ``quorate up --security``, or "" if none is needed."""
+    lines = []
+    for name, spec in specs.items():
+        security = spec.security
+        if name != "redis" and (security.users or security.tls):
+            lines += [f"[{name}]", f"tls = {text_of(security.tls)}", f"mutual = {text_of(security.mutual)}"]
+            for user, password in security.users.items():
+                key = "password" if user == ADMIN else f"users.{json.dumps(user, ensure_ascii=False)}"
+                lines.append(f"{key} = {json.dumps(password, ensure_ascii=False)}")
+    return "\n".join(lines)

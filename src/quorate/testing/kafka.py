@@ -1,74 +1,244 @@
 """The Kafka brokers of a test cluster."""
 
 import asyncio
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError
-from quorate.common.address import split_host_port
-from quorate.common.environment import MILLISECOND
-from quorate.kafka.network.network_client import NodeConnection
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.testing.members import Member, Service
+from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
+from quorate.cluster.services.table import ADMIN, jaas_module
+from quorate.common.properties import escape
+from quorate.inspection.errors import AlreadyExistsError, NotFoundError
+from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Record
+from quorate.testing import kafka_admin
+from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.members import HostsService, Member
+from quorate.testing.specs import Kafka, text_of
 
-_TIMEOUT: Final = 10_000 * MILLISECOND
-_METADATA: Final = 9
-_INTERNAL: Final = ("__consumer_offsets", "__transaction_state")
+Value = TypeVar("Value")
+
+_POLL_S: Final = 0.02
 
 
-class Kafka(Service):
-    """The Kafka brokers. ``hosts`` is the value for ``bootstrap.servers``, and ``leader`` is the active controller."""
+class KafkaService(HostsService):
+    """The Kafka brokers. ``hosts`` is the value for ``bootstrap.servers``, and ``leader`` is the active controller.
+
+    The helpers connect as ``admin``, retry while leaders change, and raise a ``QuorateError`` if they fail. In the
+    methods that return client settings, ``user`` is ``admin`` or one of the specification's ``users``.
+    """
 
     name = "kafka"
     leader_role = "controller"
 
-    async def _request(
-        self, env: AsyncioEnvironment, address: str, api: Api, version: int, message: Message
-    ) -> Message:
-        future: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
-        connection = NodeConnection(env, split_host_port(address), "quorate-testing", lambda _: None, _TIMEOUT)
-        try:
-            connection.send_request(api, version, message, future.set_result)
-            response = await future
-        finally:
-            connection.abort()
-        if response is None:
-            raise ClusterError(f"the broker {address} does not respond")
-        return response
+    def _run(self, work: Callable[[KafkaClient], Awaitable[Value]], extra_seconds: float = 0.0) -> Value:
+        password = self._credentials.get("password")
+        login = Login("PLAIN", ADMIN, password) if password else None
 
-    async def _topics(self, env: AsyncioEnvironment) -> Any:
-        address = self.leader.address
-        request = {"topics": None, "allow_auto_topic_creation": False}
-        return (await self._request(env, address, Api.METADATA, _METADATA, request))["topics"]
+        async def run() -> Value:
+            async with KafkaClient(self.hosts, tls=self.ssl_context(), login=login, timeout=TIMEOUT_S / 2) as client:
+                return await work(client)
+
+        return self._client.run(run(), TIMEOUT_S + extra_seconds)
+
+    # ---- Helpers
+
+    def create_topic(
+        self,
+        name: str,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, str | int | float | bool] | None = None,
+    ) -> None:
+        """Create a topic, and return once the brokers know it. The defaults are those of the brokers."""
+        settings = {key: text_of(value) for key, value in (config or {}).items()}
+        self._run(lambda client: client.create_topic(name, partitions, replication_factor, settings))
+
+    def produce(
+        self,
+        topic: str,
+        *values: bytes | str | None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str | None] | None = None,
+        partition: int | None = None,
+    ) -> list[Record]:
+        """Write one record for each value, and return them with their offsets once they are acknowledged.
+
+        A missing topic is created. Text is encoded as UTF-8, and the value None is a tombstone. The records of one call
+        go to one partition, which the key selects as in Kafka's Java producer.
+        """
+        pairs = [(name, _encoded(value)) for name, value in (headers or {}).items()]
+        records = [NewRecord(_encoded(value), _encoded(key), pairs, partition) for value in values]
+
+        async def work(client: KafkaClient) -> list[Record]:
+            if topic not in [found.name for found in await client.topics(offsets=False)]:
+                with suppress(AlreadyExistsError):
+                    await client.create_topic(topic)
+            return await client.produce(topic, records)
+
+        return self._run(work)
+
+    def records(self, topic: str, *, at_least: int = 0, timeout: float = 30.0) -> list[Record]:
+        """Return all records of a topic, without those of open or aborted transactions. No group is joined.
+
+        Each partition is in order, and the partitions are merged by timestamp.
+
+        Args:
+            topic: The topic's name.
+            at_least: Wait until the topic exists and has this many records.
+            timeout: How long to wait for them, in seconds.
+
+        Raises:
+            TimeoutError: The topic has too few records.
+        """
+        found: list[Record] = []
+
+        async def missing(client: KafkaClient) -> str:
+            try:
+                found[:] = await client.read(topic, limit=None, max_bytes=None)
+            except NotFoundError as error:
+                if not at_least:
+                    raise
+                return str(error)
+            return f"topic {topic} has {len(found)} records, expected {at_least}" if len(found) < at_least else ""
+
+        self._wait(missing, timeout)
+        return found
+
+    def wait_for_group(self, group: str, topic: str, *, timeout: float = 30.0) -> None:
+        """Wait until a consumer group has committed its offsets beyond all records that the topic has now.
+
+        The group need not exist yet. Transaction markers and aborted records do not count as lag.
+
+        Raises:
+            TimeoutError: The group is still behind after ``timeout`` seconds.
+        """
+        newest: dict[int, int] = {}
+
+        async def find_newest(client: KafkaClient) -> None:
+            for partition in (await client.topic(topic, offsets=False)).partitions:
+                for record in await client.read(topic, partitions=[partition.id], last=1):
+                    newest[partition.id] = record.offset
+
+        async def missing(client: KafkaClient) -> str:
+            try:
+                offsets = (await client.group(group)).offsets if newest else []
+            except NotFoundError as error:
+                return str(error)
+            committed = {offset.partition: offset.committed for offset in offsets if offset.topic == topic}
+            return "; ".join(
+                f"group {group} has committed {committed.get(number)} in {topic}-{number}, expected {last + 1}"
+                for number, last in newest.items()
+                if (committed.get(number) or 0) <= last
+            )
+
+        self._run(find_newest)
+        self._wait(missing, timeout)
+
+    def _wait(self, missing: Callable[[KafkaClient], Awaitable[str]], timeout: float) -> None:
+        """Poll until ``missing`` returns "". Otherwise it describes what is missing, for the TimeoutError."""
+
+        async def work(client: KafkaClient) -> str:
+            clock = asyncio.get_running_loop().time
+            until = clock() + timeout
+            while True:
+                reason = await missing(client)
+                if not reason or clock() >= until:
+                    return reason
+                await asyncio.sleep(_POLL_S)
+
+        if reason := self._run(work, timeout):
+            raise TimeoutError(f"after {timeout:g} s, {reason}")
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
-        """Return the broker that leads a partition. Raises ClusterError if there is none."""
-        for found in self._client.run(self._topics):
-            for led in found["partitions"]:
-                if (found["name"], led["partition_index"]) == (topic, partition) and led["leader_id"] > 0:
-                    return self[led["leader_id"]]
-        raise ClusterError(f"partition {partition} of {topic} has no leader")
+        """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""
+        leaders: list[Member] = []
+
+        async def missing(client: KafkaClient) -> str:
+            partitions = (await client.topic(topic, offsets=False)).partitions
+            if not 0 <= partition < len(partitions):
+                raise NotFoundError(f"topic {topic} has no partition {partition}")
+            # A broker may still name a leader that has just been killed.
+            leaders[:] = [self[number] for number in [partitions[partition].leader] if number and self[number].pid]
+            return "" if leaders else f"partition {partition} of {topic} has no leader"
+
+        try:
+            self._wait(missing, TIMEOUT_S / 2)
+        except (TimeoutError, NotFoundError) as error:
+            raise ClusterError(str(error)) from None
+        return leaders[0]
+
+    # ---- Client settings
+
+    @property
+    def _mechanism(self) -> str:
+        return (self._spec.sasl or "") if isinstance(self._spec, Kafka) else self._credentials.get("mechanism", "")
+
+    def _settings(self, user: str, names: str) -> dict[str, Any]:
+        """Return the settings that apply. ``names`` has a client's names for the values below, or "-" to omit one."""
+        password = self._password(user)
+        values = (
+            self.hosts,
+            security_protocol(bool(password), bool(self.ca_file)),
+            self._mechanism,
+            password and user,
+            password,
+            self.ca_file,
+            self.certificate_file,
+            self.key_file,
+        )
+        return {name: value for name, value in zip(names.split(), values, strict=True) if value and name != "-"}
+
+    def confluent_config(self, user: str = ADMIN) -> dict[str, Any]:
+        """Return the settings for confluent-kafka and librdkafka: ``Producer(kafka.confluent_config())``."""
+        return self._settings(
+            user,
+            "bootstrap.servers security.protocol sasl.mechanism sasl.username sasl.password "
+            "ssl.ca.location ssl.certificate.location ssl.key.location",
+        )
+
+    def kafka_python_config(self, user: str = ADMIN) -> dict[str, Any]:
+        """Return the arguments for kafka-python: ``KafkaProducer(**kafka.kafka_python_config())``."""
+        names = "bootstrap_servers security_protocol sasl_mechanism sasl_plain_username sasl_plain_password - - -"
+        return self._settings(user, names) | ({"ssl_context": self.ssl_context()} if self.ca_file else {})
+
+    def aiokafka_config(self, user: str = ADMIN) -> dict[str, Any]:
+        """Return the arguments for aiokafka: ``AIOKafkaProducer(**kafka.aiokafka_config())``."""
+        return self.kafka_python_config(user)
+
+    def java_properties(self, user: str = ADMIN) -> str:
+        """Return the text of a properties file for Kafka's Java clients, and for its tools (``--command-config``)."""
+        settings = self._settings(user, "bootstrap.servers security.protocol sasl.mechanism - - - - -")
+        if password := self._password(user):
+            module = PLAIN_MODULE if self._mechanism == "PLAIN" else SCRAM_MODULE
+            settings["sasl.jaas.config"] = jaas_module(module, {"username": user, "password": password})
+        for store, path in (("truststore", self.ca_file), ("keystore", self._key_store)):
+            if path:
+                settings |= {f"ssl.{store}.type": "PEM", f"ssl.{store}.location": path}
+        return "".join(f"{key}={escape(value)}\n" for key, value in settings.items())
+
+    def env(self, user: str = ADMIN) -> dict[str, str]:
+        """Return ``confluent_config`` as environment variables, such as ``KAFKA_BOOTSTRAP_SERVERS``."""
+        return {f"KAFKA_{key.upper().replace('.', '_')}": value for key, value in self.confluent_config(user).items()}
+
+    # ---- Life cycle
 
     def reset(self) -> None:
-        """Delete all topics except Kafka's internal ones, and all consumer groups, which must be empty."""
+        """Abort all transactions, and delete all groups and topics. The members of a group are removed first."""
+        self._run(kafka_admin.delete_data)
 
-        async def work(env: AsyncioEnvironment) -> None:
-            names = [topic["name"] for topic in await self._topics(env) if topic["name"] not in _INTERNAL]
-            if names:
-                request = {"topic_names": names, "timeout_ms": 10_000}
-                response = await self._request(env, self.leader.address, Api.DELETE_TOPICS, 5, request)
-                _check(response["responses"], "name", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-            for address in self.hosts.split(","):
-                groups = (await self._request(env, address, Api.LIST_GROUPS, 3, {}))["groups"]
-                if groups:
-                    request = {"groups_names": [group["group_id"] for group in groups]}
-                    response = await self._request(env, address, Api.DELETE_GROUPS, 2, request)
-                    _check(response["results"], "group_id", ErrorCode.GROUP_ID_NOT_FOUND)
+    def _prepare(self) -> None:
+        self._run(lambda client: kafka_admin.await_brokers(client, len(self.members)))
+        if self._spec is not None and self._mechanism.startswith("SCRAM"):
+            users = self._spec.security.users
+            self._run(lambda client: kafka_admin.add_scram_users(client, self._mechanism, users))
 
-        self._client.run(work)
+    def _has_clients(self) -> bool:
+        return self._run(kafka_admin.has_clients)
+
+    def _remains(self) -> object:
+        return self._run(kafka_admin.dynamic_settings)
 
 
-def _check(results: list[Message], name: str, gone: ErrorCode) -> None:
-    for result in results:
-        if result["error_code"] not in (0, gone):
-            raise ClusterError(f"{result[name]} cannot be deleted: {ErrorCode(result['error_code']).name}")
+def _encoded(value: bytes | str | None) -> bytes | None:
+    return value.encode() if isinstance(value, str) else value

@@ -1,14 +1,45 @@
 """The services and members of a test cluster: their addresses, roles and faults."""
 
+import os
+import ssl
 import time
-from collections.abc import Iterator, Sequence
-from typing import Any, ClassVar, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Final, Protocol, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
-from quorate.testing.blocking_client import BlockingClient
+from quorate.cluster.services.table import ADMIN, KEY_STORE
+from quorate.errors import UsageError
+from quorate.runtime.tls.context import client_context
+from quorate.testing.blocking_client import TIMEOUT_S, BlockingClient
+from quorate.testing.specs import Spec
 
-_TIMEOUT_S: Final = 20.0
+Value = TypeVar("Value")
+Part = TypeVar("Part", bound="Service")
+
 _PAUSE: Final = 0.002
+_PAUSE_MAX: Final = 0.05
+
+
+def wait_for(poll: Callable[[], Value | None], failure: str) -> Value:
+    """Return the first true result of ``poll``. Raises ClusterError with ``failure`` after a minute."""
+    until, pause = time.monotonic() + TIMEOUT_S, _PAUSE
+    while not (found := poll()):
+        if time.monotonic() > until:
+            raise ClusterError(f"{failure} within {TIMEOUT_S:g} s")
+        time.sleep(pause)
+        pause = min(2 * pause, _PAUSE_MAX)
+    return found
+
+
+class Parts(Protocol):
+    """The state that the services of one cluster share. See ``parts.ServiceSet``."""
+
+    control: ControlClient
+    client: BlockingClient
+    specs: Mapping[str, Spec]
+    credentials: Mapping[str, Mapping[str, str]]
+
+    def get(self, kind: type[Part]) -> Part: ...
 
 
 class Member:
@@ -109,14 +140,42 @@ class Service:
     leader_role: ClassVar[str] = "leader"
     """The role that ``quorate status`` shows for the leader."""
 
-    def __init__(self, control: ControlClient, client: BlockingClient, name: str) -> None:
-        self._control = control
-        self._client = client
-        prefix = f"{name}/"
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self._control = control = parts.control
+        self._client = parts.client
+        self._spec = parts.specs.get(self.name)
+        self._credentials = parts.credentials.get(self.name, {})
+        prefix = f"{self.name}/"
         rows = [row for row in control.request("members") if row["name"].startswith(prefix)]
         self.members: Sequence[Member] = [Member(control, row["name"]) for row in rows]
-        self.hosts = ",".join(row["address"] for row in rows)
-        """The client addresses, as ``host:port,host:port,…``."""
+        self.addresses: Sequence[str] = [row["address"] for row in rows]
+        """Each member's client address, as ``host:port``."""
+        self.ca_file = self._credentials.get("ca")
+        """With TLS, the path of the CA's certificate. Otherwise None."""
+        self.certificate_file = self._credentials.get("certificate")
+        """With mutual TLS, the path of a client certificate for ``CN=admin``. Otherwise None."""
+        self.key_file = self._credentials.get("key")
+        """With mutual TLS, the path of that certificate's key. Otherwise None."""
+
+    def ssl_context(self) -> ssl.SSLContext | None:
+        """Return a new context for clients, or None if the service does not use TLS."""
+        return client_context(self.ca_file, self.certificate_file or "", self.key_file or "") if self.ca_file else None
+
+    @property
+    def _key_store(self) -> str | None:
+        return self.key_file and os.path.join(os.path.dirname(self.key_file), KEY_STORE)
+
+    def _password(self, user: str) -> str:
+        """Return a user's password, which is "" for ``admin`` if clients do not log in. Raises UsageError."""
+        users = {**(self._spec.security.users if self._spec else {}), ADMIN: self._credentials.get("password", "")}
+        if user not in users:
+            raise UsageError(f"{self.name} has no user {user!r}, expected one of {', '.join(users)}")
+        return users[user]
+
+    def _env(self, prefix: str, **values: str | None) -> dict[str, str]:
+        values |= {"CA_FILE": self.ca_file, "CERT_FILE": self.certificate_file, "KEY_FILE": self.key_file}
+        return {f"{prefix}_{name}": value for name, value in values.items() if value}
 
     def __getitem__(self, number: int) -> Member:
         """Return a member by its number, which starts at 1 as in ``service/number``. Raises IndexError."""
@@ -139,15 +198,14 @@ class Service:
     def leader(self) -> Member:
         """The current leader. A member that is cut off from the majority does not count.
 
-        This waits for an election, and raises ClusterError if there is no leader after 20 seconds.
+        This waits for an election, and raises ClusterError if there is no leader after a minute.
         """
-        until = time.monotonic() + _TIMEOUT_S
-        while time.monotonic() < until:
+
+        def only() -> Member | None:
             leading = self._leading()
-            if len(leading) == 1:
-                return leading[0]
-            time.sleep(_PAUSE)
-        raise ClusterError(f"none of {self.hosts} became the leader within {_TIMEOUT_S:g} s")
+            return leading[0] if len(leading) == 1 else None
+
+        return wait_for(only, f"none of {', '.join(self.addresses)} became the leader")
 
     @property
     def followers(self) -> Sequence[Member]:
@@ -184,3 +242,25 @@ class Service:
     def reset(self) -> None:
         """Delete everything that clients have stored."""
         raise NotImplementedError
+
+    # ---- Hooks for ``Cluster``
+
+    def _prepare(self) -> None:
+        """Finish the start, once all members are serving."""
+
+    def _has_clients(self) -> bool:
+        """Return whether the members know of a client that may still act."""
+        return False
+
+    def _remains(self) -> object:
+        """Return the state that clients can change and ``reset`` does not restore, for comparison."""
+        raise NotImplementedError
+
+
+class HostsService(Service):
+    """A service whose clients take one connection string."""
+
+    @property
+    def hosts(self) -> str:
+        """The client addresses, as ``host:port,host:port,…``."""
+        return ",".join(self.addresses)

@@ -1,63 +1,72 @@
 """The services of a running cluster, for ``Cluster`` and ``quorate fault``."""
 
+from collections.abc import Mapping
 from typing import Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.testing.blocking_client import BlockingClient
-from quorate.testing.kafka import Kafka
+from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
-from quorate.testing.redis import Redis, Sentinel
-from quorate.testing.store import Kv, Registry
-from quorate.testing.zookeeper import ZooKeeper
+from quorate.testing.redis import RedisService, SentinelService
+from quorate.testing.specs import Spec
+from quorate.testing.store import KvService, RegistryService
+from quorate.testing.zookeeper import ZooKeeperService
 
 Part = TypeVar("Part", bound=Service)
 
 SERVICE_TYPES: Final[dict[str, type[Service]]] = {
-    "registry": Registry,
-    "kv": Kv,
-    "zookeeper": ZooKeeper,
-    "sentinel": Sentinel,
-    "redis": Redis,
-    "kafka": Kafka,
+    "registry": RegistryService,
+    "kv": KvService,
+    "zookeeper": ZooKeeperService,
+    "sentinel": SentinelService,
+    "redis": RedisService,
+    "kafka": KafkaService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""
 
 
 class ServiceSet:
-    """The services of the cluster in ``data_dir``. Raises UsageError if no ``quorate up`` is running there."""
+    """The services of the cluster in ``data_dir``. Raises UsageError if no ``quorate up`` is running there.
 
-    def __init__(self, data_dir: str) -> None:
+    ``specs`` are the specifications from which it was started, by service, if they are known.
+    """
+
+    def __init__(self, data_dir: str, specs: Mapping[str, Spec] | None = None) -> None:
         self.control = ControlClient(data_dir)
-        self._services = list(dict.fromkeys(row["name"].partition("/")[0] for row in self.control.request("members")))
-        self._client = BlockingClient()
+        self.client = BlockingClient()
+        self.specs = specs or {}
+        self.credentials: Mapping[str, Mapping[str, str]] = self.control.request("describe")["credentials"]
+        self.names = list(dict.fromkeys(row["name"].partition("/")[0] for row in self.control.request("members")))
         self._made: dict[type[Service], Service] = {}
 
     def _missing(self, kind: type[Service]) -> list[str]:
-        return [name for name in (kind.name, *kind.needs) if name not in self._services]
+        return [name for name in (kind.name, *kind.needs) if name not in self.names]
 
     def get(self, kind: type[Part]) -> Part:
         """Return the service of this type. Raises ClusterError if the cluster does not run it."""
         if missing := self._missing(kind):
-            raise ClusterError(f"this cluster has no {missing[0]}; it has {', '.join(self._services)}")
+            raise ClusterError(f"this cluster has no {missing[0]}; it has {', '.join(self.names)}")
         part = self._made.get(kind)
         if part is None:
-            part = self._made[kind] = kind(self.control, self._client, kind.name)
+            part = self._made[kind] = kind(self)
         assert isinstance(part, kind)
         return part
+
+    def all(self) -> list[Service]:
+        """Return all running services."""
+        return [self.get(kind) for kind in SERVICE_TYPES.values() if not self._missing(kind)]
 
     def reset(self, name: str | None = None) -> None:
         """Delete the data of the service ``name``, or of all running services.
 
         Raises:
-            ClusterError: The reset failed, or the cluster was started without ``--faults``.
+            QuorateError: The reset failed, or the cluster was started without ``--faults``.
         """
         self.control.request("may_reset")
-        for kind in (
-            [SERVICE_TYPES[name]] if name else [kind for kind in SERVICE_TYPES.values() if not self._missing(kind)]
-        ):
-            self.get(kind).reset()
+        for service in [self.get(SERVICE_TYPES[name])] if name else self.all():
+            service.reset()
 
     def close(self) -> None:
         """Close the control connection and the client. The cluster keeps running."""
         self.control.close()
-        self._client.close()
+        self.client.close()

@@ -1,37 +1,176 @@
 """The real Redis or Valkey servers of a test cluster, and the sentinels that monitor them."""
 
 import socket
-from typing import Final
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services.sentinel import MASTER
+from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
-from quorate.testing.members import Service
+from quorate.sentinel.protocol import resp
+from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.members import Member, Service, wait_for
 
-_TIMEOUT_S: Final = 20.0
+_QUERY_TIMEOUT_S: Final = 1.0
+"""The timeout for one sentinel's view, which is asked again or replaced by the others'."""
+_MASTER_SETTINGS: Final = (b"name", b"port", b"quorum", b"down-after-milliseconds", b"failover-timeout")
+_MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num-other-sentinels")
 
 
-class Redis(Service):
-    """The Redis servers. ``leader`` is the master."""
+class _RespService(Service):
+    @property
+    def hosts(self) -> list[tuple[str, int]]:
+        """The client addresses, as the pairs of host and port that redis-py takes."""
+        return [split_host_port(address) for address in self.addresses]
+
+    @property
+    def password(self) -> str | None:
+        """The password of the sentinels and the Redis servers, or None."""
+        return self._password(ADMIN) or None
+
+    def _command(self, address: str, *words: str, timeout: float = TIMEOUT_S) -> Any:
+        """Return the reply to a command. Raises ClusterError for an error reply, or OSError."""
+        commands = [*([("AUTH", self.password)] if self.password else []), words]
+        host, port = split_host_port(address)
+        parser, context = resp.ReplyParser(), self.ssl_context()
+        replies: list[Any] = []
+        with (
+            socket.create_connection((host, port), timeout) as plain,
+            context.wrap_socket(plain, server_hostname=host) if context else plain as connection,
+        ):
+            connection.sendall(b"".join(resp.command(*command) for command in commands))
+            while len(replies) < len(commands):
+                if not (data := connection.recv(1 << 16)):
+                    raise ConnectionError(f"{address} closed the connection")
+                replies += parser.feed(data)
+        if isinstance(replies[-1], resp.ReplyError):
+            raise ClusterError(f"{address} rejected {words[0]}: {replies[-1]}")
+        return replies[-1]
+
+
+class RedisService(_RespService):
+    """The Redis servers. ``leader`` is the server that considers itself the master."""
 
     name = "redis"
     leader_role = "master"
 
     def reset(self) -> None:
-        """Send FLUSHALL to the master."""
-        host, port = split_host_port(self.leader.address)
-        with socket.create_connection((host, port), _TIMEOUT_S) as connection:
-            connection.sendall(b"FLUSHALL\r\n")
-            response = connection.recv(1024)
-        if response != b"+OK\r\n":
-            raise ClusterError(f"{host}:{port} rejected FLUSHALL: {response.decode('utf-8', 'replace').strip()}")
+        """Delete all keys, scripts and functions."""
+        master = self.leader.address
+        self._command(master, "FLUSHALL")
+        with suppress(ClusterError):  # Redis 6 has no functions.
+            self._command(master, "FUNCTION", "FLUSH")
+        for member in self.members:
+            if member.pid:
+                self._command(member.address, "SCRIPT", "FLUSH")
+
+    def _has_clients(self) -> bool:
+        lines = [line for address in self.addresses for line in self._command(address, "CLIENT", "LIST").splitlines()]
+        ours = (b" name=sentinel-", b" flags=S ", b" flags=M ", b" cmd=client")
+        return any(not any(mark in line for mark in ours) for line in lines)
+
+    def _remains(self) -> object:
+        return [
+            (_mapping(self._command(address, "CONFIG", "GET", "*")), self._command(address, "ACL", "LIST"))
+            for address in self.addresses
+        ]
 
 
-class Sentinel(Service):
-    """The sentinels. ``hosts`` are their addresses, and ``master_name`` names the master that they monitor."""
+class SentinelService(_RespService):
+    """The sentinels, and the Redis servers that they monitor under the name ``master_name``."""
 
     name = "sentinel"
     needs = ("redis",)
-    master_name: Final = "mymaster"
+    master_name: Final = MASTER
+
+    @cached_property
+    def redis(self) -> RedisService:
+        """All Redis servers, whatever their roles are."""
+        return self._parts.get(RedisService)
+
+    @property
+    def master(self) -> Member:
+        """The running Redis server that a majority of the sentinels names as the master.
+
+        This waits for a failover, and raises ClusterError if there is no such server after a minute.
+        """
+
+        def agreed() -> Member | None:
+            views = self._views()
+            # Unless a partition prevents it, wait for all sentinels, because a client may ask any of them.
+            partitioned = any(row["lost"] for row in self._control.request("members"))
+            if not partitioned and len({view[b"port"] for view in views}) > 1:
+                return None
+            named = Counter(view[b"port"] for view in views if b"down" not in view[b"flags"])
+            for server in self.redis:
+                if 2 * named[str(server.ports["server"]).encode()] > len(self.members) and server.role == "master":
+                    return server
+            return None
+
+        return wait_for(agreed, "the sentinels did not agree on a running master")
+
+    @property
+    def replicas(self) -> Sequence[Member]:
+        """All Redis servers other than ``master``."""
+        master = self.master
+        return [server for server in self.redis if server != master]
+
+    def redis_py_config(self) -> dict[str, Any]:
+        """Return the arguments for redis-py, also with asyncio: ``Sentinel(**redis_sentinel.redis_py_config())``."""
+        options: dict[str, Any] = {"password": self.password} if self.password else {}
+        if self.ca_file:
+            options |= {"ssl": True, "ssl_ca_certs": self.ca_file}
+        if self.certificate_file:
+            options |= {"ssl_certfile": self.certificate_file, "ssl_keyfile": self.key_file}
+        # Without options of its own, redis-py applies the caller's socket timeouts to the sentinels too.
+        return {"sentinels": self.hosts, **options, **({"sentinel_kwargs": dict(options)} if options else {})}
+
+    def env(self) -> dict[str, str]:
+        """Return ``REDIS_SENTINEL_HOSTS``, ``REDIS_SENTINEL_MASTER``, and those that apply of the following.
+
+        They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        """
+        hosts = ",".join(self.addresses)
+        return self._env("REDIS", SENTINEL_HOSTS=hosts, SENTINEL_MASTER=MASTER, PASSWORD=self.password)
+
+    def _views(self) -> list[dict[bytes, bytes]]:
+        """Return what each responsive sentinel knows about the master."""
+        views = []
+        for address in self.addresses:
+            with suppress(OSError):
+                views.append(_mapping(self._command(address, "SENTINEL", "MASTER", MASTER, timeout=_QUERY_TIMEOUT_S)))
+        return views
 
     def reset(self) -> None:
-        """Do nothing, because clients store no data in sentinels."""
+        """Delete the data of the Redis servers. Clients store none in the sentinels."""
+        self.redis.reset()
+
+    def _prepare(self) -> None:
+        """Wait until the sentinels know each other and the replicas. Before that, they cannot fail over."""
+        expected = [(len(self.members) - 1, len(self.redis.members) - 1)] * len(self.members)
+
+        def ready() -> bool:
+            return [(int(view[b"num-other-sentinels"]), int(view[b"num-slaves"])) for view in self._views()] == expected
+
+        wait_for(ready, "the sentinels did not discover each other and the replicas")
+
+    def _remains(self) -> object:
+        return [
+            (
+                [
+                    [_mapping(master)[name] for name in _MASTER_SETTINGS + _MASTER_STATE]
+                    for master in self._command(address, "SENTINEL", "MASTERS")
+                ],
+                self._command(address, "SENTINEL", "CONFIG", "GET", "*"),
+                self._command(address, "ACL", "LIST"),
+            )
+            for address in self.addresses
+        ]
+
+
+def _mapping(reply: list[bytes]) -> dict[bytes, bytes]:
+    return dict(zip(reply[::2], reply[1::2], strict=True))

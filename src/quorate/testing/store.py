@@ -4,25 +4,59 @@ import json
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPSConnection
 from typing import Any, Final
 from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
-from quorate.testing.members import Service
+from quorate.cluster.services import HOST
+from quorate.kv.client.aio import Client
+from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.members import HostsService
 
-_TIMEOUT_S: Final = 20.0
+_OWN_NODE: Final = "quorate"
 _CONCURRENCY: Final = 32
 """The number of concurrent deregistrations, which share the ensemble's syncs."""
 
 
-class _Consul(Service):
+class _Consul(HostsService):
     name = "kv"
 
     @property
     def consul(self) -> str:
         """The addresses of Consul's API, as ``host:port,host:port,…``. A client may use any of them."""
-        return ",".join(f"127.0.0.1:{member.ports['http']}" for member in self.members)
+        return ",".join(f"{HOST}:{member.ports['http']}" for member in self.members)
+
+    @property
+    def token(self) -> str | None:
+        """The management token, or None without ACLs."""
+        return self._credentials.get("token")
+
+    @property
+    def _scheme(self) -> str:
+        return "https" if self.ca_file else "http"
+
+    def py_consul_config(self) -> dict[str, Any]:
+        """Return the arguments for py-consul, which takes only one address: ``Consul(**kv.py_consul_config())``."""
+        return {
+            "host": HOST,
+            "port": self[1].ports["http"],
+            "token": self.token,
+            "scheme": self._scheme,
+            "verify": self.ca_file or True,
+            "cert": self.certificate_file and (self.certificate_file, self.key_file),
+        }
+
+    def env(self) -> dict[str, str]:
+        """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply."""
+        values = {
+            "CONSUL_HTTP_ADDR": f"{self._scheme}://{HOST}:{self[1].ports['http']}",
+            "CONSUL_HTTP_TOKEN": self.token,
+            "CONSUL_CACERT": self.ca_file,
+            "CONSUL_CLIENT_CERT": self.certificate_file,
+            "CONSUL_CLIENT_KEY": self.key_file,
+        }
+        return {name: value for name, value in values.items() if value}
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, expiring the store's leases and Consul's sessions whose TTL has passed.
@@ -35,9 +69,15 @@ class _Consul(Service):
 
     def _request(self, method: str, path: str, body: Any = None, port: int = 0) -> Any:
         """Send a request to ``port``, or to the leader, which need not forward it. Raises ClusterError."""
-        connection = HTTPConnection("127.0.0.1", port or self.leader.ports["http"], timeout=_TIMEOUT_S)
+        port, context = port or self.leader.ports["http"], self.ssl_context()
+        connection = (
+            HTTPSConnection(HOST, port, timeout=TIMEOUT_S, context=context)
+            if context
+            else HTTPConnection(HOST, port, timeout=TIMEOUT_S)
+        )
+        headers = {"X-Consul-Token": self.token} if self.token else {}
         try:
-            connection.request(method, path, None if body is None else json.dumps(body))
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read().decode()
         finally:
@@ -47,30 +87,51 @@ class _Consul(Service):
         return json.loads(text) if text else None
 
 
-class Kv(_Consul):
+class KvService(_Consul):
     """The key-value store. ``hosts`` are the addresses for ``quorate.kv.client``."""
 
     def reset(self) -> None:
         """Delete all keys and Consul sessions."""
+        # The keys go first, because the end of a session would start the lock delay of those that it holds.
+        self._request("DELETE", "/v1/kv/?recurse=true")
         for session in self._request("GET", "/v1/session/list"):
             self._request("PUT", f"/v1/session/destroy/{session['ID']}")
-        self._request("DELETE", "/v1/kv/?recurse=true")
+
+    def _remains(self) -> object:
+        async def status(address: str) -> dict[str, Any]:
+            async with Client(address, timeout=TIMEOUT_S, tls=self.ssl_context()) as client:
+                return await client.status()
+
+        shards = self._client.run(status(self.leader.address))["shards"]
+        return [[shard[name] for name in ("keys", "leases", "delays", "intents", "watches")] for shard in shards]
 
 
-class Registry(_Consul):
+class RegistryService(_Consul):
     """The service registry. Consul clients connect to ``consul``, and Curator clients to the ZooKeeper ensemble."""
 
     needs = ("zookeeper",)
 
     @property
     def eureka(self) -> Sequence[str]:
-        """The service URLs for Eureka clients."""
-        return [f"http://127.0.0.1:{member.ports['http']}/eureka/" for member in self.members]
+        """The service URLs for Eureka clients. With ACLs, they contain the token."""
+        login = f"admin:{quote(self.token, safe='')}@" if self.token else ""
+        return [f"{self._scheme}://{login}{HOST}:{member.ports['http']}/eureka/" for member in self.members]
+
+    def env(self) -> dict[str, str]:
+        """Return Consul's variables, and ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` for Spring Cloud."""
+        return {**super().env(), "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE": ",".join(self.eureka)}
+
+    def _remains(self) -> object:
+        paths = ["query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
+        # The members register themselves in the background.
+        nodes = {node["Node"] for node in self._request("GET", "/v1/catalog/nodes?consistent")} - {_OWN_NODE}
+        checks = {check["CheckID"] for check in self._request("GET", "/v1/health/state/any")} - {"serfHealth"}
+        return nodes, checks, [self._request("GET", f"/v1/{path}") for path in paths]
 
     def reset(self) -> None:
-        """Deregister all instances."""
+        """Deregister all instances, and the nodes on which clients have registered them."""
         # The members list themselves and cannot be deregistered. Each attempt would wait for the ensemble.
-        own = {("consul", "quorate", f"consul-node-{number}") for number in range(1, len(self.members) + 1)}
+        own = {("consul", _OWN_NODE, f"consul-node-{number}") for number in range(1, len(self.members) + 1)}
         # Eureka instances in different services may share an ID, and each request removes only one of them.
         instances = Counter(
             (found["Node"], found["ServiceID"])
@@ -86,3 +147,5 @@ class Registry(_Consul):
 
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
             list(threads.map(remove, instances))
+        for node in {node for node, _ in instances} - {_OWN_NODE}:
+            self._request("PUT", "/v1/catalog/deregister", {"Node": node}, port)

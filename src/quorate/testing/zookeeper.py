@@ -1,22 +1,61 @@
 """The ZooKeeper ensemble of a test cluster."""
 
-from typing import Any, Final
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services.table import ADMIN
+from quorate.common.address import split_host_port
+from quorate.inspection.errors import NotFoundError
+from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.testing.members import Service
-from quorate.zookeeper.client import Client, requests
-from quorate.zookeeper.client.oneshot import send_all, session
-from quorate.zookeeper.protocol.constants import Code
+from quorate.testing.members import HostsService
+from quorate.zookeeper.client.oneshot import session
+
+Value = TypeVar("Value")
 
 _SYSTEM_ZNODES: Final = ("zookeeper", "quorate")
 """The top-level znodes that belong to the servers or the registry."""
 
 
-class ZooKeeper(Service):
+class ZooKeeperService(HostsService):
     """The ZooKeeper ensemble. ``hosts`` is the connection string."""
 
     name = "zookeeper"
+
+    def kazoo_config(self, user: str = ADMIN) -> dict[str, Any]:
+        """Return the arguments for kazoo: ``KazooClient(**zookeeper.kazoo_config())``. SASL needs pure-sasl."""
+        config: dict[str, Any] = {"hosts": self.hosts}
+        if password := self._password(user):
+            config["sasl_options"] = {"mechanism": "DIGEST-MD5", "username": user, "password": password}
+        if self.ca_file:
+            config |= {"use_ssl": True, "ca": self.ca_file, "certfile": self.certificate_file, "keyfile": self.key_file}
+        return config
+
+    def env(self, user: str = ADMIN) -> dict[str, str]:
+        """Return the variable ``ZOOKEEPER_HOSTS``, and those that apply of the following.
+
+        They are ``ZOOKEEPER_USERNAME``, ``_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        """
+        password = self._password(user)
+        return self._env("ZOOKEEPER", HOSTS=self.hosts, USERNAME=password and user, PASSWORD=password)
+
+    @property
+    def _login(self) -> list[tuple[str, bytes]]:
+        password = self._password(ADMIN)
+        return [("sasl", f"{ADMIN}:{password}".encode())] if password else []
+
+    def _run(self, work: Callable[[ZooKeeperClient], Awaitable[Value]], hosts: str = "") -> Value:
+        """Call ``work`` with a client that sees all earlier writes."""
+
+        async def run() -> Value:
+            async with ZooKeeperClient(hosts or self.hosts, tls=self.ssl_context(), credentials=self._login) as client:
+                await client.sync()
+                return await work(client)
+
+        return self._client.run(run())
 
     def expire(self, client: Any) -> None:
         """Expire a client's session now, as if it had timed out.
@@ -32,12 +71,16 @@ class ZooKeeper(Service):
             raise ClusterError("the client has no session")
         id, password = found
 
-        async def work(env: AsyncioEnvironment) -> None:
-            # The session moves to this connection, and is closed with it.
-            async with session(env, self.hosts, id, password):
-                """No request is needed."""
+        async def work() -> None:
+            env = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, self.ssl_context())
+            try:
+                # The session moves to this connection, and is closed with it.
+                async with session(env, self.hosts, id, password, self._login):
+                    """No request is needed."""
+            finally:
+                env.close()
 
-        self._client.run(work)
+        self._client.run(work())
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, removing expired TTL nodes and empty containers, and expiring sessions without a client.
@@ -46,47 +89,38 @@ class ZooKeeper(Service):
         connected clients.
         """
         super().advance(seconds)
-        reached = [
-            row["address"]
-            for row in self._control.request("members")
-            if row["name"].startswith("zookeeper/") and row["serves"] and not row["lost"]
-        ]
-
-        async def work(env: AsyncioEnvironment) -> None:
-            # A member opens a session only after it has applied everything that was committed earlier.
-            for address in reached:
-                async with session(env, address):
-                    """No request is needed."""
-
-        self._client.run(work)
+        for row in self._control.request("members"):
+            if row["name"].startswith("zookeeper/") and row["serves"] and not row["lost"]:
+                self._run(ZooKeeperClient.sync, row["address"])
 
     def reset(self) -> None:
-        """Delete all znodes except those of the servers and the registry."""
+        """Delete all znodes except those of the servers and the registry. It fails if an ACL forbids that."""
 
-        async def work(env: AsyncioEnvironment) -> None:
-            async with session(env, self.hosts) as client:
-                while found := await self._client_paths(client):
-                    replies = await send_all(client, [requests.delete(path) for path in reversed(found)])
-                    codes = {reply.code for reply in replies} - {0, Code.NO_NODE, Code.NOT_EMPTY}
-                    if codes:
-                        raise ClusterError(
-                            f"the ensemble cannot be emptied: it returned the error codes {sorted(codes)}"
-                        )
+        async def work(client: ZooKeeperClient) -> None:
+            for name in await client.children("/"):
+                if name not in _SYSTEM_ZNODES:
+                    with suppress(NotFoundError):
+                        await client.delete(f"/{name}", recursive=True)
 
-        self._client.run(work)
+        self._run(work)
 
-    async def _client_paths(self, client: Client) -> list[str]:
-        """Return the paths of all znodes to delete, parents first."""
-        found: list[str] = []
-        level = [""]
-        while level:
-            replies = await send_all(client, [requests.get_children(path or "/") for path in level])
-            level = [
-                f"{path}/{name}"
-                for path, reply in zip(level, replies, strict=True)
-                if not reply.code
-                for name in reply.value[0]
-                if path or name not in _SYSTEM_ZNODES
-            ]
-            found += level
-        return found
+    def _remains(self) -> object:
+        async def work(client: ZooKeeperClient) -> object:
+            # Below /zookeeper are the quotas and the dynamic configuration.
+            paths = ["/", "/zookeeper", *await client.descendants("/zookeeper")]
+            return [(path, (await client.get(path)).data, await client.acl(path)) for path in paths]
+
+        return self._run(work)
+
+    def _has_clients(self) -> bool:
+        async def sessions(address: str) -> int:
+            reader, writer = await asyncio.open_connection(*split_host_port(address), ssl=self.ssl_context())
+            try:
+                writer.write(b"cons")
+                return (await reader.read()).count(b"sid=")
+            finally:
+                writer.transport.abort()
+
+        registry = self._parts.specs.get("kv")
+        own = registry.nodes if registry else 0
+        return sum(self._client.run(sessions(address)) for address in self.addresses) > own

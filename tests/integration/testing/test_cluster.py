@@ -24,7 +24,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
-from quorate.testing import Cluster, ClusterError
+from quorate.testing import Cluster, ClusterError, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
@@ -212,7 +212,8 @@ def test_reset_distinguishes_instances_from_registry_members() -> None:
             entry = {"Node": "host", "Address": "127.0.0.1", "Service": service}
             http.put("/register", json=entry).raise_for_status()
         cluster.registry.reset()
-        assert http.get("/node/host?consistent").json()["Services"] == {}
+        assert http.get("/node/host?consistent").json() is None
+        assert http.get("/service/consul?consistent").json()[0]["Node"] == "quorate"
 
 
 def test_kafka_leader_failover(cluster: Cluster) -> None:
@@ -359,8 +360,12 @@ def test_cluster_exits_with_its_parent(tmp_path: Path) -> None:
 def test_invalid_usage() -> None:
     with pytest.raises(UsageError, match="the cluster has no service"):
         Cluster()
-    with pytest.raises(UsageError, match="members of a cluster are 1, 3 or 5, the same for each service"):
-        Cluster(zookeeper=3, kafka=1)
+    with pytest.raises(UsageError, match="Kafka: nodes is 2, expected 1, 3 or 5"):
+        Cluster(zookeeper=3, kafka=2)
+    with pytest.raises(UsageError, match=r"kafka is a ZooKeeper, expected a number of members or Kafka\(...\)"):
+        Cluster(kafka=ZooKeeper())  # type: ignore[arg-type]
+    with pytest.raises(UsageError, match="users are given, but sasl is not set"):
+        Cluster(zookeeper=ZooKeeper(users={"me": "secret"}))
     with pytest.raises(ClusterError, match="the cluster is not running"):
         Cluster(zookeeper=3).zookeeper  # noqa: B018
 

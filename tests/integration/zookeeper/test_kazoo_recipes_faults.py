@@ -17,7 +17,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, NoNodeError, SessionExpiredError
 
-from quorate.testing.zookeeper import ZooKeeper
+from quorate.testing.zookeeper import ZooKeeperService
 
 TIMEOUT = 60.0
 RETRY = {"max_tries": -1, "max_delay": 0.3}
@@ -194,7 +194,7 @@ WORKERS = 3 + 2 + 5
 
 
 @pytest.fixture
-def scenario(zookeeper: ZooKeeper) -> Iterator[Scenario]:
+def scenario(zookeeper: ZooKeeperService) -> Iterator[Scenario]:
     scenario = Scenario(zookeeper.hosts)
     yield scenario
     for client in scenario.clients:
@@ -203,7 +203,7 @@ def scenario(zookeeper: ZooKeeper) -> Iterator[Scenario]:
 
 
 @pytest.mark.parametrize("how", ["killed", "cut off"])
-def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeper, scenario: Scenario) -> None:
+def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeperService, scenario: Scenario) -> None:
     leader = zookeeper.leader
     with ThreadPoolExecutor(len(RECIPES)) as pool:
         running = {recipe.__name__: pool.submit(recipe, scenario) for recipe in RECIPES}

@@ -14,7 +14,7 @@ from quorate.cluster import discovery
 from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
-from quorate.testing.zookeeper import ZooKeeper
+from quorate.testing.zookeeper import ZooKeeperService
 
 _MEMBER = {
     "kill": "kill a member (SIGKILL); it stays down until `start`",
@@ -90,7 +90,7 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     elif fault == "reset":
         parts.reset(arguments.service)
     elif fault == "expire":
-        parts.get(ZooKeeper).expire((arguments.session, arguments.password))
+        parts.get(ZooKeeperService).expire((arguments.session, arguments.password))
     elif fault == "heal":
         platform.request("heal")
     elif fault == "advance":

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from quorate.cli import running_cluster, tls
 from quorate.cluster import discovery
+from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
 from quorate.common.text_table import table
@@ -57,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
     until = time.monotonic() + arguments.wait
     notified = False
     given = _given(arguments.members)
-    # The members of ``quorate up`` do not use TLS.
+    # The probes for the members of ``quorate up`` bring their own contexts.
     context = tls.context(arguments) if given else None
     while True:
         try:
@@ -79,7 +80,7 @@ def run(arguments: argparse.Namespace) -> int:
         time.sleep(_PAUSE)
     tables = []
     for service in SERVICES.values():
-        rows = [(member.shown, *member.row()) for member in members if member.service is service]
+        rows = [(member.shown, *member.row()) for member in members if member.service.name == service.name]
         if rows:
             tables.append(table([("member", "role", *service.columns), *rows]))
     sys.stdout.write("\n".join(tables))
@@ -93,11 +94,11 @@ def _given(addresses: list[str]) -> "list[_Member]":
 
 
 def _discovered(data_dir: str | None) -> "list[_Member]":
-    endpoints = discovery.find(data_dir).endpoints
+    cluster = discovery.find(data_dir)
     return [
-        _Member(*_address(address), (service,))
+        _Member(*_address(address), (secured_probes(service, cluster.credentials.get(service.name, {})),))
         for service in SERVICES.values()
-        for address in endpoints.get(next(iter(service.endpoints)), ())
+        for address in cluster.endpoints.get(next(iter(service.endpoints)), ())
     ]
 
 
@@ -183,7 +184,8 @@ def _send_probes(
 ) -> None:
     """Send the given probes to the given members concurrently."""
     with selectors.DefaultSelector() as selector:
-        prober = _prober(selector, context)
+        secured = any(service.probes[index].tls for _, probes in pair for service, index in probes)
+        prober = _prober(selector, context, secured)
         for member, probes in pair:
             for service, index in probes:
                 on_response = partial(member.on_response, service, index)
@@ -193,8 +195,8 @@ def _send_probes(
         prober.close()
 
 
-def _prober(selector: selectors.BaseSelector, context: "ssl.SSLContext | None") -> Prober:
-    if context is None:
+def _prober(selector: selectors.BaseSelector, context: "ssl.SSLContext | None", secured: bool) -> Prober:
+    if context is None and not secured:
         return Prober(selector)
     from quorate.cluster.status_tls import TlsProber
 

@@ -15,6 +15,7 @@ from quorate.cli import detach, logs, up_options
 from quorate.cluster import discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
+from quorate.cluster.security import secured_options, secured_probes
 from quorate.cluster.services import SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
@@ -67,6 +68,8 @@ def run(arguments: argparse.Namespace) -> int:
     options = ClusterOptions(up_options.settings(arguments, wanted), *up_options.hosts(arguments))
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
+    if arguments.security:
+        options = secured_options(options, arguments.security, wanted)
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
@@ -148,6 +151,7 @@ def _child(
         return Child(
             name, address, page, command, log, ports=ports, no_clock_advance_reason=service.no_clock_advance_reason
         )
+    service = secured_probes(service, service.credentials(folder.layout(service.name, number, ())))
 
     def role(response: bytes) -> str:
         return (service.status([response]) or ("",))[0]

@@ -5,13 +5,18 @@ from collections.abc import Mapping, Sequence
 from struct import Struct
 
 from quorate.cluster.services.table import (
+    ADMIN,
+    AUTHORITY,
     HOST,
+    KEY_STORE,
     Address,
     LagMeasure,
     MemberLayout,
+    ProbeLogin,
     Progress,
     Service,
     StatusProbe,
+    jaas_module,
     properties_file,
 )
 
@@ -22,18 +27,25 @@ _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0
 """An encoded DescribeQuorum v0 request."""
 _VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
 """An encoded ApiVersions v3 request. Quorate's brokers report internal errors to a client with this software name."""
+_HANDSHAKE = b"\0\0\0\x11\0\x11\0\1\0\0\0\1\xff\xff\0\5PLAIN"
+"""An encoded SaslHandshake v1 request."""
+_AUTHENTICATE = b"\0\x24\0\0\0\0\0\1\xff\xff"
+"""The header of a SaslAuthenticate v0 request."""
+PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
+SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
     ports, count, options = layout.ports, len(layout.members), layout.options
-    copies = min(count, 3)
+    copies, security = min(count, 3), layout.security("kafka")
+    listener = security_protocol(bool(security.users), security.tls)
     voters = ",".join(f"{number}@{HOST}:{member['controller']}" for number, member in enumerate(layout.members, 1))
     settings = {
         "process.roles": "broker,controller",
         "node.id": layout.number,
-        "listeners": f"PLAINTEXT://{options.bind}:{ports['client']},CONTROLLER://{HOST}:{ports['controller']}",
-        "advertised.listeners": f"PLAINTEXT://{options.host}:{ports['client']}",
+        "listeners": f"{listener}://{options.bind}:{ports['client']},CONTROLLER://{HOST}:{ports['controller']}",
+        "advertised.listeners": f"{listener}://{options.host}:{ports['client']}",
         "controller.listener.names": "CONTROLLER",
         "controller.quorum.voters": voters,
         "log.dirs": f"{layout.folder}/data",
@@ -45,7 +57,61 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "group.initial.rebalance.delay.ms": 0,
         "quorate.metrics.address": f"{HOST}:{ports['metrics']}",
     }
-    return {_FILE: properties_file({**settings, **options.settings.get("kafka", {})})}
+    settings |= {**_security_settings(layout, listener), **options.settings.get("kafka", {})}
+    return {**layout.tls_files("kafka"), _FILE: properties_file(settings)}
+
+
+def security_protocol(sasl: bool, tls: bool) -> str:
+    """Return the value of ``security.protocol``, which is also the name of the clients' listener."""
+    return ("SASL_" if sasl else "") + ("SSL" if tls else "PLAINTEXT")
+
+
+def _security_settings(layout: MemberLayout, listener: str) -> dict[str, str]:
+    security, prefix = layout.security("kafka"), f"listener.name.{listener.lower()}"
+    if listener == "PLAINTEXT":
+        return {}
+    settings = {
+        "listener.security.protocol.map": f"{listener}:{listener},CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name": listener,
+    }
+    if "authorizer.class.name" in layout.options.settings.get("kafka", {}):
+        # Brokers are anonymous on the controllers' listener.
+        settings["super.users"] = f"User:{ADMIN};User:CN={ADMIN};User:ANONYMOUS"
+    if security.users:
+        users = {f"user_{user}": password for user, password in security.users.items()}
+        own = {"username": ADMIN, "password": security.password}
+        settings |= {
+            "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+            "sasl.mechanism.inter.broker.protocol": "PLAIN",
+            f"{prefix}.plain.sasl.jaas.config": jaas_module(PLAIN_MODULE, own | users),
+            f"{prefix}.scram-sha-256.sasl.jaas.config": jaas_module(SCRAM_MODULE, {}),
+            f"{prefix}.scram-sha-512.sasl.jaas.config": jaas_module(SCRAM_MODULE, {}),
+        }
+    if security.tls:
+        settings |= {
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": layout.path(KEY_STORE),
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": layout.path(AUTHORITY),
+            f"{prefix}.ssl.client.auth": "required" if security.mutual else "none",
+        }
+    return settings
+
+
+def _credentials(layout: MemberLayout) -> dict[str, str]:
+    return layout.credentials("kafka", mechanism="PLAIN", user=ADMIN, password=layout.security("kafka").password)
+
+
+def _login(password: str) -> bytes:
+    token = f"\0{ADMIN}\0{password}".encode()
+    request = _AUTHENTICATE + _I32.pack(len(token)) + token
+    return _HANDSHAKE + _I32.pack(len(request)) + request
+
+
+def _skip_login(response: bytes) -> bytes:
+    for _ in (_HANDSHAKE, _AUTHENTICATE):
+        response = response[_I32.size + _I32.unpack_from(response)[0] :] if _is_complete(response) else b""
+    return response
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -141,6 +207,8 @@ SERVICE = Service(
     probes=(StatusProbe(_METADATA, _is_complete, 9092), StatusProbe(_VERSIONS, _is_complete, 9092)),
     status=_status,
     internal_errors=_internal_errors,
+    credentials=_credentials,
+    login=ProbeLogin(_login, _skip_login),
     managed=r"process\.roles|(node|broker)\.id|(advertised\.)?listeners|log\.dirs?|metadata\.log\.dir"
     r"|controller\.(listener\.names|quorum\.(voters|bootstrap\.servers))|quorate\.metrics\.address",
     measure=LagMeasure("metadata records", _progress, (StatusProbe(_QUORUM, _is_complete, 9092),)),

@@ -7,8 +7,12 @@ from functools import partial
 from struct import Struct
 
 from quorate.cluster.services.table import (
+    ADMIN,
+    AUTHORITY,
+    CERTIFICATE,
     HEADER,
     HOST,
+    PRIVATE_KEY,
     Address,
     LagMeasure,
     MemberLayout,
@@ -44,9 +48,11 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     if ensemble := layout.platform.get("zookeeper"):
         values["registry.ensemble"] = ",".join(f"{options.local_host}:{ports['client']}" for ports in ensemble)
         for name, members in layout.platform.items():
-            if name in layout.started:
+            # The page does not log in to other services.
+            if name in layout.started and name not in options.security:
                 shown = (f"{options.local_host}:{next(iter(ports.values()))}" for ports in members)
                 values[f"page.{name}"] = ",".join(shown)
+    values |= _security_settings(layout)
     texts = {key: json.dumps(value, ensure_ascii=False) for key, value in values.items()}
     for key, value in options.settings.get("kv", {}).items():
         texts[key if "." in key and key.partition(".")[0] in _TABLES else f"kv.{key}"] = _toml_value(value)
@@ -64,7 +70,23 @@ def _files(layout: MemberLayout) -> dict[str, str]:
             f'client = "{options.host}:{ports["client"]}"',
             f'http = "{options.host}:{ports["http"]}"',
         ]
-    return {_FILE: "\n".join(lines) + "\n"}
+    return {**layout.tls_files("kv"), _FILE: "\n".join(lines) + "\n"}
+
+
+def _security_settings(layout: MemberLayout) -> dict[str, str]:
+    security = layout.security("kv")
+    settings: dict[str, str] = {}
+    if security.tls:
+        settings |= {"tls.certificate": CERTIFICATE, "tls.key": PRIVATE_KEY, "tls.authority": AUTHORITY}
+        settings["tls.client_certificates"] = "required" if security.mutual else "none"
+    if security.password:
+        settings |= {"acl.default_policy": "deny", "acl.tokens.initial_management": security.password}
+    if password := layout.security("zookeeper").password:
+        settings["registry.credentials"] = f"sasl:{ADMIN}:{password}"
+    elif security.password and layout.platform.get("zookeeper"):
+        # Tokens can only be created if the registry's znodes are protected.
+        settings["registry.credentials"] = f"registry:{security.password}"
+    return settings
 
 
 def _toml_value(text: str) -> str:
@@ -128,5 +150,6 @@ SERVICE = Service(
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
     managed=r"node\.(id|data_dir)|cluster(_key)?|join|(members|listen)(\..*)?|registry\.(ensemble|http|(eureka\.)?listen)",
+    credentials=lambda layout: layout.credentials("kv", token=layout.security("kv").password),
     measure=LagMeasure("entries", _progress),
 )

@@ -10,10 +10,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from quorate.cluster.services.table import (
+    AUTHORITY,
+    CERTIFICATE,
     HOST,
+    PRIVATE_KEY,
     Address,
     LagMeasure,
     MemberLayout,
+    ProbeLogin,
     Progress,
     Service,
     StatusProbe,
@@ -43,7 +47,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     settings = dict(options.settings.get("sentinel", {}))
     quorum = settings.pop("quorum", str(len(layout.members) // 2 + 1))
     directives = {
-        "port": layout.ports["client"],
+        **port_directives(layout, layout.ports["client"], f"sentinel auth-pass {MASTER}"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
         "sentinel state-config-file": _STATE,
@@ -56,7 +60,37 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
     state = _read(layout, layout.number, _STATE)
     updated = _updated_state(layout, state, text, quorum)
-    return {_FILE: text} if updated == state else {_STATE: updated, _FILE: text}
+    return {**layout.tls_files("sentinel"), **({} if updated == state else {_STATE: updated}), _FILE: text}
+
+
+def port_directives(layout: MemberLayout, port: int, master_password: str) -> dict[str, object]:
+    """Return the directives that open and secure the port of a sentinel or a Redis server.
+
+    ``master_password`` is the directive that gives it the password of the master.
+    """
+    security = layout.security("sentinel")
+    directives: dict[str, object] = {"port": port}
+    if security.tls:
+        files = {"tls-cert-file": CERTIFICATE, "tls-key-file": PRIVATE_KEY, "tls-ca-cert-file": AUTHORITY}
+        directives = {"port": 0, "tls-port": port, "tls-replication": "yes"}
+        directives |= {name: f'"{layout.path(file)}"' for name, file in files.items()}
+        directives["tls-auth-clients"] = "yes" if security.mutual else "no"
+    if security.password:
+        from quorate.sentinel.protocol.split_args import quoted
+
+        directives |= dict.fromkeys(("requirepass", master_password), quoted(security.password))
+    return directives
+
+
+def credentials(layout: MemberLayout) -> dict[str, str]:
+    """Return the credentials of the sentinels, which are also those of the Redis servers."""
+    return layout.credentials("sentinel", password=layout.security("sentinel").password)
+
+
+LOGIN = ProbeLogin(
+    lambda password: f"*2\r\n$4\r\nAUTH\r\n${len(password)}\r\n{password}\r\n".encode(),
+    lambda response: response.partition(b"\r\n")[2],
+)
 
 
 def _directive(key: str) -> str:
@@ -156,6 +190,8 @@ SERVICE = Service(
     probes=(StatusProbe(b"INFO sentinel\r\n", is_complete, 26379),),
     status=_status,
     internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
+    credentials=credentials,
+    login=LOGIN,
     managed=r"port|bind|dir|daemonize|logfile|include|sentinel|monitor|state-config-file|myid|announce-port",
     measure=LagMeasure("epochs", _progress, (_MASTERS,)),
     no_clock_advance_reason="sentinels keep no client data that could expire",

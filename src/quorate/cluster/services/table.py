@@ -1,10 +1,14 @@
 """The types of the service table."""
 
+import os
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.properties import escape
+
+if TYPE_CHECKING:
+    import ssl
 
 HOST = "127.0.0.1"
 """The address on which the members of ``quorate up`` listen for each other, and by default for clients."""
@@ -12,6 +16,25 @@ ANY_HOST = "0.0.0.0"
 HEADER = "# Written by `quorate up` at every start; changes made here are lost."
 _EMPTY = '""'
 Address = tuple[str, int]
+ADMIN = "admin"
+"""The user that every service with authentication has."""
+AUTHORITY, CERTIFICATE, PRIVATE_KEY, KEY_STORE = "ca.pem", "certificate.pem", "key.pem", "keystore.pem"
+"""The files in the directory of a member that uses TLS. The key store has the key and the certificate, for Java."""
+
+
+class Security(NamedTuple):
+    """The authentication and encryption that a service requires of its clients."""
+
+    users: Mapping[str, str] = {}
+    """The passwords by user, including ``ADMIN``. If it is empty, clients do not log in."""
+    tls: bool = False
+    mutual: bool = False
+    """Whether clients need a certificate."""
+
+    @property
+    def password(self) -> str:
+        """The password of ``ADMIN``, or ""."""
+        return self.users.get(ADMIN, "")
 
 
 class ClusterOptions(NamedTuple):
@@ -25,6 +48,10 @@ class ClusterOptions(NamedTuple):
     """The name or address that is advertised to clients."""
     host_ip: str = HOST
     """The IPv4 address of ``host``."""
+    security: Mapping[str, Security] = {}
+    """The requirements for clients, by service."""
+    certificates: Mapping[str, str] = {}
+    """The content of the files for TLS, by name."""
 
     @property
     def local_host(self) -> str:
@@ -55,6 +82,27 @@ class MemberLayout(NamedTuple):
     def ports(self) -> Mapping[str, int]:
         return self.members[self.number - 1]
 
+    def security(self, service: str) -> Security:
+        return self.options.security.get(service, Security())
+
+    def path(self, file: str) -> str:
+        """Return the absolute path of a file in the member's directory."""
+        return os.path.join(self.folder, file)
+
+    def tls_files(self, service: str) -> Mapping[str, str]:
+        """Return the content of the member's files for TLS, by name."""
+        return self.options.certificates if self.security(service).tls else {}
+
+    def credentials(self, service: str, **login: str) -> dict[str, str]:
+        """Return ``Service.credentials``: ``login`` if clients must log in, and the paths of their files for TLS."""
+        security = self.security(service)
+        found = login if security.users else {}
+        if security.tls:
+            found["ca"] = self.path(AUTHORITY)
+        if security.mutual:
+            found |= {"certificate": self.path(CERTIFICATE), "key": self.path(PRIVATE_KEY)}
+        return found
+
 
 class StatusProbe(NamedTuple):
     """A request that queries a member's status. It may be sent to any of the member's ports."""
@@ -64,6 +112,17 @@ class StatusProbe(NamedTuple):
     """Returns whether the bytes are a complete response. The end of the connection always completes it."""
     default_port: int
     """The default port of servers that understand the request."""
+    tls: "ssl.SSLContext | None" = None
+    """The context for a port that requires TLS. Only ``status_tls.TlsProber`` can send such a probe."""
+
+
+class ProbeLogin(NamedTuple):
+    """The way in which a status probe logs in as ``ADMIN``, without waiting for the response."""
+
+    request: Callable[[str], bytes]
+    """Takes the password, and returns the bytes to send before the probe's request."""
+    skip: Callable[[bytes], bytes]
+    """Removes the responses to ``request`` from the received bytes."""
 
 
 class Progress(NamedTuple):
@@ -136,7 +195,12 @@ class Service(NamedTuple):
     managed: str = ""
     """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
     credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}
-    """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands."""
+    """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
+
+    The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
+    """
+    login: ProbeLogin | None = None
+    """None if the probes need no authentication."""
 
     def port(self, ports: Mapping[str, int], endpoint: str = "") -> int:
         """Return the port of an endpoint (by default the first) among a member's ports.
@@ -155,6 +219,12 @@ class Service(NamedTuple):
 def properties_file(settings: Mapping[str, object]) -> str:
     """Return the text of a Java properties file."""
     return "".join([f"{HEADER}\n", *(f"{key}={escape(str(value))}\n" for key, value in settings.items())])
+
+
+def jaas_module(module: str, options: Mapping[str, str]) -> str:
+    """Return the configuration of one JAAS login module."""
+    quoted = {key: value.replace("\\", "\\\\").replace('"', '\\"') for key, value in options.items()}
+    return " ".join([module, "required", *(f'{key}="{value}"' for key, value in quoted.items())]) + ";"
 
 
 def directives_file(directives: Mapping[str, object]) -> str:

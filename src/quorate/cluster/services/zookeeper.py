@@ -4,28 +4,36 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from quorate.cluster.services.table import (
+    ADMIN,
+    AUTHORITY,
     HOST,
+    KEY_STORE,
     Address,
     LagMeasure,
     MemberLayout,
     Progress,
     Service,
     StatusProbe,
+    jaas_module,
     number_after,
     properties_file,
     until_closed,
 )
 
 _FILE = "zoo.cfg"
+_JAAS = "jaas.conf"
+DIGEST_MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:
-    ports = layout.ports
+    ports, security = layout.ports, layout.security("zookeeper")
+    files = {"myid": f"{layout.number}\n", **layout.tls_files("zookeeper")}
+    client_port = "secureClientPort" if security.tls else "clientPort"
     settings = {
         "dataDir": layout.folder,
-        "clientPort": ports["client"],
-        "clientPortAddress": layout.options.bind,
+        client_port: ports["client"],
+        f"{client_port}Address": layout.options.bind,
         "tickTime": 500,
         "initLimit": 20,
         "syncLimit": 6,
@@ -40,8 +48,27 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     if len(layout.members) > 1:
         for number, peer in enumerate(layout.members, 1):
             settings[f"server.{number}"] = f"{HOST}:{peer['quorum']}:{peer['election']}:participant"
+    if security.tls:
+        settings |= {
+            "ssl.keyStore.location": layout.path(KEY_STORE),
+            "ssl.trustStore.location": layout.path(AUTHORITY),
+            "ssl.clientAuth": "need" if security.mutual else "none",
+        }
+    if security.users:
+        users = {f"user_{user}": password for user, password in security.users.items()}
+        files[_JAAS] = f"Server {{ {jaas_module(DIGEST_MODULE, users)} }};\n"
+        settings |= {
+            "authProvider.sasl": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
+            "java.security.auth.login.config": layout.path(_JAAS),
+            "sessionRequireClientSASLAuth": "true",
+        }
     settings.update(layout.options.settings.get("zookeeper", {}))
-    return {"myid": f"{layout.number}\n", _FILE: properties_file(settings)}
+    return {**files, _FILE: properties_file(settings)}
+
+
+def _credentials(layout: MemberLayout) -> dict[str, str]:
+    password = layout.security("zookeeper").password
+    return layout.credentials("zookeeper", mechanism="DIGEST-MD5", user=ADMIN, password=password)
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -98,6 +125,7 @@ SERVICE = Service(
     probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
     status=_status,
     internal_errors=partial(number_after, b"\nInternal errors:"),
+    credentials=_credentials,
     managed=r"data(Log)?Dir|clientPort(Address)?|admin\.server(Address|Port)|server\..*|dynamicConfigFile",
     measure=LagMeasure("transactions", _progress),
 )

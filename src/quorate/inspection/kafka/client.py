@@ -36,7 +36,8 @@ class KafkaClient:
         self, bootstrap: str, *, tls: ssl.SSLContext | None = None, login: Login | None = None, timeout: float = 30.0
     ) -> None:
         self._connections = Connections(bootstrap, tls, login, timeout)
-        self._retry = self._connections.retry
+        self.retry = self._connections.retry
+        """Calls a coroutine function until it raises no ``RetriableError``, for sequences of ``request``."""
         self._producer = Producer(self._connections)
 
     async def __aenter__(self) -> Self:
@@ -51,7 +52,7 @@ class KafkaClient:
 
     async def cluster(self) -> ClusterInfo:
         """Return the cluster's id and its live brokers."""
-        response = await self._retry(lambda: self._connections.metadata([]))
+        response = await self.retry(lambda: self._connections.metadata([]))
         brokers = [Broker(row["node_id"], address_of(row), row["rack"]) for row in response["brokers"]]
         return ClusterInfo(response["cluster_id"], sorted(brokers, key=lambda broker: broker.id))
 
@@ -66,18 +67,18 @@ class KafkaClient:
 
     async def topics(self, *, internal: bool = False, offsets: bool = True) -> list[Topic]:
         """Return the topics by name. ``internal`` includes Kafka's own. Without ``offsets``, no leader is asked."""
-        found = await self._retry(lambda: topics.find_all(self._connections, None))
+        found = await self.retry(lambda: topics.find_all(self._connections, None))
         found = [topic for topic in found if internal or not topic.internal]
         return await topics.with_offsets(self._connections, found) if offsets else found
 
     async def topic(self, name: str, *, offsets: bool = True) -> Topic:
         """Return one topic. Raises NotFoundError."""
-        found = await self._retry(lambda: topics.find(self._connections, name))
+        found = await self.retry(lambda: topics.find(self._connections, name))
         return (await topics.with_offsets(self._connections, [found]))[0] if offsets else found
 
     async def topic_settings(self, name: str) -> list[TopicSetting]:
         """Return all settings of a topic by name, including defaults. Raises NotFoundError."""
-        return await self._retry(lambda: topics.settings(self._connections, name))
+        return await self.retry(lambda: topics.settings(self._connections, name))
 
     async def create_topic(
         self,
@@ -186,7 +187,7 @@ class KafkaClient:
 
     async def group_ids(self) -> list[str]:
         """Return the ids of all groups, sorted."""
-        return await self._retry(lambda: groups.list_ids(self._connections))
+        return await self.retry(lambda: groups.list_ids(self._connections))
 
     async def groups(self, *, limit: int | None = 1000) -> list[Group]:
         """Return the first ``limit`` groups by id, with their members and lag."""
@@ -199,9 +200,9 @@ class KafkaClient:
 
     async def group(self, id: str) -> Group:
         """Return one group, with its members and lag. Raises NotFoundError."""
-        found = await self._retry(lambda: groups.describe(self._connections, id))
+        found = await self.retry(lambda: groups.describe(self._connections, id))
         return (await groups.with_lag(self._connections, [found]))[0]
 
     async def delete_group(self, id: str) -> None:
         """Delete a group that has no members, with its committed offsets. Raises NotFoundError."""
-        await self._retry(lambda: groups.delete(self._connections, id))
+        await self.retry(lambda: groups.delete(self._connections, id))

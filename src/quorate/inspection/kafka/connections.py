@@ -41,6 +41,14 @@ _VERSIONS: Final = {
     Api.DESCRIBE_CONFIGS: (1, 4),
     Api.DELETE_GROUPS: (0, 2),
     Api.CONSUMER_GROUP_DESCRIBE: (0, 1),
+    Api.CONSUMER_GROUP_HEARTBEAT: (0, 1),
+    Api.LEAVE_GROUP: (3, 5),
+    Api.DESCRIBE_ACLS: (1, 3),
+    Api.DESCRIBE_CLIENT_QUOTAS: (0, 1),
+    Api.DESCRIBE_USER_SCRAM_CREDENTIALS: (0, 0),
+    Api.ALTER_USER_SCRAM_CREDENTIALS: (0, 0),
+    Api.LIST_TRANSACTIONS: (0, 2),
+    Api.LIST_CONFIG_RESOURCES: (1, 1),
 }
 """The oldest and newest version that this client sends. Within each range, the fields that it uses are the same."""
 _RETRIABLE: Final = frozenset(

@@ -112,6 +112,7 @@ class KvServer(Connections):
                 "compacted": service.machine.store.compacted,
                 "keys": len(service.machine.store.current),
                 "leases": len(service.machine.leases),
+                "delays": len(service.machine.delays),
                 "sessions": len(service.machine.sessions),
                 "watches": len(service.watches),
                 "intents": len(service.machine.locks.intents),

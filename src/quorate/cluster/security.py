@@ -1,0 +1,80 @@
+"""Authentication and TLS for the client ports of ``quorate up``: the file of ``--security``, and the status probes.
+
+The file has one table per service::
+
+    [kafka]
+    password = "secret"         # of the user "admin"; for kv it is the management token
+    users = { alice = "hers" }  # only for kafka and zookeeper
+    tls = true
+    mutual = false              # whether clients need a certificate
+
+The table ``sentinel`` applies to the Redis servers too.
+"""
+
+import re
+from collections.abc import Collection, Mapping
+
+from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
+from quorate.common.extras import importing
+from quorate.errors import ConfigError
+
+_SASL = ("kafka", "zookeeper")
+_USER = re.compile(r"[\w.-]+", re.ASCII)
+_PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
+"""Java would expand ``${…}``, and its SASL mechanisms disagree about other characters."""
+
+
+def secured_options(options: ClusterOptions, file: str, started: Collection[str]) -> ClusterOptions:
+    """Return ``options`` with the content of ``file``, and with new certificates if necessary. Raises UsageError."""
+    from quorate.common import toml
+
+    root = toml.read(file)
+    found = {}
+    for name in root.names():
+        if name not in started or name == "redis":
+            expected = ", ".join(other for other in started if other != "redis")
+            raise ConfigError(f"[{name}]: expected one of the started services {expected}", file)
+        table = root.table(name)
+        users = {ADMIN: table.text("password")} if table.has("password") else {}
+        if users and name in _SASL and table.has("users"):
+            others = table.table("users")
+            users = {**{user: others.text(user) for user in others.names()}, **users}
+        for user, password in users.items():
+            if not _USER.fullmatch(user):
+                raise ConfigError(f"{name}: the user {user!r} is invalid, expected letters, digits, _, . or -", file)
+            if not _PASSWORD.fullmatch(password):
+                raise ConfigError(f"{name}: the password of {user} is invalid, expected ASCII text without ${{", file)
+        mutual = table.boolean("mutual", False)
+        found[name] = Security(users, table.boolean("tls", False) or mutual, mutual)
+        table.reject_unknown_keys()
+    if "sentinel" in found:
+        found["redis"] = found["sentinel"]
+    if "kv" in started and found.get("zookeeper", Security()).tls:
+        raise ConfigError("zookeeper: tls cannot be used beside kv, whose registry connects without TLS", file)
+    if not any(security.tls for security in found.values()):
+        return options._replace(security=found)
+    with importing("tls", "generating certificates"):
+        from quorate.cluster.certificates import generate
+    return options._replace(security=found, certificates=generate(options.host, options.host_ip))
+
+
+def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:
+    """Return ``service`` with probes that use TLS and log in, as ``credentials`` (``Service.credentials``) require."""
+    context = None
+    if "ca" in credentials:
+        from quorate.runtime.tls.context import client_context
+
+        context = client_context(credentials["ca"], credentials.get("certificate", ""), credentials.get("key", ""))
+    login = service.login if "password" in credentials else None
+    prefix = login.request(credentials["password"]) if login else b""
+    rest = login.skip if login else bytes
+
+    def secured(probe: StatusProbe) -> StatusProbe:
+        return probe._replace(
+            request=prefix + probe.request, is_complete=lambda response: probe.is_complete(rest(response)), tls=context
+        )
+
+    return service._replace(
+        probes=tuple(map(secured, service.probes)),
+        status=lambda responses: service.status([rest(response) for response in responses]),
+    )

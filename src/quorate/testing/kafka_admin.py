@@ -1,0 +1,156 @@
+"""The administrative requests with which a test cluster prepares, empties and checks its Kafka brokers."""
+
+import hashlib
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from quorate.inspection.errors import NotFoundError
+from quorate.inspection.kafka import KafkaClient
+from quorate.inspection.kafka.connections import RetriableError, check, gather
+from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.security.login import SCRAM_HASHES
+
+_SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
+_SCRAM_ITERATIONS: Final = 4096
+_OPEN_STATES: Final = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"]
+_BROKER, _CLIENT_METRICS, _GROUP = 4, 16, 32
+"""Types of configuration resources."""
+_LEAVE_EPOCH: Final = -1
+_ANY: Final = 1
+"""The value in an ACL filter that matches everything."""
+_ALL_ACLS: Final = {
+    **dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY),
+    **dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter")),
+}
+
+
+async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[str, Message]:
+    """Return each broker's response by address, once none has a retriable error."""
+
+    async def attempt() -> dict[str, Message]:
+        addresses = [broker.address for broker in (await client.cluster()).brokers]
+        responses = await gather(client.request(address, api, message) for address in addresses)
+        for response in responses:
+            if response.get("error_code", 0) not in (0, ErrorCode.SECURITY_DISABLED):
+                check(response, f"send {api.name}")
+        return dict(zip(addresses, responses, strict=True))
+
+    return await client.retry(attempt)
+
+
+async def await_brokers(client: KafkaClient, count: int) -> None:
+    """Return once each of the ``count`` brokers knows all of them."""
+
+    async def verify() -> None:
+        responses = await _request_all(client, Api.METADATA, {"topics": []})
+        if [len(response["brokers"]) for response in responses.values()] != [count] * count:
+            raise RetriableError("the brokers do not know each other yet")
+
+    await client.retry(verify)
+
+
+async def add_scram_users(client: KafkaClient, mechanism: str, users: Mapping[str, str]) -> None:
+    """Create SCRAM credentials from passwords by user, and return once all brokers have them."""
+    rows = []
+    for user, password in users.items():
+        salt = os.urandom(32)
+        salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[mechanism], password.encode(), salt, _SCRAM_ITERATIONS)
+        row = {"name": user, "mechanism": _SCRAM_NUMBERS[mechanism], "iterations": _SCRAM_ITERATIONS}
+        rows.append({**row, "salt": salt, "salted_password": salted})
+
+    async def create() -> None:
+        address = (await client.cluster()).brokers[0].address
+        response = await client.request(address, Api.ALTER_USER_SCRAM_CREDENTIALS, {"upsertions": rows})
+        for result in response["results"]:
+            check(result, f"create the user {result['user']}")
+
+    async def verify() -> None:
+        for address, response in (
+            await _request_all(client, Api.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
+        ).items():
+            if not users.keys() <= {result["user"] for result in response["results"]}:
+                raise RetriableError(f"{address} has not seen the new users")
+
+    await client.retry(create)
+    await client.retry(verify)
+
+
+async def _open_transactions(client: KafkaClient) -> list[tuple[str, str]]:
+    """Return the coordinator's address and the transactional id of each unfinished transaction."""
+    responses = await _request_all(client, Api.LIST_TRANSACTIONS, {"state_filters": _OPEN_STATES})
+    return [
+        (address, row["transactional_id"])
+        for address, found in responses.items()
+        for row in found["transaction_states"]
+    ]
+
+
+async def has_clients(client: KafkaClient) -> bool:
+    """Return whether a transaction is open, or a group has members."""
+    responses = (await _request_all(client, Api.LIST_GROUPS, {})).values()
+    states = {row["group_state"] for response in responses for row in response["groups"]}
+    return bool(states - {"Empty", "Dead"} or await _open_transactions(client))
+
+
+async def delete_data(client: KafkaClient) -> None:
+    """Abort all transactions, and delete all groups and all topics except Kafka's own."""
+
+    async def abort_transactions() -> None:
+        if found := await _open_transactions(client):
+            for address, name in found:
+                # As when the producer restarts, this aborts its transaction and fences it.
+                request = {"transactional_id": name, "transaction_timeout_ms": 1000}
+                response = await client.request(address, Api.INIT_PRODUCER_ID, request)
+                if response["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
+                    check(response, f"abort the transaction of {name}")
+            raise RetriableError(f"the transaction of {found[0][1]} is still open")
+
+    async def delete_topic(name: str) -> None:
+        with suppress(NotFoundError):
+            await client.delete_topic(name)
+
+    await client.retry(abort_transactions)
+    await client.retry(lambda: _delete_groups(client))
+    await gather(delete_topic(topic.name) for topic in await client.topics(offsets=False))
+
+
+async def _delete_groups(client: KafkaClient) -> None:
+    for address, response in (await _request_all(client, Api.LIST_GROUPS, {})).items():
+        for row in response["groups"]:
+            name = row["group_id"]
+            with suppress(NotFoundError):
+                if row["group_state"] != "Empty":
+                    await _remove_members(client, address, name)
+                (result,) = (await client.request(address, Api.DELETE_GROUPS, {"groups_names": [name]}))["results"]
+                if result["error_code"] == ErrorCode.NON_EMPTY_GROUP:
+                    raise RetriableError(f"group {name} still has members; close its consumers")
+                check(result, f"delete group {name}")
+
+
+async def _remove_members(client: KafkaClient, address: str, name: str) -> None:
+    """Leave a group on behalf of each member. A group of the consumer protocol may have classic members too."""
+    group = await client.group(name)
+    leaving = [{"member_id": member.id, "group_instance_id": member.instance_id} for member in group.members]
+    if leaving:
+        await client.request(address, Api.LEAVE_GROUP, {"group_id": name, "members": leaving})
+    for member in group.members if group.type == "consumer" else ():
+        heartbeat = {"group_id": name, "member_id": member.id, "member_epoch": _LEAVE_EPOCH}
+        await client.request(address, Api.CONSUMER_GROUP_HEARTBEAT, heartbeat)
+
+
+async def dynamic_settings(client: KafkaClient) -> list[object]:
+    """Return each broker's view of the settings, ACLs, quotas and users, for comparison."""
+    found: list[object] = []
+    for broker in (await client.cluster()).brokers:
+        names = ("", str(broker.id))
+        resources = [{"resource_type": _BROKER, "resource_name": name, "configuration_keys": None} for name in names]
+        found.append(await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": resources}))
+    requests: dict[Api, Message] = {
+        Api.LIST_CONFIG_RESOURCES: {"resource_types": [_CLIENT_METRICS, _GROUP]},
+        Api.DESCRIBE_ACLS: _ALL_ACLS,
+        Api.DESCRIBE_CLIENT_QUOTAS: {},
+        Api.DESCRIBE_USER_SCRAM_CREDENTIALS: {"users": None},
+    }
+    return found + await gather(_request_all(client, api, message) for api, message in requests.items())

@@ -1,0 +1,110 @@
+"""The clusters behind the pytest fixtures. Each test gets one that no earlier test can affect."""
+
+import gc
+import socket
+import time
+from collections import deque
+from contextlib import suppress
+from typing import Final
+
+from quorate.cluster.services import HOST
+from quorate.errors import QuorateError
+from quorate.testing.cluster import Cluster
+from quorate.testing.connections import peer_ports
+from quorate.testing.specs import Spec
+
+_IDLE_MAX: Final = 6
+"""The number of unused clusters that keep running. The least recently used one is stopped first."""
+_BLOCKED_MAX: Final = 32
+"""The number of discarded clusters whose ports stay blocked."""
+_CLOSE_PAUSES_S: Final = (0.0, 0.005, 0.05)
+"""A client that was just closed may need a moment to close its connections."""
+
+
+class PooledCluster:
+    """A running cluster, and its state before the first test."""
+
+    def __init__(self, spec: Spec) -> None:
+        self.spec = spec
+        self.cluster = Cluster(**spec.argument).start()
+        try:
+            self._parts = self.cluster._running()
+            self.ports = {port for row in self._parts.control.request("members") for port in row["ports"].values()}
+            self._initial = self._state()
+        except BaseException:
+            self.cluster.close()
+            raise
+
+    def _state(self) -> object:
+        processes = [row["pid"] for row in self._parts.control.request("members")]
+        return processes, [service._remains() for service in self._parts.all()]
+
+    def _has_clients(self) -> bool:
+        return not self.ports.isdisjoint(peer_ports()) or any(service._has_clients() for service in self._parts.all())
+
+    def recycle(self) -> bool:
+        """Delete all data. Return False if an earlier test may have left anything else behind.
+
+        After a fault, clocks may be ahead, and leftover clients may be waiting to reconnect.
+        """
+        with suppress(QuorateError, OSError):
+            if self.cluster.faults or not all(row["serves"] for row in self._parts.control.request("members")):
+                return False
+            for pause in _CLOSE_PAUSES_S:
+                time.sleep(pause)
+                if not self._has_clients():
+                    self.cluster.reset()
+                    return self._state() == self._initial
+                if pause == _CLOSE_PAUSES_S[1]:
+                    gc.collect()  # Some clients disconnect only when they are collected.
+        return False
+
+
+class ClusterPool:
+    """Starts clusters on demand, and reuses them for equal specifications."""
+
+    def __init__(self) -> None:
+        self._idle: list[PooledCluster] = []
+        self._blocked: deque[socket.socket] = deque()
+
+    def acquire(self, spec: Spec) -> PooledCluster:
+        """Return a running cluster that is as good as new. Raises ClusterError if it cannot start."""
+        for pooled in list(self._idle):
+            if pooled.spec == spec or (spec.fixed_ports and pooled.spec.fixed_ports):
+                reusable = pooled.spec == spec and pooled.recycle()
+                self._idle.remove(pooled)
+                if reusable:
+                    return pooled
+                self.discard(pooled)
+        return PooledCluster(spec)
+
+    def release(self, pooled: PooledCluster) -> None:
+        """Keep a cluster for a later test."""
+        self._idle.append(pooled)
+        if len(self._idle) > _IDLE_MAX:
+            self.discard(self._idle.pop(0))
+
+    def discard(self, pooled: PooledCluster) -> None:
+        """Stop a cluster. Unless its ports are fixed, its leftover clients will not reach a later cluster."""
+        pooled.cluster.close()
+        if not pooled.spec.fixed_ports:
+            self._block(min(pooled.ports))
+
+    def _block(self, port: int) -> None:
+        """Occupy a port without listening. ``quorate up``, in any process, then avoids the port's whole range."""
+        blocker = socket.socket()
+        self._blocked.append(blocker)
+        with suppress(OSError):
+            # The option lets this socket bind beside connections in TIME_WAIT, but would also let others bind.
+            blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            blocker.bind((HOST, port))
+            blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        if len(self._blocked) > _BLOCKED_MAX:
+            self._blocked.popleft().close()
+
+    def close(self) -> None:
+        """Stop all unused clusters."""
+        while self._idle:
+            self._idle.pop().cluster.close()
+        while self._blocked:
+            self._blocked.pop().close()

@@ -1,0 +1,177 @@
+"""The specifications from which ``Cluster`` and the pytest marker start services."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Final, Literal, get_args
+
+from quorate.cluster.services.table import ADMIN, Security
+from quorate.errors import UsageError
+
+Tls = bool | Literal["mutual"]
+Mechanism = Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
+
+_ADMIN_PASSWORD: Final = "admin-secret"
+
+
+@dataclass(frozen=True)
+class Spec:
+    """The options that all services have. Invalid options raise UsageError."""
+
+    name: ClassVar[str]
+    """The keyword under which ``Cluster`` takes this specification."""
+
+    nodes: int = 1
+    """The number of members: 1, 3 or 5."""
+    config: Mapping[str, str | int | float | bool] = field(default_factory=dict, kw_only=True)
+    """Settings for every member, named as in the service's configuration file. They override the defaults."""
+    port: int | None = field(default=None, kw_only=True)
+    """The client port of the first member. The other members use the following ports. The default is free ports."""
+    tls: Tls = field(default=False, kw_only=True)
+    """Whether clients must use TLS. With ``"mutual"``, they need a certificate too. Certificates are generated."""
+
+    def __post_init__(self) -> None:
+        self._check("nodes", self.nodes in (1, 3, 5), "1, 3 or 5")
+        self._check("port", self.port is None or 0 < self.port <= 65536 - self.nodes, "a TCP port")
+        self._check("tls", self.tls in (False, True, "mutual"), 'False, True or "mutual"')
+
+    def _check(self, option: str, valid: bool, expected: str) -> None:
+        if not valid:
+            raise UsageError(f"{type(self).__name__}: {option} is {getattr(self, option)!r}, expected {expected}")
+
+    @property
+    def argument(self) -> dict[str, Any]:
+        """This specification as a keyword argument of ``Cluster``."""
+        return {self.name: self}
+
+    @property
+    def services(self) -> "dict[str, Spec]":
+        """The services of ``quorate up`` that this specification starts, by name."""
+        return {self.name: self}
+
+    @property
+    def fixed_ports(self) -> bool:
+        """Whether any port is fixed."""
+        return any(spec.port for spec in self.services.values())
+
+    @property
+    def security(self) -> Security:
+        """The authentication and encryption that clients must use."""
+        return Security(tls=bool(self.tls), mutual=self.tls == "mutual")
+
+    def _with_users(self, sasl: bool, users: Mapping[str, str]) -> Security:
+        if users and not sasl:
+            raise UsageError(f"{type(self).__name__}: users are given, but sasl is not set")
+        everyone = {ADMIN: _ADMIN_PASSWORD, **users} if sasl else {}
+        return Security(everyone, bool(self.tls), self.tls == "mutual")
+
+    def _with_secret(self, secret: str | None) -> Security:
+        return Security({ADMIN: secret} if secret else {}, bool(self.tls), self.tls == "mutual")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kafka(Spec):
+    """Kafka nodes, each a broker and a controller. ``config`` has the keys of server.properties."""
+
+    name = "kafka"
+    sasl: Mechanism | None = None
+    """The mechanism with which clients log in. The super user ``admin`` always exists."""
+    users: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The passwords of further users, by name."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._check("sasl", self.sasl in (None, *get_args(Mechanism)), f"one of {', '.join(get_args(Mechanism))}")
+
+    @property
+    def security(self) -> Security:
+        return self._with_users(bool(self.sasl), self.users)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ZooKeeper(Spec):
+    """A ZooKeeper ensemble. ``config`` has the keys of zoo.cfg."""
+
+    name = "zookeeper"
+    sasl: bool = False
+    """Whether clients must log in with DIGEST-MD5. The user ``admin`` always exists."""
+    users: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The passwords of further users, by name."""
+
+    @property
+    def security(self) -> Security:
+        return self._with_users(self.sasl, self.users)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kv(Spec):
+    """The key-value store. ``config`` has the keys of node.toml, such as ``kv.history``. ``port`` is Consul's API."""
+
+    name = "kv"
+    token: str | None = field(default=None, repr=False)
+    """Enables Consul's ACLs, with this management token. Requests without a token are denied."""
+
+    @property
+    def security(self) -> Security:
+        return self._with_secret(self.token)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Registry(Kv):
+    """The service registry. It runs in the store's members, and keeps its data in a ZooKeeper ensemble."""
+
+    name = "registry"
+
+    @property
+    def services(self) -> dict[str, Spec]:
+        return {"kv": self, "zookeeper": ZooKeeper(self.nodes)}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Sentinel(Spec):
+    """Sentinels, with a real Redis or Valkey master and its replicas. ``config`` has the keys of sentinel.conf."""
+
+    name = "sentinel"
+    password: str | None = field(default=None, repr=False)
+    """The password of the sentinels and the Redis servers. ``tls`` applies to both too."""
+    redis_nodes: int | None = None
+    """The number of Redis servers, including the master: 1, 3 or 5. The default is ``nodes``."""
+    redis_config: Mapping[str, str | int | float | bool] = field(default_factory=dict)
+    """Settings for every Redis server, named as in redis.conf."""
+    redis_port: int | None = None
+    """The port of the first Redis server."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._check("redis_nodes", self.redis_nodes in (None, 1, 3, 5), "1, 3 or 5")
+
+    @property
+    def services(self) -> dict[str, Spec]:
+        nodes = self.redis_nodes or self.nodes
+        redis = Sentinel(nodes, config=self.redis_config, port=self.redis_port, tls=self.tls, password=self.password)
+        return {"sentinel": self, "redis": redis}
+
+    @property
+    def security(self) -> Security:
+        return self._with_secret(self.password)
+
+
+SPECS: Final[dict[str, type[Spec]]] = {kind.name: kind for kind in (ZooKeeper, Kv, Registry, Sentinel, Kafka)}
+"""The specification of each keyword of ``Cluster``."""
+
+
+def text_of(value: object, booleans: tuple[str, str] = ("false", "true")) -> str:
+    """Return a setting's value as a configuration file spells it."""
+    return booleans[value] if isinstance(value, bool) else str(value)
+
+
+def spec_of(name: str, given: object) -> Spec:
+    """Return the specification for an argument of ``Cluster``, which may be a count. Raises UsageError."""
+    kind = SPECS.get(name)
+    if kind is None:
+        raise UsageError(f"there is no service {name!r}, expected one of {', '.join(SPECS)}")
+    if type(given) is int:
+        return kind(given)
+    if type(given) is not kind:
+        raise UsageError(f"{name} is a {type(given).__name__}, expected a number of members or {kind.__name__}(...)")
+    assert isinstance(given, Spec)
+    return given
