@@ -118,6 +118,8 @@ class Supervisor:
         self._control: ControlServer | None = None
         self._parent = os.getppid() if with_parent else 0
         self._stopping = False
+        self._sigchld = False
+        """True if a child may have ended since the children were last polled."""
         self._show_at: float | None = None
         self._started_at = time.monotonic()
         self._preexec = pdeathsig.die_with_parent()
@@ -129,8 +131,8 @@ class Supervisor:
         waker.setblocking(False)
         self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
         previous = {number: signal.signal(number, lambda *_: self._stop()) for number in _STOP_SIGNALS}
-        # A child's exit must interrupt the wait, which an ignored signal would not do.
-        previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, self._on_sigchld)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # the mask is inherited
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
         # Use a temporary directory, because the path of a unix socket must be short.
         folder = tempfile.TemporaryDirectory(prefix="quorate-", dir=syscalls.socket_folder_parent())
@@ -170,12 +172,18 @@ class Supervisor:
     def _stop(self) -> None:
         self._stopping = True
 
+    def _on_sigchld(self, number: int, frame: object) -> None:
+        self._sigchld = True
+
     def _turn(self) -> None:
         self._wait(self._next_deadline())
         if self._parent and os.getppid() != self._parent:
             self._stopping = True
             return
         self._prober.expire()
+        sigchld = self._sigchld
+        if sigchld:
+            self._sigchld = False
         now = time.monotonic()
         for child in self._children:
             if child.role_probe is not None and child.process is not None and child.probe_at <= now:
@@ -184,7 +192,7 @@ class Supervisor:
             if process is None:
                 if child.restart_at <= now and not child.held:
                     self._start(child)
-            elif (status := process.poll()) is not None:
+            elif sigchld and (status := process.poll()) is not None:
                 if not self._stopping:
                     self._died(child, status)
             elif child.heard_at + SILENT_SECONDS <= now and child.reported_role != STARTING:
@@ -266,7 +274,9 @@ class Supervisor:
                 child.heard_at = now
                 child.reported_role = role_probe.role(response) or ELECTING
                 self._set_role(child, child.reported_role)
-            child.probe_at = now + (_PROBE_SOON_SECONDS if child.reported_role in NOT_SERVING else _PROBE_SECONDS)
+            # The regular probes of all children share one wakeup.
+            regular = _PROBE_SECONDS - now % _PROBE_SECONDS
+            child.probe_at = now + (_PROBE_SOON_SECONDS if child.reported_role in NOT_SERVING else regular)
 
         self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_SECONDS, on_response)
 
