@@ -188,7 +188,7 @@ def test_macos_members_end_with_a_killed_supervisor(tmp_path: Path) -> None:
     up = Up("--data-dir", str(tmp_path / LONG_NAME / "data"), "--nodes", "1", "--services", "sentinel,redis")
     try:
         up.services()
-        processes = psutil.Process(up.process.pid).children(recursive=True)
+        processes = up.members()
         listening = [process for process in processes if process.net_connections("tcp")]
         assert len(listening) >= 2
         for process in listening:

@@ -62,6 +62,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the cluster until SIGINT or SIGTERM, and return 0. Raises UsageError before anything is started."""
+    # Fork first: on macOS, a forked child can crash in the resolver if its parent has used it.
+    release = detach.fork() if arguments.detach else None
     sizes = up_options.services(arguments)
     wanted = [name for name in SERVICES if name in sizes]
     fixed = up_options.ports(arguments, wanted)
@@ -74,7 +76,6 @@ def run(arguments: argparse.Namespace) -> int:
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
     restrict_umask()
-    release = detach.fork() if arguments.detach else None
     folder = DataFolder(arguments.data_dir, options)
     first = None if arguments.with_parent else USUAL_BASE
     changes = folder.choose_ports(arguments.nodes, base, first, sizes=sizes, fixed=fixed)
