@@ -1,8 +1,8 @@
 """The entry point of ``quorate``. It turns errors into one sentence and an exit status.
 
 The exit status is 0 for success, 1 for a failure, 2 for a usage error, 75 for an unavailable port, address or
-directory, and 130 after Ctrl-C. An unexpected exception is a bug, and keeps its traceback. Little is imported before
-the Ctrl-C handler is installed.
+directory, 130 after Ctrl-C, and 141 if the reader of standard output has exited. An unexpected exception is a bug, and
+keeps its traceback. Little is imported before the Ctrl-C handler is installed.
 """
 
 import os
@@ -11,6 +11,9 @@ from collections.abc import Sequence
 
 from quorate.cli import interrupts
 from quorate.errors import QuorateError, UnavailableError, UsageError
+
+_BROKEN_PIPE = 141
+"""The exit status that a shell reports for a program ended by SIGPIPE."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -24,15 +27,33 @@ def main(argv: Sequence[str] | None = None) -> int:
     from quorate.cli import commands
 
     try:
-        return commands.run(sys.argv[1:] if argv is None else argv)
+        status = commands.run(sys.argv[1:] if argv is None else argv)
+        if sys.stdout:
+            sys.stdout.flush()
+        return status
     except UnavailableError as error:
         return _report(error, os.EX_TEMPFAIL)
     except UsageError as error:
         return _report(error, 2)
     except (QuorateError, OSError) as error:
+        if isinstance(error, BrokenPipeError) and _reader_has_exited():
+            # Keep the interpreter from flushing again at shutdown.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            return _BROKEN_PIPE
         return _report(error, 1)
 
 
+def _reader_has_exited() -> bool:
+    """Return whether the broken pipe is standard output, and not a connection to a server."""
+    import select
+
+    poll = select.poll()
+    poll.register(sys.stdout, select.POLLOUT)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
+
+
 def _report(error: Exception, status: int) -> int:
-    sys.stderr.write(f"quorate: {' '.join(str(error).split())}\n")
+    from quorate.common.text_table import printable
+
+    sys.stderr.write(f"quorate: {printable(' '.join(str(error).split()))}\n")
     return status

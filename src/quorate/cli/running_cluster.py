@@ -5,8 +5,17 @@
 
 import argparse
 import os
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from quorate.errors import UsageError
+
+
+class Target(NamedTuple):
+    """Servers as ``host:port,…``. If they were discovered, ``credentials`` has their ``Service.credentials``."""
+
+    address: str
+    credentials: Mapping[str, str]
 
 
 def add_argument(parser: argparse._ActionsContainer) -> None:
@@ -18,19 +27,23 @@ def add_argument(parser: argparse._ActionsContainer) -> None:
     )
 
 
-def address(arguments: argparse.Namespace, endpoint: str, variable: str) -> str:
-    """Return ``host:port,…`` from ``--address``, ``--data-dir``, the environment ``variable``, or discovery.
+def target(arguments: argparse.Namespace, endpoint: str, variable: str) -> Target:
+    """Return the servers from ``--address``, ``--data-dir``, the environment ``variable``, or discovery.
 
     Raises:
         UsageError: No address is given, and no running cluster with this endpoint is found.
     """
     if arguments.address:
-        return str(arguments.address)
+        return Target(arguments.address, {})
     if not arguments.data_dir and os.environ.get(variable):
-        return os.environ[variable]
+        return Target(os.environ[variable], {})
     from quorate.cluster import discovery
+    from quorate.cluster.services import SERVICES
 
     try:
-        return ",".join(discovery.find(arguments.data_dir).addresses(endpoint))
+        cluster = discovery.find(arguments.data_dir)
     except discovery.NotRunningError as error:
         raise UsageError(f"{error}; for other servers, use --address or ${variable}") from None
+    address = ",".join(cluster.addresses(endpoint))
+    service = next(name for name, service in SERVICES.items() if endpoint in service.endpoints)
+    return Target(address, cluster.credentials.get(service, {}))

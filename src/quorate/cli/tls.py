@@ -2,6 +2,7 @@
 
 import argparse
 import os
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from quorate.errors import UsageError
@@ -13,7 +14,7 @@ _AUTHORITY, _CERTIFICATE, _KEY = "QUORATE_CACERT", "QUORATE_CERT", "QUORATE_CERT
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("TLS", "for members whose configuration has a [tls] table")
+    group = parser.add_argument_group("TLS", "for servers that use TLS")
     for name, variable, what in (
         ("--cacert", _AUTHORITY, "use TLS, and trust the CAs in this file"),
         ("--cert", _CERTIFICATE, "the client certificate, if the members require one"),
@@ -24,12 +25,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
 
 
-def context(arguments: argparse.Namespace) -> "ssl.SSLContext | None":
-    """Return the client's SSL context, or None without TLS. Raises UsageError."""
-    if not arguments.cacert:
+def context(arguments: argparse.Namespace, credentials: Mapping[str, str] | None = None) -> "ssl.SSLContext | None":
+    """Return the client's SSL context, or None without TLS. Raises UsageError.
+
+    The ``credentials`` of a discovered cluster name the files that the options do not.
+    """
+    found = credentials or {}
+    authority = arguments.cacert or found.get("ca")
+    if not authority:
         if arguments.cert:
             raise UsageError("--cert requires --cacert, the CA file for the members' certificates")
         return None
     from quorate.runtime.tls.context import client_context
 
-    return client_context(arguments.cacert, arguments.cert, arguments.cert_key)
+    if arguments.cert:
+        return client_context(authority, arguments.cert, arguments.cert_key)
+    return client_context(authority, found.get("certificate", ""), found.get("key", ""))

@@ -1,10 +1,23 @@
-"""Plain-text tables for terminal output."""
+"""Plain-text tables for terminal output, and the escaping that makes stored data safe to print."""
 
+import re
 from collections.abc import Sequence
+from typing import Final
+
+UNPRINTABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Control characters, characters that break lines or reorder text, and surrogates, which cannot be encoded."""
+
+
+def printable(text: str | bytes, keep: str = "") -> str:
+    """Return ``text`` with backslash escapes for bytes that are not UTF-8, and for ``UNPRINTABLE`` except ``keep``."""
+    if isinstance(text, bytes):
+        text = text.decode("utf-8", "backslashreplace")
+    return UNPRINTABLE.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """Format ``rows`` as aligned lines that each end with a newline. The first row is the header."""
+    """Format ``rows`` as aligned, printable lines that each end with a newline. The first row is the header."""
+    rows = [[printable(cell) for cell in row] for row in rows]
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
     return "\n".join(lines) + "\n"

@@ -134,7 +134,8 @@ class ZooKeeperClient:
                 states.add(event.state)
                 client.changed.set()
 
-            client = _Client(env, self._servers, watcher, credentials=self._credentials)
+            timeout_ms = max(int(self._timeout * 1000), 1)
+            client = _Client(env, self._servers, watcher, timeout_ms=timeout_ms, credentials=self._credentials)
             client.failures, client.changed = [], asyncio.Event()
             client.start()
             self._session, self._states = (env, client), states

@@ -7,10 +7,9 @@ started.
 
 import argparse
 import os
-import sys
 from contextlib import closing
 
-from quorate.cli import running_cluster
+from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.services import SERVICES
@@ -39,12 +38,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for sub in (zookeeper, kv):
         sub.add_argument("folder", metavar="FOLDER", help="the folder to create for the backup")
         running_cluster.add_argument(sub)
+        output.add_argument(sub)
 
 
 def run(arguments: argparse.Namespace) -> int:
     source = arguments.source or _discovered(arguments.service, arguments.data_dir)
     summary = backup.create(arguments.service, source, arguments.folder)
-    sys.stdout.write(f"{arguments.folder}: {summary}\n")
+    output.print_result(arguments, f"{arguments.folder}: {summary}", {"folder": arguments.folder, "summary": summary})
     return 0
 
 

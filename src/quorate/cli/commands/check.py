@@ -6,11 +6,11 @@ the counterexample, or what was still undecided at the time limit.
 
 import argparse
 import json
-import sys
 import time
 from pathlib import Path
 from typing import Any
 
+from quorate.cli import output
 from quorate.errors import UsageError
 from quorate.verification.checkers.table import CHECKERS, Options, check_history
 from quorate.verification.history_reader import read_history
@@ -35,6 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"give up after this long (default: {_DEFAULT_TIME_LIMIT:g})",
     )
     parser.add_argument("--html", metavar="FILE", type=Path, help="write a diagram of the counterexample to this file")
+    output.add_argument(parser)
     parser.add_argument("--initial", metavar="VALUE", help="the initial state: a JSON value, or `any` if it is unknown")
     parser.add_argument(
         "--null-unknown",
@@ -66,12 +67,15 @@ def run(arguments: argparse.Namespace) -> int:
     began = time.perf_counter()
     report = check_history(history, model, options)
     seconds = time.perf_counter() - began
-    sys.stdout.write(f"{file}: {report.summary}, checked in {seconds:.2f} s\n")
-    if report.details:
-        sys.stdout.write(f"\n{report.details}")
+    text = f"{file}: {report.summary}, checked in {seconds:.2f} s\n" + (report.details and f"\n{report.details}")
     if arguments.html is not None and report.page is not None:
         arguments.html.write_text(report.page, encoding="utf-8")
-        sys.stdout.write(f"\ndrawn in {arguments.html}\n")
+        text += f"\ndrawn in {arguments.html}\n"
+    if arguments.json:
+        fields = {"outcome": report.outcome, "summary": report.summary, "details": report.details}
+        output.print_json({"file": str(file), **fields, "seconds": seconds})
+    else:
+        output.print_text(text)
     return 0 if report.outcome == "ok" else 1
 
 

@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from quorate.cli import output
 from quorate.cli.duration import seconds
 from quorate.errors import UsageError
 from quorate.verification.explorer.explorer import Explorer
@@ -24,6 +25,7 @@ _WHY: Final = {
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    output.add_argument(parser)
     parser.add_argument("protocol", choices=["zab"], help="the protocol to explore")
     parser.add_argument("--members", metavar="N", type=int, default=3, help="number of voting members (default: 3)")
     parser.add_argument(
@@ -84,20 +86,27 @@ def run(arguments: argparse.Namespace) -> int:
     found = explorer.run()
     if interactive:
         sys.stderr.write("\r\x1b[K")
-    sys.stdout.write(
+    text = (
         f"{found.generated:,} states generated, {found.distinct:,} distinct, depth {found.depth};"
         f" {found.seconds:.1f} s, {found.distinct / max(found.seconds, 1e-9):,.0f} distinct states/s;"
         f" {space.local_steps:,} steps of the cores\n"
     )
+    details = None
     if found.trace is None:
-        sys.stdout.write(f"{_WHY.get(found.end, 'no violation; every state within the bounds was visited')}\n")
-        return 0
-    counterexample = format_trace(space, found.trace, found.violation)
-    sys.stdout.write("\n" + counterexample.text(shutil.get_terminal_size((140, 24)).columns))
-    if arguments.html is not None:
-        arguments.html.write_text(counterexample.html(), encoding="utf-8")
-        sys.stdout.write(f"\ndrawn in {arguments.html}\n")
-    return 1
+        text += f"{_WHY.get(found.end, 'no violation; every state within the bounds was visited')}\n"
+    else:
+        counterexample = format_trace(space, found.trace, found.violation)
+        details = counterexample.text(shutil.get_terminal_size((140, 24)).columns)
+        text += f"\n{details}"
+        if arguments.html is not None:
+            arguments.html.write_text(counterexample.html(), encoding="utf-8")
+            text += f"\ndrawn in {arguments.html}\n"
+    if arguments.json:
+        counts = {name: getattr(found, name) for name in ("generated", "distinct", "depth", "seconds", "end")}
+        output.print_json({**counts, "counterexample": details})
+    else:
+        sys.stdout.write(text)
+    return 0 if found.trace is None else 1
 
 
 def _progress(depth: int, distinct: int, frontier: int) -> None:

@@ -6,12 +6,10 @@ taken effect.
 
 import argparse
 import re
-import sys
 from contextlib import closing
 
-from quorate.cli import running_cluster
+from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
-from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
@@ -58,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "service", metavar="SERVICE", nargs="?", choices=SERVICE_TYPES, help="%(choices)s (default: all)"
     )
     faults.add_parser("heal", help="undo all cuts and delays")
-    faults.add_parser("members", help="list the members")
+    output.add_argument(faults.add_parser("members", help="list the members"))
 
 
 def _session(text: str) -> int:
@@ -83,10 +81,8 @@ def run(arguments: argparse.Namespace) -> int:
 def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     platform, fault = parts.control, arguments.fault
     if fault == "members":
-        rows = [
-            (row["name"], str(row["pid"] or "-"), row["role"], row["address"]) for row in platform.request("members")
-        ]
-        sys.stdout.write(table([("member", "pid", "role", "client"), *rows]))
+        rows = [(row["name"], row["pid"] or None, row["role"], row["address"]) for row in platform.request("members")]
+        output.print_rows(arguments.json, ("member", "pid", "role", "client"), rows)
     elif fault == "reset":
         parts.reset(arguments.service)
     elif fault == "expire":

@@ -1,6 +1,6 @@
 """``quorate kv``: reads and writes the key-value store.
 
-Values are bytes. Listings and --json show them as UTF-8 text, with backslash escapes for invalid bytes.
+Values are bytes. ``cli.output`` describes how they are shown.
 """
 
 import argparse
@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from quorate.cli import running_cluster, tls
+from quorate.cli import output, running_cluster, tls
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client import records
 from quorate.kv.client.errors import ConflictError
@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help="timeout for each operation (default: %(default)g)",
     )
-    common.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    output.add_argument(common)
     tls.add_arguments(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     get = actions.add_parser("get", parents=[common], help="print a key's value; status 1 if there is no such key")
@@ -83,17 +83,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return its exit status. Raises UsageError or QuorateError."""
-    address = running_cluster.address(arguments, "kv", ENVIRONMENT)
+    address, credentials = running_cluster.target(arguments, "kv", ENVIRONMENT)
     action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
-    with Client(address, timeout=arguments.timeout, tls=tls.context(arguments)) as client:
+    with Client(address, timeout=arguments.timeout, tls=tls.context(arguments, credentials)) as client:
         try:
             return action(client, arguments)
         except ConflictError as error:
             if arguments.json:
-                _print_json(
+                output.print_json(
                     {
                         "conflicts": [
-                            {"key": _text(found.key), "version": found.version, "revision": found.modified}
+                            {
+                                **output.bytes_fields("key", found.key),
+                                "version": found.version,
+                                "revision": found.modified,
+                            }
                             for found in error.conflicts
                         ]
                     }
@@ -106,31 +110,29 @@ def _get(client: Client, arguments: argparse.Namespace) -> int:
     if item is None:
         raise QuorateError(f"there is no key {arguments.key}")
     if arguments.json:
-        _print_json(_shown(item))
+        output.print_json(_shown(item))
     else:
-        sys.stdout.buffer.write(item.value)
-        if sys.stdout.isatty():
-            sys.stdout.write("\n")
-        sys.stdout.flush()
+        output.print_value(item.value)
     return 0
 
 
 def _put(client: Client, arguments: argparse.Namespace) -> int:
     value = sys.stdin.buffer.read() if arguments.value == "-" else os.fsencode(arguments.value)
     version = client.put(arguments.key, value, version=arguments.expected)
-    _print_json({"key": arguments.key, "version": version}) if arguments.json else print_line(version)
+    output.print_result(arguments, version, {"key": arguments.key, "version": version})
     return 0
 
 
 def _delete(client: Client, arguments: argparse.Namespace) -> int:
     if not client.delete(arguments.key, version=arguments.expected):
         raise QuorateError(f"there is no key {arguments.key}")
+    output.print_result(arguments, None, {"key": arguments.key, "deleted": True})
     return 0
 
 
 def _compact(client: Client, arguments: argparse.Namespace) -> int:
     oldest = client.compact(arguments.revision, key=arguments.key)
-    _print_json({"compacted": oldest}) if arguments.json else print_line(oldest)
+    output.print_result(arguments, oldest, {"compacted": oldest})
     return 0
 
 
@@ -138,21 +140,22 @@ def _list(client: Client, arguments: argparse.Namespace) -> int:
     options = {"limit": arguments.limit, "keys_only": arguments.keys, "revision": arguments.revision}
     for item in client.list(arguments.prefix, **options):
         if arguments.json:
-            _print_json(_shown(item))
+            output.print_json(_shown(item))
         elif arguments.keys:
-            print_line(item.key)
+            output.print_line(item.key)
         else:
-            print_line(f"{item.key}\t{_text(item.value)}")
+            output.print_line(item.key, item.value)
     return 0
 
 
 def _watch(client: Client, arguments: argparse.Namespace) -> int:
     for number, event in enumerate(client.watch(arguments.prefix, after=arguments.after), 1):
         if arguments.json:
-            _print_json(_change(event))
+            output.print_json(_change(event))
+        elif event.item is None:
+            output.print_line(event.revision, event.key, "deleted")
         else:
-            what = "deleted" if event.item is None else f"version {event.item.version}\t{_text(event.item.value)}"
-            print_line(f"{event.revision}\t{event.key}\t{what}")
+            output.print_line(event.revision, event.key, f"version {event.item.version}", event.item.value)
         sys.stdout.flush()
         if number == arguments.count:
             break
@@ -177,9 +180,9 @@ def _txn(client: Client, arguments: argparse.Namespace) -> int:
     writes = [_write(part, f"{name}: then[{at}]") for at, part in _parts(document, "then", name)]
     done = client.commit(conditions, writes)
     if arguments.json:
-        _print_json({"revision": done.revision, "versions": done.versions})
+        output.print_json({"revision": done.revision, "versions": done.versions})
     else:
-        print_line(f"committed at revision {done.revision}")
+        output.print_line(f"committed at revision {done.revision}")
     return 0
 
 
@@ -219,14 +222,14 @@ def _write(part: dict[str, Any], where: str) -> Write:
     )
 
 
-def _text(data: bytes) -> str:
-    return data.decode("utf-8", "backslashreplace")
+def _key_fields(key: str) -> dict[str, str | None]:
+    return output.bytes_fields("key", key.encode("utf-8", "surrogateescape"))
 
 
 def _shown(item: Item) -> dict[str, Any]:
     return {
-        "key": item.key.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace"),
-        "value": _text(item.value),
+        **_key_fields(item.key),
+        **output.bytes_fields("value", item.value),
         "version": item.version,
         "created": item.created,
         "modified": item.modified,
@@ -235,15 +238,11 @@ def _shown(item: Item) -> dict[str, Any]:
 
 
 def _change(event: Event) -> dict[str, Any]:
-    return {"revision": event.revision, "key": event.key, "item": None if event.item is None else _shown(event.item)}
-
-
-def print_line(text: object) -> None:
-    sys.stdout.write(f"{text}\n")
-
-
-def _print_json(value: dict[str, Any]) -> None:
-    print_line(json.dumps(value, ensure_ascii=False))
+    return {
+        "revision": event.revision,
+        **_key_fields(event.key),
+        "item": None if event.item is None else _shown(event.item),
+    }
 
 
 _ACTIONS = {

@@ -15,8 +15,7 @@ import sys
 from typing import Final
 
 from quorate.cli import duration
-from quorate.cli.commands.registry import address_of, connection_arguments, token_of
-from quorate.cli.tls import context
+from quorate.cli.commands.registry import client_options, connection_arguments
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client.aio import Client
 from quorate.registry.client.errors import RegistryError
@@ -65,7 +64,8 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("a command to run is missing (see quorate lock --help)")
     if shutil.which(words[0]) is None:
         raise UsageError(f"{words[0]}: there is no such command")
-    client = Client(address_of(arguments), timeout=arguments.timeout, tls=context(arguments), token=token_of(arguments))
+    address, options = client_options(arguments)
+    client = Client(address, **options)
     wait = duration.seconds("--wait", arguments.wait) or None
     ttl = duration.seconds("--ttl", arguments.ttl)
     return asyncio.run(_Run(words, arguments.limit).under(client, arguments.name, ttl, wait))

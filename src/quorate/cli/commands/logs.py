@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 
-from quorate.cli import running_cluster
+from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
 from quorate.cluster.data_dir import log_files
 from quorate.cluster.services import ALIASES
@@ -26,6 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-f", "--follow", action="store_true", help="keep printing new lines, until Ctrl-C")
     parser.add_argument("-n", "--tail", metavar="N", type=int, help="start with the last N lines of each log")
     running_cluster.add_argument(parser)
+    output.add_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -34,12 +35,17 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"--tail: expected 0 or more lines, found {arguments.tail}")
     paths = _select(log_files(discovery.find_folder(arguments.data_dir)), arguments.names)
     width = max(map(len, paths), default=0)
-    logs = [_Log(path, f"{name:{width}} | " if len(paths) > 1 else "", arguments.tail) for name, path in paths.items()]
+    logs = {name: _Log(path, arguments.tail) for name, path in paths.items()}
     try:
         while True:
-            for log in logs:
-                sys.stdout.buffer.writelines(log.new_lines(arguments.follow))
-            sys.stdout.buffer.flush()
+            for name, log in logs.items():
+                prefix = f"{name:{width}} | ".encode() if len(logs) > 1 else b""
+                for line in log.new_lines(arguments.follow):
+                    if arguments.json:
+                        output.print_json({"member": name, **output.bytes_fields("line", line)})
+                    else:
+                        output.print_value(prefix + line, b"\n")
+            sys.stdout.flush()
             if not arguments.follow:
                 return 0
             time.sleep(_POLL_SECONDS)
@@ -64,9 +70,8 @@ def _select(paths: Mapping[str, str], names: Sequence[str]) -> Mapping[str, str]
 class _Log:
     """A position in a log file, which may be missing, or be truncated while it is followed."""
 
-    def __init__(self, path: str, prefix: str, tail: int | None) -> None:
+    def __init__(self, path: str, tail: int | None) -> None:
         self._path = path
-        self._prefix = prefix.encode()
         self._offset = _tail_offset(path, tail) if tail is not None and os.path.exists(path) else 0
 
     def new_lines(self, whole: bool) -> Iterator[bytes]:
@@ -81,7 +86,7 @@ class _Log:
                 if whole and not line.endswith(b"\n"):
                     return
                 self._offset += len(line)
-                yield self._prefix + line.removesuffix(b"\n") + b"\n"
+                yield line.removesuffix(b"\n")
 
 
 def _tail_offset(path: str, lines: int) -> int:

@@ -6,12 +6,11 @@ the completed groups and continues with the rest.
 """
 
 import argparse
-import sys
 
+from quorate.cli import output
 from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
-from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
@@ -35,6 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help="time allowed for a new member to catch up, per group (default: %(default)g)",
     )
+    output.add_argument(where)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     actions.add_parser("list", parents=[where], help="show the members and the leader of every group")
     add = actions.add_parser("add", parents=[where], help="add a member, which must already be running")
@@ -72,7 +72,7 @@ def run(arguments: argparse.Namespace) -> int:
     cluster = AdminClient(sockets(arguments.file or discovery.find_folder(arguments.data_dir)), arguments.timeout)
     query = f"?timeout_ms={int(arguments.timeout * 1000)}"
     if arguments.action == "list":
-        _list(cluster)
+        _list(cluster, arguments.json)
         return 0
     for group in cluster.groups():
         if arguments.action in ("add", "replace"):
@@ -86,23 +86,16 @@ def run(arguments: argparse.Namespace) -> int:
             cluster.change(group, "DELETE", f"groups/{group}/members/{gone}{query}")
         if arguments.action == "lead" and cluster.leader(group) != arguments.id:
             cluster.change(group, "PUT", f"groups/{group}/leader/{arguments.id}")
-    _list(cluster)
+    _list(cluster, arguments.json)
     return 0
 
 
-def _list(cluster: AdminClient) -> None:
-    rows = [("group", "member", "role", "peer", "client", "http")]
-    status = cluster.status()
-    for group in status["groups"]:
+def _list(cluster: AdminClient, as_json: bool) -> None:
+    header = ("group", "member", "role", "peer", "client", "http")
+    rows = []
+    for group in cluster.status()["groups"]:
         leader = cluster.leader(group["group"])
         for member in group["members"]:
             role = "leader" if member["id"] == leader else "follower"
-            rows.append(
-                (
-                    str(group["group"]),
-                    str(member["id"]),
-                    role,
-                    *[member.get(name, "-") for name in ("peer", "client", "http")],
-                )
-            )
-    sys.stdout.write(table(rows))
+            rows.append((group["group"], member["id"], role, *map(member.get, header[3:])))
+    output.print_rows(as_json, header, rows)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from quorate.cli import duration, running_cluster, tls
+from quorate.cli import duration, output, running_cluster, tls
 from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
@@ -65,15 +65,18 @@ def token_of(arguments: argparse.Namespace) -> str:
     return token
 
 
-def address_of(arguments: argparse.Namespace) -> str:
-    """Return the members' addresses. Raises UsageError if there are none."""
-    return running_cluster.address(arguments, "consul", ENVIRONMENT)
+def client_options(arguments: argparse.Namespace) -> tuple[str, dict[str, Any]]:
+    """Return the members' addresses and a client's keyword arguments. Raises UsageError."""
+    token = token_of(arguments)
+    address, credentials = running_cluster.target(arguments, "consul", ENVIRONMENT)
+    context = tls.context(arguments, credentials)
+    return address, {"timeout": arguments.timeout, "tls": context, "token": token or credentials.get("token", "")}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     connection_arguments(common)
-    common.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    output.add_argument(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     actions.add_parser("list", parents=[common], help="print the services and their tags")
     show = actions.add_parser("show", parents=[common], help="print a service's instances; status 1 if there is none")
@@ -123,11 +126,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return its exit status. Raises UsageError or QuorateError."""
-    options = {"timeout": arguments.timeout, "tls": tls.context(arguments), "token": token_of(arguments)}
+    address, options = client_options(arguments)
     if arguments.action == "register" and arguments.ttl:
-        return asyncio.run(_register_with_ttl(aio.Client(address_of(arguments), **options), arguments))
+        return asyncio.run(_register_with_ttl(aio.Client(address, **options), arguments))
     action: Callable[[Client, argparse.Namespace], int] = _ACTIONS[arguments.action]
-    with Client(address_of(arguments), **options) as client:
+    with Client(address, **options) as client:
         return action(client, arguments)
 
 
@@ -135,7 +138,7 @@ def _list(client: Client, arguments: argparse.Namespace) -> int:
     services = client.services()
     if arguments.json:
         for name, tags in services.items():
-            _print_json({"service": name, "tags": tags})
+            output.print_json({"service": name, "tags": tags})
     else:
         sys.stdout.write(
             table([("SERVICE", "TAGS"), *((name, ",".join(sorted(tags))) for name, tags in services.items())])
@@ -150,7 +153,7 @@ def _show(client: Client, arguments: argparse.Namespace) -> int:
         raise QuorateError(f"service {arguments.service} has no {kind}")
     if arguments.json:
         for one in found:
-            _print_json(asdict(one))
+            output.print_json(asdict(one))
     else:
         rows = [
             (one.id, _format_address(one), one.status, ",".join(one.tags), one.node, _check_output(one))
@@ -170,15 +173,15 @@ def _watch(client: Client, arguments: argparse.Namespace) -> int:
             # Changes that happen while the command runs are reported as one.
             subprocess.run(arguments.run, input=json.dumps(state).encode(), check=False)
         elif arguments.json:
-            _print_json(state)
+            output.print_json(state)
         else:
             there = {_key(one) for one in found}
             for one in before:
                 if _key(one) not in there:
-                    _print_line(f"{one.id}\t{_format_address(one)}\tgone")
+                    output.print_line(one.id, _format_address(one), "gone")
             for one in found:
                 if one not in before:
-                    _print_line(f"{one.id}\t{_format_address(one)}\t{one.status}")
+                    output.print_line(one.id, _format_address(one), one.status)
         sys.stdout.flush()
         before = found
         if number == arguments.count:
@@ -212,6 +215,7 @@ async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) 
 def _deregister(client: Client, arguments: argparse.Namespace) -> int:
     if not client.deregister(arguments.id):
         raise QuorateError(f"there is no instance {arguments.id}")
+    output.print_result(arguments, None, {"id": arguments.id, "deleted": True})
     return 0
 
 
@@ -243,16 +247,8 @@ def _format_address(one: ServiceInstance) -> str:
 
 
 def _print_id(id_: str, arguments: argparse.Namespace) -> None:
-    _print_json({"id": id_}) if arguments.json else _print_line(id_)
+    output.print_result(arguments, id_, {"id": id_})
     sys.stdout.flush()
-
-
-def _print_line(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
-
-
-def _print_json(value: dict[str, Any]) -> None:
-    _print_line(json.dumps(value, ensure_ascii=False))
 
 
 _ACTIONS = {

@@ -5,9 +5,9 @@ revisions) continue far above those of the old cluster, and its sessions and lea
 """
 
 import argparse
-import sys
 from typing import Final
 
+from quorate.cli import output
 from quorate.node.restore import restore
 
 _RESTORES: Final = 50
@@ -21,6 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     kv = services.add_parser("kv", help="restore a member of a key-value store")
     kv.add_argument("config", metavar="FILE.toml", help="the new member's configuration file")
     for sub in (zookeeper, kv):
+        output.add_argument(sub)
         sub.add_argument(
             "backup", metavar="BACKUP", help="a folder created by `quorate backup`, or a copy of a data folder"
         )
@@ -37,5 +38,5 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Restore the backup, and return 0. Raises UsageError or QuorateError."""
     summary = restore(arguments.service, arguments.config, arguments.backup, arguments.restored)
-    sys.stdout.write(f"{summary}\n")
+    output.print_result(arguments, summary, {"summary": summary})
     return 0

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from quorate.cli import interrupts
+from quorate.cli import interrupts, output
 from quorate.cli.duration import seconds
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
@@ -55,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--options", metavar="FILE", type=Path, help="a file of such options, as --shrink writes it")
     parser.add_argument("--verbose", action="store_true", help="list how often each coverage probe was hit")
+    output.add_argument(parser)
     one = parser.add_argument_group("one run")
     one.add_argument("--seed", metavar="N", type=int, help="run only this seed")
     one.add_argument("--trace", metavar="FILE", type=Path, help="write a diagram of the run to this HTML file")
@@ -109,12 +110,11 @@ def _changes(arguments: argparse.Namespace) -> dict[str, object]:
 
 
 def parse_seeds(text: str) -> tuple[Iterable[int], int]:
-    """Return the seeds and their count. Raises UsageError."""
+    """Return the seeds, as a range if they are random, and their count. Raises UsageError."""
     match = _RANDOM.fullmatch(text)
     if match is not None:
         count = int(match[1] or _RANDOM_SEED_COUNT)
         first = secrets.randbelow(_RANDOM_SEED_RANGE)
-        sys.stdout.write(f"seeds {first}..{first + count - 1}\n")
         return range(first, first + count), count
     ranges: list[range] = []
     for part in text.split(","):
@@ -131,6 +131,9 @@ def parse_seeds(text: str) -> tuple[Iterable[int], int]:
 def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, object]) -> int:
     budget = seconds("--time-budget", arguments.time_budget)
     seeds, count = parse_seeds(arguments.seeds or SEEDS_DEFAULT)
+    if isinstance(seeds, range):
+        chosen = f"{seeds.start}..{seeds.stop - 1}"
+        _say(arguments, f"seeds {chosen}", random_seeds=chosen)
     workers = min(arguments.workers or syscalls.cpu_count(), count)
     progress = _Progress(count) if sys.stderr.isatty() else None
     batch = Batch(
@@ -145,7 +148,7 @@ def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, obje
     def report(summary: RunSummary) -> None:
         if progress is not None:
             progress.clear()
-        sys.stdout.write(f"seed {summary.seed} failed: {summary.text}\n")
+        _say(arguments, f"seed {summary.seed} failed: {summary.text}", seed=summary.seed, failure=summary.text)
         sys.stdout.flush()
 
     began = time.monotonic()
@@ -158,16 +161,21 @@ def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, obje
                 progress.clear()
             totals = batch.totals
             if totals.seeds:
-                _summarise(totals, time.monotonic() - began, workers)
+                _summarise(arguments, totals, time.monotonic() - began, workers)
         if interrupted():
             return interrupts.INTERRUPTED
     if arguments.verbose:
         for name, (runs, times) in sorted(totals.probes.items(), key=lambda item: -item[1][1]):
-            sys.stdout.write(f"{times:12,} times in {runs:8,} runs  {name}\n")
+            _say(arguments, f"{times:12,} times in {runs:8,} runs  {name}", probe=name, times=times, runs=runs)
     return 1 if totals.failures else 0
 
 
-def _summarise(totals: Totals, elapsed: float, workers: int) -> None:
+def _say(arguments: argparse.Namespace, text: str, **fields: object) -> None:
+    """Print lines of text, or with --json the fields."""
+    output.print_json(fields) if arguments.json else output.print_text(f"{text}\n")
+
+
+def _summarise(arguments: argparse.Namespace, totals: Totals, elapsed: float, workers: int) -> None:
     cpu = max(totals.cpu / _SECOND, 1e-9)
     virtual = totals.virtual / _SECOND
     lines = [
@@ -180,7 +188,8 @@ def _summarise(totals: Totals, elapsed: float, workers: int) -> None:
         lines.append(
             f"longest recovery {totals.recovery / _SECOND:.1f} virtual seconds, seed {totals.slowest_recovery}"
         )
-    sys.stdout.write("\n".join(lines) + "\n")
+    counts = {name: getattr(totals, name) for name in ("seeds", "failures", "events", "operations", "commits")}
+    _say(arguments, "\n".join(lines), **counts, seconds=elapsed)
 
 
 def _count(number: int, what: str) -> str:
@@ -227,22 +236,22 @@ def _run_one(arguments: argparse.Namespace, simulation: Simulation, changes: dic
     if guarded.crash:
         sys.stderr.write(guarded.crash)
     if arguments.shrink and not result.failure:
-        sys.stdout.write(f"seed {seed} did not fail: there is nothing to shrink\n")
+        _say(arguments, f"seed {seed} did not fail: there is nothing to shrink", shrunk=None)
     elif arguments.shrink:
         options = _shrink(arguments, guarded, result, options)
         result = guarded.run(seed, options)
     if arguments.trace is not None or arguments.trace_json is not None:
         result = guarded.run(seed, options, trace=True)
-    _progress(result)
+    _print_run(arguments, result)
     if result.trace is None:
         return 1 if result.failure else 0
     if arguments.trace is not None:
         arguments.trace.write_text(trace_html.page(result), encoding="utf-8")
-        sys.stdout.write(f"drawn in {arguments.trace}\n")
+        _say(arguments, f"drawn in {arguments.trace}", trace=str(arguments.trace))
     if arguments.trace_json is not None:
         with arguments.trace_json.open("w", encoding="utf-8", newline="\n") as file:
             file.writelines(trace_file.lines(result))
-        sys.stdout.write(f"written to {arguments.trace_json}\n")
+        _say(arguments, f"written to {arguments.trace_json}", trace_json=str(arguments.trace_json))
     return 1 if result.failure else 0
 
 
@@ -259,17 +268,23 @@ def _shrink(
     name = f"{arguments.protocol.rpartition(':')[2]}-{arguments.seed}.json"
     file = Path(name) if arguments.trace is None else arguments.trace.with_name(name)
     file.write_text(json.dumps(options, indent=1) + "\n", encoding="utf-8")
-    for line in shrinker.differences(result.options, smallest.options):
-        sys.stdout.write(f"{line}\n")
     words = ["quorate", "simulate", arguments.protocol, "--seed", str(arguments.seed), "--options", str(file)]
-    sys.stdout.write(f"repeat: {shlex.join(words)}\n")
+    lines = [*shrinker.differences(result.options, smallest.options), f"repeat: {shlex.join(words)}"]
+    _say(arguments, "\n".join(lines), shrunk=str(file), repeat=words)
     return options
 
 
-def _progress(result: Result) -> None:
-    if result.failure:
-        sys.stdout.write(f"seed {result.seed} failed: {result.failure}\n")
-    sys.stdout.write(
+def _print_run(arguments: argparse.Namespace, result: Result) -> None:
+    text = f"seed {result.seed} failed: {result.failure}\n" if result.failure else ""
+    text += (
         f"seed {result.seed}: {result.events:,} events in {result.virtual / _SECOND:.3f} virtual seconds,"
-        f" {result.operations:,} operations, {result.commits:,} commits, digest {result.digest:08x}\n"
+        f" {result.operations:,} operations, {result.commits:,} commits, digest {result.digest:08x}"
+    )
+    counts = {name: getattr(result, name) for name in ("seed", "events", "operations", "commits")}
+    _say(
+        arguments,
+        text,
+        **counts,
+        failure=str(result.failure) if result.failure else None,
+        digest=f"{result.digest:08x}",
     )

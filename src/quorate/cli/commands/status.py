@@ -11,7 +11,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-from quorate.cli import running_cluster, tls
+from quorate.cli import output, running_cluster, tls
 from quorate.cluster import discovery
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
@@ -48,6 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=0.0,
         help="retry for up to this long, until all members are serving",
     )
+    output.add_argument(parser)
     tls.add_arguments(parser)
 
 
@@ -78,13 +79,21 @@ def run(arguments: argparse.Namespace) -> int:
             missing = ", ".join(member.shown for member in members if not member.role)
             sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {missing}\n")
         time.sleep(_PAUSE)
+    if arguments.json:
+        for member in members:
+            output.print_json(member.fields())
+    else:
+        _print_tables(members)
+    return 0 if all_serve and not any(member.failing for member in members) else 1
+
+
+def _print_tables(members: "list[_Member]") -> None:
     tables = []
     for service in SERVICES.values():
         rows = [(member.shown, *member.row()) for member in members if member.service.name == service.name]
         if rows:
             tables.append(table([("member", "role", *service.columns), *rows]))
     sys.stdout.write("\n".join(tables))
-    return 0 if all_serve and not any(member.failing for member in members) else 1
 
 
 def _given(addresses: list[str]) -> "list[_Member]":
@@ -148,6 +157,17 @@ class _Member:
     @property
     def failing(self) -> str:
         return self.service.failing(self.responses[self.service.name])
+
+    def fields(self) -> dict[str, object]:
+        """Return the JSON form. ``details`` has the table's other columns, as text."""
+        return {
+            "address": self.shown,
+            "service": self.service.name if self.found or len(self.kinds) == 1 else None,
+            "serving": bool(self.role),
+            "role": self.role or None,
+            "problem": (self.failing or None) if self.role else self.row()[0],
+            "details": dict(zip(self.service.columns, self.found[1:], strict=True)) if self.role else {},
+        }
 
     def row(self) -> tuple[str, ...]:
         if self.role:

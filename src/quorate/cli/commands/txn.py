@@ -11,17 +11,15 @@ The exit status is 1 in these cases:
 
 import argparse
 import getpass
-import json
 import logging
 import os
 import socket
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from quorate.cli import logs, txn_format
+from quorate.cli import logs, output, txn_format
 from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
@@ -117,7 +115,7 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     if arguments.json:
         _print_json(txn_format.survey_json(found, arguments.all))
     else:
-        sys.stdout.write(txn_format.survey_text(found, arguments.all))
+        output.print_text(txn_format.survey_text(found, arguments.all))
     return 1 if found.unreachable or found.log_error else 0
 
 
@@ -131,7 +129,7 @@ def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     if arguments.json:
         _print_json(txn_format.examined_json(examined))
     else:
-        sys.stdout.write(txn_format.examined_text(examined))
+        output.print_text(txn_format.examined_text(examined))
     return 1 if examined.unreachable or any(found.error for found in examined.branches) else 0
 
 
@@ -145,13 +143,13 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
             _print_json(txn_format.acknowledged_json(record))
         else:
             outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
-            sys.stdout.write(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
+            output.print_text(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
         return 0
     carried = coordinator.executor.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
     if arguments.json:
         _print_json(txn_format.carried_json(carried))
     else:
-        sys.stdout.write(txn_format.carried_text(carried))
+        output.print_text(txn_format.carried_text(carried))
     return 1 if carried.waiting or carried.against() else 0
 
 
@@ -160,7 +158,7 @@ def _sweep(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     if arguments.json:
         _print_json(txn_format.report_json(report))
     else:
-        sys.stdout.write(txn_format.report_text(report))
+        output.print_text(txn_format.report_text(report))
     return 1 if needs_operator(report, time.time()) else 0
 
 
@@ -185,7 +183,7 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
 
 
 def _print_json(value: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps(value, ensure_ascii=False, indent=2) + "\n")
+    output.print_json(value, indent=2)
 
 
 _ACTIONS = {"list": _list, "show": _show, "resolve": _resolve, "sweep": _sweep}

@@ -11,7 +11,7 @@ import sys
 from contextlib import nullcontext
 
 from quorate import __version__
-from quorate.cli import detach, logs, up_options
+from quorate.cli import detach, logs, output, up_options
 from quorate.cluster import discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
@@ -58,6 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="enable network faults, clock changes and data resets with `quorate fault`; slightly slower",
     )
     logs.add_argument(parser)
+    output.add_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -93,7 +94,10 @@ def run(arguments: argparse.Namespace) -> int:
 
     def ready() -> None:
         try:
-            sys.stdout.write("\n".join(lines) + "\n")
+            if arguments.json:
+                output.print_json({"data_dir": description["data_dir"], "endpoints": description["advertised"]})
+            else:
+                sys.stdout.write("\n".join(lines) + "\n")
             sys.stdout.flush()
         except BrokenPipeError:
             # The reader has exited. Keep the interpreter from flushing again at shutdown.

@@ -84,7 +84,6 @@ _BACKOFF_S: Final = 0.02
 _BACKOFF_MAX_S: Final = 0.5
 _NEXT_BROKER_S: Final = 0.5
 """If a broker has not sent the metadata after this long, the next one is asked too."""
-_PATIENCE_MAX_S: Final = 5.0
 
 
 class RetriableError(UnreachableError):
@@ -202,7 +201,7 @@ class Connections:
     Attributes:
         brokers: The address of each broker, from the latest metadata.
         request_timeout_ms: How long a broker may work on one request.
-        patience: How many seconds to wait for something that a result can do without.
+        optional_timeout: How many seconds to wait for something that a result can do without.
     """
 
     def __init__(self, bootstrap: str, tls: ssl.SSLContext | None, login: Login | None, timeout: float) -> None:
@@ -214,7 +213,7 @@ class Connections:
         self._responsive = self._bootstrap[0]
         self.brokers: dict[int, str] = {}
         self.request_timeout_ms = int(timeout * 400)
-        self.patience = min(timeout / 3, _PATIENCE_MAX_S)
+        self.optional_timeout = timeout / 4
 
     def close(self) -> None:
         for connection in self._open.values():
@@ -239,16 +238,16 @@ class Connections:
         names = None if topics is None else [{"name": name} for name in topics]
         message = {"topics": names, "allow_auto_topic_creation": False}
         untried = list(dict.fromkeys((self._responsive, *self.brokers.values(), *self._bootstrap)))
-        asked: dict[asyncio.Task[Message], str] = {}
+        requested: dict[asyncio.Task[Message], str] = {}
         failures = []
         try:
-            while untried or asked:
+            while untried or requested:
                 if untried:
                     address = untried.pop(0)
-                    asked[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
-                done, _ = await asyncio.wait(asked, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
+                    requested[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
+                done, _ = await asyncio.wait(requested, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    address = asked.pop(task)
+                    address = requested.pop(task)
                     if isinstance(task.exception(), RetriableError):
                         failures.append(str(task.exception()))
                         continue
@@ -257,7 +256,7 @@ class Connections:
                     self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
                     return response
         finally:
-            for task in asked:
+            for task in requested:
                 if not task.cancel():
                     task.exception()
         # Without any earlier response, the address or the security settings are probably wrong: do not retry.
@@ -267,9 +266,9 @@ class Connections:
         hint = "; check whether the listener requires TLS or SASL" if "closed" in reason or "reset" in reason else ""
         raise UnreachableError(reason + hint)
 
-    async def retry(self, attempt: Callable[[], Coroutine[Any, Any, Value]], timeout: float | None = None) -> Value:
+    async def retry(self, attempt: Callable[[], Coroutine[Any, Any, Value]], seconds: float = 0.0) -> Value:
         """Call ``attempt`` until it raises no RetriableError. Raises UnreachableError when the time is up."""
-        timeout = timeout or self._timeout
+        timeout = seconds or self._timeout
         reason = f"Kafka at {self._responsive} does not respond"
         backoff = _BACKOFF_S
         try:

@@ -23,7 +23,7 @@ _CHUNK_RECORDS: Final = 1000
 """The limits of one list that a stream yields."""
 _FOLLOW_WAIT_MS: Final = 250
 _REFRESH_S: Final = 5.0
-"""How often a followed topic is checked for new partitions."""
+"""The interval at which a followed topic is checked for new partitions."""
 _ABORT_KEY: Final = b"\0\0"
 """The type in the key of a control record that aborts a transaction. It follows a version of two bytes."""
 

@@ -96,7 +96,7 @@ async def list_offsets(
     """
     found: dict[TopicPartition, int] = {}
 
-    async def ask(address: str, wanted: dict[str, list[Message]]) -> None:
+    async def query(address: str, wanted: dict[str, list[Message]]) -> None:
         rows = [{"name": name, "partitions": each} for name, each in wanted.items()]
         message = {"replica_id": -1, "isolation_level": int(committed), "topics": rows}
         response = await connections.request(address, Api.LIST_OFFSETS, message)
@@ -120,11 +120,11 @@ async def list_offsets(
                 raise
             row = {"partition_index": partition, "timestamp": timestamp}
             by_leader.setdefault(address, {}).setdefault(name, []).append(row)
-        await gather(ask(address, wanted) for address, wanted in by_leader.items())
+        await gather(query(address, wanted) for address, wanted in by_leader.items())
 
     if partitions and partial:
         with suppress(UnreachableError):
-            await connections.retry(attempt, connections.patience)
+            await connections.retry(attempt, connections.optional_timeout)
     elif partitions:
         await connections.retry(attempt)
     return found
@@ -196,13 +196,13 @@ async def _change(connections: Connections, api: Api, message: Message, action: 
 async def _await_brokers(connections: Connections, name: str, seen: Callable[[Message], bool]) -> None:
     """Give all brokers some time to learn of a change, so that a client that starts next finds it on any of them."""
 
-    async def ask(address: str) -> None:
+    async def query(address: str) -> None:
         message = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
         if not all(map(seen, (await connections.request(address, Api.METADATA, message))["topics"])):
             raise RetriableError(f"{address} has not seen the change of topic {name}")
 
     with suppress(InspectionError):
-        await connections.retry(lambda: gather(map(ask, connections.brokers.values())), connections.patience)
+        await connections.retry(lambda: gather(map(query, connections.brokers.values())), connections.optional_timeout)
 
 
 async def create(

@@ -1,0 +1,129 @@
+"""``quorate znode``: lists, reads, creates, changes and deletes the znodes of a ZooKeeper ensemble."""
+
+import argparse
+import asyncio
+import os
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Final
+
+from quorate.cli import connection, output
+from quorate.errors import UsageError
+from quorate.inspection.errors import AccessDeniedError, AlreadyExistsError, NotFoundError
+from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.zookeeper.client.session import MAX_BUFFER
+
+_VERSION_MAX: Final = (1 << 31) - 1
+_VALUE_HELP: Final = "the data, or - to read it from standard input"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = connection.zookeeper_options()
+    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+
+    def action(name: str, purpose: str) -> argparse.ArgumentParser:
+        sub = actions.add_parser(name, parents=[common], help=purpose, description=purpose)
+        sub.add_argument("path", metavar="PATH")
+        return sub
+
+    listing = actions.add_parser("list", parents=[common], help="print the paths of a znode's children")
+    listing.add_argument("path", metavar="PATH", nargs="?", default="/", help="default: /")
+    listing.add_argument("-R", "--recursive", action="store_true", help="print all descendants")
+    action("get", "print a znode's data")
+    action("stat", "print a znode's versions, times, owner and ACL")
+    create = action("create", "create a persistent znode, and print its path")
+    create.add_argument("value", metavar="VALUE", nargs="?", default="", help=_VALUE_HELP)
+    create.add_argument("-p", "--parents", action="store_true", help="create missing parents too")
+    create.add_argument("-s", "--sequential", action="store_true", help="append a sequence number to the path")
+    change = action("set", "replace a znode's data, and print its new version")
+    change.add_argument("value", metavar="VALUE", help=_VALUE_HELP)
+    change.add_argument("--create", action="store_true", help="create the znode and its parents if they are missing")
+    delete = action("delete", "delete a znode")
+    delete.add_argument("-R", "--recursive", action="store_true", help="delete its descendants too")
+    for sub in (change, delete):
+        sub.add_argument(
+            "--version",
+            type=connection.number(0, _VERSION_MAX),
+            default=-1,
+            metavar="N",
+            help="only if the znode has this version",
+        )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the action, and return 0. Raises UsageError or InspectionError."""
+
+    async def work() -> None:
+        async with connection.zookeeper_client(arguments) as client:
+            await _ACTIONS[arguments.action](client, arguments)
+
+    # A member opens a session only after it has applied all earlier writes, so reads need no sync.
+    asyncio.run(work())
+    return 0
+
+
+def _value(arguments: argparse.Namespace) -> bytes:
+    return connection.read_input("-", MAX_BUFFER) if arguments.value == "-" else os.fsencode(arguments.value)
+
+
+async def _list(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    if arguments.recursive:
+        paths = await client.descendants(arguments.path, limit=None)
+    else:
+        paths = [f"{arguments.path.rstrip('/')}/{name}" for name in await client.children(arguments.path)]
+    for path in paths:
+        output.print_result(arguments, path, {"path": path})
+
+
+async def _get(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    znode = await client.get(arguments.path)
+    if arguments.json:
+        output.print_json({"path": znode.path, **output.bytes_fields("value", znode.data), **znode.stat._asdict()})
+    else:
+        output.print_value(znode.data)
+
+
+async def _stat(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    stat = await client.stat(arguments.path)
+    if stat is None:
+        raise NotFoundError(f"cannot read znode {arguments.path}: it does not exist")
+    acl = None
+    with suppress(AccessDeniedError):
+        acl = await client.acl(arguments.path)
+    if arguments.json:
+        entries = None if acl is None else [asdict(entry) for entry in acl]
+        output.print_json({"path": arguments.path, **stat._asdict(), "acl": entries})
+        return
+    shown = stat._asdict()
+    shown |= {name: output.format_time(shown[name]) for name in ("ctime", "mtime")}
+    shown |= {name: f"{shown[name] % (1 << 64):#x}" for name in ("czxid", "mzxid", "pzxid", "ephemeral_owner")}
+    shown["acl"] = acl and [f"{entry.scheme}:{entry.id}:{entry.permissions}" for entry in acl]
+    output.print_table(("FIELD", "VALUE"), shown.items())
+
+
+async def _create(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    data = _value(arguments)
+    path = await client.create(arguments.path, data, parents=arguments.parents, sequential=arguments.sequential)
+    output.print_result(arguments, path, {"path": path})
+
+
+async def _set(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    if arguments.create and arguments.version >= 0:
+        raise UsageError("--create and --version are mutually exclusive: expected one of them")
+    path, data = arguments.path, _value(arguments)
+    version = None
+    if arguments.create and await client.stat(path) is None:
+        with suppress(AlreadyExistsError):
+            await client.create(path, data, parents=True)
+            version = 0
+    if version is None:
+        version = (await client.set(path, data, version=arguments.version)).version
+    output.print_result(arguments, version, {"path": path, "version": version})
+
+
+async def _delete(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    await client.delete(arguments.path, version=arguments.version, recursive=arguments.recursive)
+    output.print_result(arguments, None, {"path": arguments.path, "deleted": True})
+
+
+_ACTIONS = {"list": _list, "get": _get, "stat": _stat, "create": _create, "set": _set, "delete": _delete}

@@ -1,0 +1,157 @@
+"""The connection options and the input of ``quorate topic``, ``quorate group`` and ``quorate znode``."""
+
+import argparse
+import os
+import sys
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from quorate.cli import output, running_cluster, tls
+from quorate.common import properties
+from quorate.errors import UsageError
+
+if TYPE_CHECKING:
+    import ssl
+
+    from quorate.inspection.kafka import KafkaClient
+    from quorate.inspection.zookeeper import ZooKeeperClient
+
+_KAFKA: Final = "QUORATE_KAFKA"
+_ZOOKEEPER: Final = "QUORATE_ZOOKEEPER"
+_PASSWORD: Final = "QUORATE_PASSWORD"
+_DAY_SECONDS: Final = 86_400
+
+
+def number(least: int, most: int = (1 << 63) - 1) -> Callable[[str], int]:
+    """Return an argument type for whole numbers in a range."""
+
+    def parse(text: str) -> int:
+        if not (text.isascii() and text.isdigit() and len(text) < 20 and least <= int(text) <= most):
+            raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected a number from {least} to {most}")
+        return int(text)
+
+    return parse
+
+
+def read_input(path: str, max_bytes: int) -> bytes:
+    """Return the content of a file, or of standard input for "-". Raises UsageError."""
+    name = "standard input" if path == "-" else path
+    try:
+        with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(max_bytes + 1)
+    except OSError as error:
+        raise UsageError(f"{name}: {(error.strerror or str(error)).lower()}") from None
+    if len(data) > max_bytes:
+        raise UsageError(f"{name} is too large, expected at most {max_bytes} bytes")
+    return data
+
+
+def _common_options(variable: str, *aliases: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(add_help=False)
+    output.add_argument(parser)
+    group = parser.add_argument_group("connection")
+    group.add_argument(
+        "--address",
+        *aliases,
+        metavar="HOST:PORT[,…]",
+        help=f"the servers, Quorate's or Apache's (default: ${variable}, or the running cluster)",
+    )
+    running_cluster.add_argument(group)
+    group.add_argument(
+        "--timeout", type=float, default=30.0, metavar="SECONDS", help="how long to retry each step (default: 30)"
+    )
+    group.add_argument(
+        "--tls", action="store_true", help="use TLS, and trust the system's CAs unless --cacert is given"
+    )
+    group.add_argument("--user", metavar="NAME", help=f"log in as this user, with the password in ${_PASSWORD}")
+    group.add_argument("--password-file", metavar="FILE", help="read the password from this file instead")
+    tls.add_arguments(parser)
+    return parser
+
+
+def kafka_options() -> argparse.ArgumentParser:
+    """Return a parent parser with the options of ``kafka_client``."""
+    parser = _common_options(_KAFKA, "--bootstrap-server")
+    parser.add_argument(
+        "--mechanism",
+        type=str.upper,
+        choices=("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"),
+        help="the SASL mechanism of --user (default: PLAIN)",
+    )
+    parser.add_argument(
+        "--command-config", metavar="FILE", help="a Java client's properties file with TLS and SASL settings"
+    )
+    return parser
+
+
+def zookeeper_options() -> argparse.ArgumentParser:
+    """Return a parent parser with the options of ``zookeeper_client``."""
+    parser = _common_options(_ZOOKEEPER)
+    parser.add_argument(
+        "--mechanism",
+        type=str.lower,
+        choices=("digest", "sasl"),
+        help="how --user logs in: the digest scheme, or SASL DIGEST-MD5 (default: digest)",
+    )
+    return parser
+
+
+def _timeout(arguments: argparse.Namespace) -> float:
+    if not 0 < arguments.timeout <= _DAY_SECONDS:
+        raise UsageError(f"--timeout: expected more than 0 and at most {_DAY_SECONDS}, found {arguments.timeout:g}")
+    return float(arguments.timeout)
+
+
+def _tls(arguments: argparse.Namespace, credentials: Mapping[str, str]) -> "ssl.SSLContext | None":
+    if arguments.tls and not arguments.cacert and "ca" not in credentials:
+        from quorate.runtime.tls.context import client_context
+
+        return client_context("", arguments.cert, arguments.cert_key)
+    return tls.context(arguments, credentials)
+
+
+def _password(arguments: argparse.Namespace) -> str | None:
+    """Return the password of ``--user``, or None without that option. It is never an argument, which others can see."""
+    if not arguments.user:
+        if arguments.password_file or arguments.mechanism:
+            raise UsageError("--password-file and --mechanism require --user")
+        return None
+    if arguments.password_file:
+        return properties.read(arguments.password_file).rstrip("\r\n")
+    if _PASSWORD not in os.environ:
+        raise UsageError(f"--user requires a password, in ${_PASSWORD} or --password-file")
+    return os.environ[_PASSWORD]
+
+
+def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
+    """Return a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
+    from quorate.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
+
+    file = read_client_properties(arguments.command_config) if arguments.command_config else ClientProperties()
+    password = _password(arguments)
+    if file.bootstrap and not (arguments.address or arguments.data_dir):
+        target = running_cluster.Target(file.bootstrap, {})
+    else:
+        target = running_cluster.target(arguments, "kafka", _KAFKA)
+    found = target.credentials
+    login = file.login
+    if password is not None:
+        login = Login(arguments.mechanism or "PLAIN", arguments.user, password)
+    elif login is None and "user" in found:
+        login = Login(found["mechanism"], found["user"], found["password"])
+    context = file.tls if file.tls is not None and not arguments.cacert else _tls(arguments, found)
+    return KafkaClient(target.address, tls=context, login=login, timeout=_timeout(arguments))
+
+
+def zookeeper_client(arguments: argparse.Namespace) -> "ZooKeeperClient":
+    """Return a client. Options override the running cluster's credentials."""
+    from quorate.inspection.zookeeper import ZooKeeperClient
+
+    password = _password(arguments)
+    address, found = running_cluster.target(arguments, "zookeeper", _ZOOKEEPER)
+    logins = []
+    if password is not None:
+        logins = [(arguments.mechanism or "digest", os.fsencode(f"{arguments.user}:{password}"))]
+    elif "user" in found:
+        logins = [("sasl", f"{found['user']}:{found['password']}".encode())]
+    return ZooKeeperClient(address, tls=_tls(arguments, found), credentials=logins, timeout=_timeout(arguments))
