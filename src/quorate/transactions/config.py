@@ -100,6 +100,15 @@ class Config:
                 raise ConfigError(str(error), self.file) from None
         return created
 
+    def check_log(self) -> None:
+        """Raise ConfigError if the log file is missing. Recovery against a new log would abort committed work."""
+        if isinstance(self.decisions, Path) and not self.decisions.exists():
+            raise ConfigError(
+                f"transactions.decisions: there is no decision log at {self.decisions}; coordinators create it with "
+                "their first transaction",
+                self.file,
+            )
+
     def options(self, changed: Mapping[str, Any]) -> dict[str, Any]:
         """Return the coordinator's arguments, with those in ``changed`` overriding the file. Raises ConfigError."""
         return {

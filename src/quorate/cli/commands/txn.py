@@ -16,12 +16,11 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from quorate.cli import logs, output, txn_format
 from quorate.common.address import is_host_port, split_host_port
-from quorate.errors import ConfigError, QuorateError, UsageError
+from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
 from quorate.transactions.admin.operator import Operator
@@ -79,7 +78,7 @@ def run(arguments: argparse.Namespace) -> int:
     if not arguments.config:
         raise UsageError(f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/transactions.md)")
     config = load(arguments.config)
-    _check_log(config)
+    config.check_log()
     if arguments.action == "serve":
         return _serve(config, arguments)
     # The command's output already contains what recovery would log.
@@ -87,16 +86,6 @@ def run(arguments: argparse.Namespace) -> int:
     action: Callable[[Coordinator, argparse.Namespace], int] = _ACTIONS[arguments.action]
     with Coordinator(**config.options({"sweep_every": None})) as coordinator:
         return action(coordinator, arguments)
-
-
-def _check_log(config: Config) -> None:
-    """Raise ConfigError if the log file is missing. Recovery against a new, empty log would abort committed work."""
-    if isinstance(config.decisions, Path) and not config.decisions.exists():
-        raise ConfigError(
-            f"transactions.decisions: there is no decision log at {config.decisions}; coordinators create it with "
-            "their first transaction",
-            config.file,
-        )
 
 
 def _operator(coordinator: Coordinator) -> Operator:

@@ -189,9 +189,9 @@ class KafkaClient:
         """Return the ids of all groups, sorted."""
         return await self.retry(lambda: groups.list_ids(self._connections))
 
-    async def groups(self, *, limit: int | None = 1000) -> list[Group]:
-        """Return the first ``limit`` groups by id, with their members and lag."""
-        ids = (await self.group_ids())[:limit]
+    async def groups(self, *, ids: Sequence[str] | None = None, limit: int | None = 1000) -> list[Group]:
+        """Return the first ``limit`` groups of ``ids``, by default of all, with their members and lag."""
+        ids = (await self.group_ids() if ids is None else ids)[:limit]
         found: list[Group] = []
         for at in range(0, len(ids), _GROUPS_AT_ONCE):
             some = ids[at : at + _GROUPS_AT_ONCE]

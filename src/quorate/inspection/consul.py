@@ -1,0 +1,113 @@
+"""Reads services, health checks and keys through Consul's HTTP API, from Quorate or from a Consul agent."""
+
+import base64
+import ssl
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from quorate.errors import RemoteProtocolError
+from quorate.inspection.errors import AccessDeniedError
+from quorate.inspection.service_model import CheckInfo, InstanceInfo
+from quorate.registry.client.errors import RequestRejectedError
+from quorate.registry.client.http import Transport, escaped, parse_addresses, require_registry
+from quorate.registry.client.records import PASSING, STATUSES
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class ConsulKey:
+    """A key of ``/v1/kv``. ``created`` and ``modified`` are indexes, and ``session`` holds its lock, if any."""
+
+    key: str
+    value: bytes
+    flags: int
+    created: int
+    modified: int
+    session: str
+
+
+class ConsulInspector:
+    """A client of Consul's HTTP API. A response is limited to ``registry.client.http.BODY_MAX`` bytes.
+
+    Each call raises ``UnreachableError`` after ``timeout`` seconds, ``AccessDeniedError`` or ``RequestRejectedError``
+    with the server's reason, or ``RemoteProtocolError``. A list omits the entries that the token may not read.
+    """
+
+    def __init__(
+        self, addresses: str, *, timeout: float = 5.0, tls: ssl.SSLContext | None = None, token: str = ""
+    ) -> None:
+        self._transport = Transport(parse_addresses(addresses), tls, token)
+        self._timeout = timeout
+
+    async def services(self) -> Sequence[str]:
+        """Return the names of all services, sorted."""
+        return await self._get("/v1/catalog/services", lambda found: sorted(found or ()))
+
+    async def instances(self, service: str) -> Sequence[InstanceInfo]:
+        """Return all instances of a service, healthy or not."""
+        path = f"/v1/health/service/{escaped(service)}"
+        return await self._get(path, lambda found: [_instance(entry) for entry in found or ()])
+
+    async def checks(self) -> Sequence[CheckInfo]:
+        """Return all health checks."""
+        return await self._get("/v1/health/state/any", lambda found: [_check(entry) for entry in found or ()])
+
+    async def keys(self, prefix: str = "") -> Sequence[str]:
+        """Return the keys with ``prefix``, each cut after the next slash, sorted."""
+        query = {"keys": "", "separator": "/"}
+        return await self._get(_key_path(prefix), lambda found: sorted(found or ()), query, optional=True)
+
+    async def key(self, key: str) -> ConsulKey | None:
+        """Return a key, or None if it does not exist."""
+        return await self._get(_key_path(key), lambda found: _key(found[0]) if found else None, optional=True)
+
+    async def _get(
+        self, path: str, parse: Callable[[Any], _T], query: Mapping[str, str] | None = None, *, optional: bool = False
+    ) -> _T:
+        try:
+            response = await self._transport.request("GET", path, query, seconds=self._timeout)
+        except RequestRejectedError as error:
+            if error.status in (401, 403):
+                raise AccessDeniedError(f"Consul denied access: {error}") from None
+            raise
+        found = None if optional and response.missing else require_registry(response).json()
+        try:
+            return parse(found)
+        except (LookupError, TypeError, ValueError, AttributeError):
+            raise RemoteProtocolError(f"GET {path}: the response does not have the form of Consul's API") from None
+
+
+def _key_path(key: str) -> str:
+    return "/v1/kv/" + quote(key, errors="surrogateescape")
+
+
+def _key(entry: Mapping[str, Any]) -> ConsulKey:
+    value = base64.b64decode(entry["Value"] or "")
+    return ConsulKey(
+        entry["Key"], value, entry["Flags"], entry["CreateIndex"], entry["ModifyIndex"], entry.get("Session", "")
+    )
+
+
+def _check(entry: Mapping[str, Any]) -> CheckInfo:
+    return CheckInfo(
+        entry["Name"], entry["Status"], entry["Output"].strip(), entry["Node"], entry["ServiceName"], entry["ServiceID"]
+    )
+
+
+def _instance(entry: Mapping[str, Any]) -> InstanceInfo:
+    node, service = entry["Node"], entry["Service"]
+    checks = [_check(check) for check in entry["Checks"]]
+    statuses = {check.status for check in checks}
+    return InstanceInfo(
+        service["ID"],
+        node["Node"],
+        service["Address"] or node["Address"],
+        service["Port"],
+        next((status for status in STATUSES if status in statuses), PASSING),
+        service["Tags"] or (),
+        service["Meta"] or {},
+        checks,
+    )

@@ -1,0 +1,137 @@
+"""Reads masters, replicas and sentinels with the SENTINEL command, from Quorate or from Redis Sentinel."""
+
+import asyncio
+import os
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from quorate.common.address import split_host_port
+from quorate.errors import RemoteProtocolError
+from quorate.inspection.addresses import split_addresses
+from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
+from quorate.sentinel.protocol import resp
+from quorate.sentinel.protocol.info_parser import parse_number
+
+_DOWN: Final = frozenset(("s_down", "o_down", "disconnected"))
+
+
+@dataclass(frozen=True, slots=True)
+class MonitoredInstance:
+    """A master, a replica or another sentinel, as one sentinel sees it.
+
+    Attributes:
+        fields: All fields of the reply, by their names in Redis Sentinel, such as ``config-epoch``.
+    """
+
+    name: str
+    address: str
+    flags: Sequence[str]
+    fields: dict[str, str]
+
+    @property
+    def down(self) -> bool:
+        return not _DOWN.isdisjoint(self.flags)
+
+    def number(self, field: str) -> int:
+        """Return a numeric field, or 0 if it is missing."""
+        return parse_number(self.fields.get(field, "0"))
+
+
+@dataclass(frozen=True, slots=True)
+class MasterGroup:
+    """A master with its replicas and the other sentinels. ``source`` is the address of the sentinel that reported."""
+
+    master: MonitoredInstance
+    replicas: Sequence[MonitoredInstance]
+    sentinels: Sequence[MonitoredInstance]
+    source: str
+
+
+class SentinelInspector:
+    """Queries the first sentinel that responds. A call that fails raises an ``InspectionError``.
+
+    Each of up to three sentinels gets an equal share of ``timeout`` seconds. A reply is limited to
+    ``resp.REPLY_BYTES_MAX`` bytes.
+    """
+
+    def __init__(
+        self,
+        addresses: str,
+        *,
+        timeout: float = 5.0,
+        tls: ssl.SSLContext | None = None,
+        user: str = "",
+        password: str = "",
+    ) -> None:
+        self._addresses = [split_host_port(address) for address in split_addresses(addresses)]
+        self._timeout = timeout
+        self._tls = tls
+        self._login = [("AUTH", user, password) if user else ("AUTH", password)] if password else []
+
+    async def masters(self) -> Sequence[MonitoredInstance]:
+        """Return the monitored masters, sorted by name."""
+        _, (found,) = await self._call(("SENTINEL", "MASTERS"))
+        return _instances(found)
+
+    async def group(self, name: str) -> MasterGroup:
+        """Return one master with its replicas and sentinels."""
+        commands = [("SENTINEL", what, name) for what in ("MASTER", "REPLICAS", "SENTINELS")]
+        source, (master, replicas, sentinels) = await self._call(*commands)
+        return MasterGroup(_instance(master), _instances(replicas), _instances(sentinels), source)
+
+    async def _call(self, *commands: tuple[str, ...]) -> tuple[str, list[resp.Value]]:
+        failure = ""
+        for host, port in list(self._addresses):
+            try:
+                async with asyncio.timeout(self._timeout / min(len(self._addresses), 3)):
+                    replies = await self._exchange(host, port, [*self._login, *commands])
+            except (OSError, RemoteProtocolError) as error:
+                number = getattr(error, "errno", None) or 0
+                failure = f"{host}:{port}: {os.strerror(number) if number > 1 else str(error) or 'timed out'}"
+                # The next call starts with another sentinel.
+                self._addresses.sort(key=(host, port).__eq__)
+                continue
+            for reply in replies:
+                if isinstance(reply, resp.ReplyError):
+                    raise _error_of(reply)(f"the sentinel at {host}:{port} replied: {reply}")
+            return f"{host}:{port}", replies[len(self._login) :]
+        raise UnreachableError(f"no sentinel responded; last error: {failure}")
+
+    async def _exchange(self, host: str, port: int, commands: Sequence[tuple[str, ...]]) -> list[resp.Value]:
+        reader, writer = await asyncio.open_connection(host, port, ssl=self._tls)
+        try:
+            writer.write(b"".join(resp.command(*command) for command in commands))
+            parser = resp.ReplyParser()
+            replies: list[resp.Value] = []
+            while len(replies) < len(commands) and not any(isinstance(one, resp.ReplyError) for one in replies):
+                if not (data := await reader.read(1 << 16)):
+                    raise RemoteProtocolError("the connection was closed without a reply")
+                replies += parser.feed(data)
+            return replies[: len(commands)]
+        finally:
+            writer.transport.abort()
+
+
+def _error_of(reply: resp.ReplyError) -> type[InspectionError]:
+    if reply.code in ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED"):
+        return AccessDeniedError
+    return NotFoundError if "No such master" in reply else InspectionError
+
+
+def _array(value: resp.Value) -> list[resp.Value]:
+    if not isinstance(value, list):
+        raise InspectionError("unexpected reply to SENTINEL, expected an array")
+    return value
+
+
+def _instances(value: resp.Value) -> list[MonitoredInstance]:
+    return sorted(map(_instance, _array(value)), key=lambda instance: instance.name)
+
+
+def _instance(value: resp.Value) -> MonitoredInstance:
+    words = [word.decode("utf-8", "surrogateescape") if isinstance(word, bytes) else "" for word in _array(value)]
+    fields = dict(zip(words[::2], words[1::2], strict=False))
+    address = f"{fields.get('ip')}:{fields.get('port')}"
+    return MonitoredInstance(fields.get("name", ""), address, fields.get("flags", "").split(","), fields)
