@@ -55,6 +55,7 @@ nav:
       - Sentinel: sentinel.md
       - Service registry: registry.md
       - Key-value store: kv.md
+      - Web console: console.md
   - Libraries:
       - Clusters in tests: testing.md
       - ZooKeeper client: zookeeper-client.md

@@ -13,7 +13,7 @@ A package imports only the packages listed below it (see docs/architecture.md)::
     verification, fixtures  history checkers and the state explorer; pytest fixtures
     testing                 real clusters for the tests of applications
     node                    one module for each kind of server process
-    dashboard               the status web page
+    console                 the web console
     cluster                 ``quorate up``: the supervisor and status probes
     transactions            two-phase commit across databases
     eureka, optimistic      Eureka's API; optimistic concurrency control

@@ -1,5 +1,6 @@
 """A page in a real Chromium, driven through the DevTools protocol over two pipes."""
 
+import base64
 import json
 import os
 import shutil
@@ -9,6 +10,8 @@ from types import TracebackType
 from typing import Any
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+_SANDBOX = ["--no-sandbox"] if os.geteuid() == 0 else []
+"""Chromium's sandbox does not run as root."""
 TIMEOUT_MS = 60_000
 _WAIT = """new Promise((done, fail) => {
   const late = Date.now() + %d;
@@ -29,7 +32,7 @@ class Page:
         assert CHROMIUM is not None
         ours, theirs = os.pipe(), os.pipe()
         command = [
-            CHROMIUM, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
+            CHROMIUM, "--headless", *_SANDBOX, "--hide-scrollbars", "--disable-gpu", "--disable-dev-shm-usage",
             "--remote-debugging-pipe", f"--user-data-dir={profile}", f"--window-size={width},900", "about:blank",
         ]  # fmt: skip
         # Chromium reads from descriptor 3 and writes to descriptor 4.
@@ -44,10 +47,41 @@ class Page:
         self._session = ""
         self._seen: set[str] = set()
         """The names of the events received so far."""
+        self.errors: list[str] = []
+        """Uncaught exceptions, and violations of the content security policy."""
         target = self._request("Target.createTarget", url="about:blank")["targetId"]
         self._session = self._request("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        self._request("Page.enable")
+        for domain in ("Page", "Runtime", "Log"):
+            self._request(f"{domain}.enable")
+        self.resize(width)
+        self.open(url)
+
+    def resize(self, width: int, height: int = 900, scale: float = 1) -> None:
+        """Set the size of the viewport. A window cannot be as narrow as a phone."""
+        metrics = {"width": width, "height": height, "deviceScaleFactor": scale, "mobile": False}
+        self._request("Emulation.setDeviceMetricsOverride", **metrics)
+
+    def prefer(self, scheme: str) -> None:
+        """Set the system's colour scheme, light or dark."""
+        self._request("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def screenshot(self) -> bytes:
+        """Return the viewport as PNG."""
+        return base64.b64decode(self._request("Page.captureScreenshot")["data"])
+
+    def open(self, url: str) -> None:
+        self._seen.clear()
         self._request("Page.navigate", url=url)
+        self._wait_for_load()
+
+    def follow(self, selector: str) -> None:
+        """Wait for a link or a button, click it, and wait for the next page."""
+        self._seen.clear()
+        element = f"document.querySelector({json.dumps(selector)})"
+        self.until(f"{element} !== null && setTimeout(() => {element}.click())")
+        self._wait_for_load()
+
+    def _wait_for_load(self) -> None:
         while "Page.loadEventFired" not in self._seen:
             self._next()
 
@@ -68,7 +102,11 @@ class Page:
             assert byte, "Chromium has exited"
             text += byte
         found = json.loads(text)
-        self._seen.add(found.get("method", ""))
+        self._seen.add(method := found.get("method", ""))
+        if method == "Runtime.exceptionThrown" or (
+            method == "Log.entryAdded" and found["params"]["entry"]["source"] == "security"
+        ):
+            self.errors.append(json.dumps(found["params"]))
         return found
 
     def run(self, script: str) -> Any:
@@ -82,9 +120,9 @@ class Page:
 
     def press(self, key: str, code: int) -> None:
         """Send the keyboard events of one key press."""
-        text = {"text": "\r"} if key == "Enter" else {}
+
         for kind in ("keyDown", "keyUp"):
-            self._request("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code, **text)
+            self._request("Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code)
 
     def __enter__(self) -> "Page":
         return self

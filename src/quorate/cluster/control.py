@@ -10,6 +10,7 @@ import selectors
 import signal
 import socket
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -30,6 +31,8 @@ _DELAY_MAX: Final = 3_600_000
 """The maximum network delay, in milliseconds."""
 _CLIENTS_MAX: Final = 100
 """Further connections are closed, because the supervisor needs descriptors for its children."""
+
+_EVENTS_MAX: Final = 1000
 
 Condition = Callable[[], bool]
 
@@ -87,6 +90,10 @@ class ControlServer:
         self._selector = selector
         self._path_file = path_file
         self._clients: list[_Client] = []
+        self._events: deque[dict[str, Any]] = deque(maxlen=_EVENTS_MAX)
+        """The latest faults and changes of role, for the console's timeline."""
+        self._paused: dict[str, object] = {}
+        """The process that was paused last and has not been resumed, by member."""
         self._cuts: set[frozenset[str]] = set()
         """Pairs of members that are cut off from each other."""
         self._cut_from_clients: set[str] = set()
@@ -118,6 +125,10 @@ class ControlServer:
         self._listener.close()
         for child in self._children.values():
             self._hang_up(child)
+
+    def record(self, member: str, what: str, *, fault: bool = False) -> None:
+        """Note a member's new role, or a fault. ``member`` is empty if it concerns all."""
+        self._events.append({"time": time.time(), "member": member, "what": what, "fault": fault})
 
     # ---- Clients
 
@@ -184,6 +195,8 @@ class ControlServer:
         """Execute a command. Return its result, or a condition to wait for and its description. Raises UsageError."""
         if what == "members":
             return [self._describe(child) for child in self._children.values()]
+        if what == "events":
+            return list(self._events)
         if what == "describe":
             return self._description
         if what == "shutdown":
@@ -193,6 +206,7 @@ class ControlServer:
             names = [self._member(name).name for name in request.get("members") or self._children]
             return (lambda: all(self._children[name].serves for name in names)), f"{', '.join(names)} serving"
         if what == "heal":
+            self.record("", what, fault=True)
             self._cuts.clear()
             self._cut_from_clients.clear()
             self._delays.clear()
@@ -206,6 +220,12 @@ class ControlServer:
         if what == "advance":
             return self._advance(str(request.get("service")), float(request.get("seconds", 0)))
         child = self._member(request.get("member"))
+        awaited = self._inject(child, what, request)
+        self.record(child.name, what, fault=True)
+        return awaited
+
+    def _inject(self, child: Child, what: str, request: dict[str, Any]) -> tuple[Condition, str]:
+        """Execute a command for one member. Raises UsageError."""
         if what in ("kill", "stop"):
             child.off = True
             if child.process is not None:
@@ -219,6 +239,7 @@ class ControlServer:
             if child.process is None:
                 raise UsageError(f"{child.name} is not running")
             child.process.send_signal(signal.SIGSTOP if what == "pause" else signal.SIGCONT)
+            self._paused[child.name] = child.process if what == "pause" else None
             return (lambda: True), ""
         if what == "cut":
             others = [self._member(name) for name in request.get("others") or ()]
@@ -257,6 +278,9 @@ class ControlServer:
             "ports": dict(child.ports),
             "log": child.log,
             "lost": self._lost(child.name),
+            "paused": child.process is not None and self._paused.get(child.name) is child.process,
+            "can_cut": self._network and child.ours,
+            "cut": sum(child.name in pair for pair in self._cuts) == len(self._children) - 1 > 0,
         }
 
     def _lost(self, name: str) -> int:

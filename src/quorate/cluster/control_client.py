@@ -10,7 +10,7 @@ from typing import Any
 from quorate.cluster.data_dir import CONTROL
 from quorate.errors import QuorateError, UsageError
 
-_QUERIES = ("describe", "members", "serve", "may_reset")
+_QUERIES = ("describe", "events", "members", "serve", "may_reset")
 _TIMEOUT_S = 30.0
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 

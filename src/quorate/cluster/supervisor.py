@@ -21,6 +21,7 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 
 from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
+from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.control import ControlServer
 from quorate.cluster.launcher import Process, launch
 from quorate.cluster.status import Prober
@@ -76,6 +77,7 @@ class Supervisor:
         network: bool = False,
         with_parent: bool = False,
         description: Mapping[str, object] | None = None,
+        console: ConsoleLauncher | None = None,
         repeat_table: bool = True,
         ready_seconds: float = math.inf,
     ) -> None:
@@ -91,6 +93,7 @@ class Supervisor:
             network: Whether to enable network and clock faults.
             with_parent: Whether to stop when the parent process exits.
             description: What the control socket tells ``cluster.discovery`` about the cluster.
+            console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
                 serving, and each later change is one line.
             ready_seconds: The time after which the start fails, unless all children are serving.
@@ -100,6 +103,7 @@ class Supervisor:
         self._shown: dict[str, str] = {}
         """The role of each child in the last output."""
         self._description = description or {}
+        self._console = console
         self._title = title
         self._children = children
         self._lock = lock
@@ -155,6 +159,8 @@ class Supervisor:
                 self._turn()
             return 0
         finally:
+            if self._console is not None:
+                self._console.close(self._selector)
             self._end_children()
             if self._control is not None:
                 self._control.close()
@@ -176,6 +182,8 @@ class Supervisor:
         self._sigchld = True
 
     def _turn(self) -> None:
+        if self._console is not None:
+            self._console.poll(self._selector, self._preexec)
         self._wait(self._next_deadline())
         if self._parent and os.getppid() != self._parent:
             self._stopping = True
@@ -305,6 +313,8 @@ class Supervisor:
         child.served = child.served or role not in NOT_SERVING
         if child.role != role:
             child.role = role
+            if self._control is not None:
+                self._control.record(child.name, role)
             if self._show_at is None:
                 self._show_at = time.monotonic() + _SETTLE_SECONDS
 

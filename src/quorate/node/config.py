@@ -38,7 +38,7 @@ file::
 
     [registry.eureka]               # see ``quorate.eureka.settings``
 
-    [page]                          # the addresses of the servers that the dashboard shows, by service
+    [page]                          # the addresses of the servers that the console shows, by service
 
     [acl]                           # see ``quorate.consul.acl.resolver``
 
@@ -138,7 +138,7 @@ class RegistryConfig(NamedTuple):
     """The DNS bind address, or empty if disabled."""
     eureka: EurekaSettings
     page: Mapping[str, Sequence[tuple[str, int]]]
-    """The servers that the dashboard shows, by service (the ``[page]`` table)."""
+    """The servers that the console shows, by service (the ``[page]`` table)."""
     credentials: str
     """The "name:password" for the ensemble, or empty."""
     spring: bool

@@ -6,6 +6,10 @@ from functools import partial
 
 from quorate.common.address import split_host_port
 from quorate.common.environment import Listener
+from quorate.console.local_catalog import LocalCatalog
+from quorate.console.query import ROOT
+from quorate.console.router import Console
+from quorate.console.sources import Sources
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer
 from quorate.consul.acl_api import managed_endpoints
 from quorate.consul.api import create_router
@@ -13,7 +17,6 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
-from quorate.dashboard.endpoints import Page
 from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.endpoints import PREFIX as EUREKA
@@ -40,7 +43,7 @@ _ROLE = "member"
 
 
 class RegistryPart:
-    """A registry member with its Consul, Eureka, DNS and dashboard endpoints."""
+    """A registry member with its Consul, Eureka, DNS and console endpoints."""
 
     def __init__(
         self,
@@ -72,8 +75,8 @@ class RegistryPart:
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and config.credentials:
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
-        page = Page(env, backend, config.page)
-        self._dashboard_router = access.protect(lambda request: page.route(request) or not_found(), _sees_all)
+        self._console = Console(Sources(env, config.page, LocalCatalog(backend.catalog), on_node=True))
+        self._console_router = access.protect(self._show_console, _sees_all)
         self._eureka_router = access.protect(self._eureka)
         self._peer_router = access.protect(
             self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted
@@ -93,7 +96,12 @@ class RegistryPart:
         """Handle a request that is not part of Consul's API."""
         if request.path.startswith(EUREKA):
             return self._eureka_router(request)
-        return self._peer_router(request) if request.path in PATHS else self._dashboard_router(request)
+        return self._peer_router(request) if request.path in PATHS else self._console_router(request)
+
+    def _show_console(self, request: Request) -> Response | Pending:
+        if request.path not in ("/", "/ui") and not request.path.startswith(ROOT):
+            return not_found()
+        return self._console.route(request)
 
     def listen_for_eureka(self, env: AsyncioEnvironment, http: HttpServer) -> None:
         """Also serve ``http`` on the port of ``registry.eureka.listen``, if there is one. Raises UsageError."""

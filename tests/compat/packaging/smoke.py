@@ -6,10 +6,12 @@ worked. The exit status is not 0 if one did not.
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
@@ -88,6 +90,13 @@ def use_kafka(hosts: list[str]) -> None:
 USES = {use.__name__[4:]: use for use in (use_zookeeper, use_kv, use_consul, use_eureka, use_sentinel, use_kafka)}
 
 
+def use_console(hosts: list[str]) -> None:
+    """The templates and the static files must be in the package."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    for path in ("", "kafka/topics", "static/console.css", "static/vendor/lucide/zap.svg"):
+        opener.open(f"http://{hosts[0]}/ui/{path}", timeout=TIMEOUT_S).close()
+
+
 def retry(use: Callable[[list[str]], None], hosts: list[str]) -> None:
     """A machine that stalls causes elections and timeouts, which each client reports with its own exceptions."""
     deadline = time.monotonic() + TIMEOUT_S
@@ -106,6 +115,9 @@ def main() -> None:
     environment = os.environ | {"PYTHONWARNINGS": "error::DeprecationWarning"}
     with tempfile.TemporaryDirectory() as data:
         command = [str(Path(sys.executable).with_name("quorate")), "up", "--with-parent", "--data-dir", data]
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = str(free.getsockname()[1])
+        command += ["--console-port", port]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as up:
             assert up.stdout is not None
             try:
@@ -117,6 +129,7 @@ def main() -> None:
                         sys.stdout.write(f"{name}\n")
                     if not waiting:
                         break
+                retry(use_console, [f"127.0.0.1:{port}"])
             finally:
                 up.terminate()
         assert (up.returncode, waiting) == (0, {})

@@ -1,6 +1,5 @@
 """Bugs in real servers: the request gets an error, and the node shows it in status, on the page and in its metrics."""
 
-import json
 import os
 import re
 import shutil
@@ -46,9 +45,8 @@ class Platform:
         assert re.search(rf"^{address} +\w+ {re.escape(role)}", status.stdout, re.MULTILINE), status
 
         def on_page() -> bool:
-            parts = json.loads(self.get("kv", "http", "/quorate/page/members"))
-            (member,) = [member for part in parts for member in part["members"] if member["address"] == address]
-            return bool(member["state"] == "failing" and member["role"].endswith(role))
+            row = rf'>{address}</span></td>\s*<td><span class="badge bad">\w+ {re.escape(role)}<'
+            return re.search(row, self.get("kv", "http", "/ui/")) is not None
 
         wait_until(on_page, 60, "the page shows the errors")
         if metrics_port:

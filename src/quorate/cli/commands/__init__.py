@@ -12,6 +12,7 @@ _COMMANDS = {
     "up": "start and supervise a local cluster of all services",
     "down": "stop the local cluster",
     "logs": "show the logs of the local cluster",
+    "ui": "serve the web console",
     "zookeeper": "run one ZooKeeper member from its zoo.cfg",
     "kafka": "run one Kafka node from its server.properties",
     "sentinel": "run one Redis sentinel from its sentinel.conf",

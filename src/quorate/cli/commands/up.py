@@ -8,15 +8,15 @@ import argparse
 import math
 import os
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 from quorate import __version__
 from quorate.cli import detach, logs, output, up_options
-from quorate.cluster import discovery
+from quorate.cluster import console_launcher, discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
 from quorate.cluster.security import secured_options, secured_probes
-from quorate.cluster.services import SERVICES, ClusterOptions, Service
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
@@ -55,8 +55,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--faults",
         action="store_true",
-        help="enable network faults, clock changes and data resets with `quorate fault`; slightly slower",
+        help="enable network faults, clock changes and data resets with `quorate fault`, and the console's fault "
+        "buttons; slightly slower",
     )
+    console = parser.add_mutually_exclusive_group()
+    console.add_argument(
+        "--console-port",
+        metavar="N",
+        type=int,
+        help=f"the web console's port on {HOST} (default: {console_launcher.USUAL_PORT}, or a free one)",
+    )
+    console.add_argument("--no-console", action="store_true", help="do not serve the web console")
     logs.add_argument(parser)
     output.add_argument(parser)
 
@@ -92,7 +101,12 @@ def run(arguments: argparse.Namespace) -> int:
     description = discovery.describe(folder, wanted)
     lines = ["ready", *(f"{name} {','.join(addresses)}" for name, addresses in description["advertised"].items())]
 
+    console = _console(arguments, folder.path, secured=bool(description["credentials"]))
+
     def ready() -> None:
+        if console is not None:
+            with suppress(OSError):
+                sys.stderr.write(f"console {console.url}\n")
         try:
             if arguments.json:
                 output.print_json({"data_dir": description["data_dir"], "endpoints": description["advertised"]})
@@ -114,12 +128,21 @@ def run(arguments: argparse.Namespace) -> int:
         network=arguments.faults,
         with_parent=arguments.with_parent,
         description=description,
+        console=console,
         repeat_table=sys.stderr.isatty() and not arguments.detach,
         ready_seconds=arguments.timeout or (_DETACH_SECONDS if arguments.detach else math.inf),
     )
     # A test's cluster is not recorded, so that commands never find it by accident.
     with nullcontext() if arguments.with_parent else discovery.recorded(folder.path):
         return supervisor.run()
+
+
+def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> console_launcher.ConsoleLauncher | None:
+    """Listen on the console's port. A test's cluster has no console, unless a port is given. Raises UsageError."""
+    if arguments.no_console or (arguments.with_parent and arguments.console_port is None):
+        return None
+    listener = console_launcher.listen(HOST, arguments.console_port)
+    return console_launcher.ConsoleLauncher(listener, data_dir, arguments.faults, secured)
 
 
 def _children(folder: DataFolder, wanted: list[str], log_level: str) -> list[Child]:

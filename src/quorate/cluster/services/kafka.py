@@ -181,7 +181,7 @@ def _internal_errors(responses: Sequence[bytes]) -> int:
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
-    # A node imports Kafka's protocol only if its dashboard shows brokers.
+    # A node imports Kafka's protocol only if its console shows brokers.
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 

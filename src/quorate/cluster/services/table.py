@@ -142,7 +142,7 @@ class Progress(NamedTuple):
 
 
 class LagMeasure(NamedTuple):
-    """The method by which the dashboard determines a member's epoch and lag."""
+    """The method by which the console determines a member's epoch and lag."""
 
     unit: str
     """The unit of the lag."""
@@ -179,7 +179,7 @@ class Service(NamedTuple):
     It returns None if the responses come from another service.
     """
     measure: LagMeasure = LagMeasure("entries", lambda address, responses: Progress())
-    """By default, the dashboard shows the epoch and the lag as unknown."""
+    """By default, the console shows the epoch and the lag as unknown."""
     program: Callable[[str], str] | None = None
     """Finds the executable of an external service, given the first member's directory.
 

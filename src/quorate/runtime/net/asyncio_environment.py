@@ -175,6 +175,17 @@ class AsyncioEnvironment:
         for sock in sockets:  # Accepted sockets inherit the sizes.
             syscalls.set_buffer(sock, socket.SO_SNDBUF, self.socket_options.send_buffer)
             syscalls.set_buffer(sock, socket.SO_RCVBUF, self.socket_options.receive_buffer)
+        return self.listen_on(sockets, accept, backlog, members=members)
+
+    def listen_on(
+        self,
+        sockets: list[socket.socket],
+        accept: Callable[[], Handler],
+        backlog: int = BACKLOG,
+        *,
+        members: bool = False,
+    ) -> _Listener:
+        """Accept connections on sockets that are already bound, such as inherited ones."""
         listener = _Listener(sockets)
         admission = self._members if members else self._clients
 

@@ -1,10 +1,10 @@
-"""Epoch and lag on the dashboard, for members that differ and for responses without progress data."""
+"""Epoch and lag in the console, for members that differ and for responses without progress data."""
 
 import pytest
 
 from quorate.cluster.services import SERVICES
 from quorate.cluster.services.table import Progress, Service
-from quorate.dashboard.progress import epoch, lag, progress_of
+from quorate.console.progress import epoch, lag, progress_of
 
 ADDRESS = ("10.0.0.1", 1)
 

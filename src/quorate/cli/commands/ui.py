@@ -1,0 +1,199 @@
+"""``quorate ui``: serves the web console, for a running ``quorate up`` or for the servers at the given addresses."""
+
+import argparse
+import os
+import socket
+import ssl
+import sys
+from collections.abc import Mapping
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.cli import logs, running_cluster, tls
+from quorate.cli.commands.registry import TOKEN, TOKEN_FILE, token_of
+from quorate.cluster import console_launcher, discovery
+from quorate.cluster.services import HOST, SERVICES
+from quorate.common.address import is_host_port, is_loopback, split_host_port
+from quorate.console.server import ConsoleServer
+from quorate.console.sources import Sources
+from quorate.errors import UsageError
+from quorate.inspection.addresses import split_addresses
+from quorate.inspection.consul import ConsulInspector
+from quorate.inspection.kafka import KafkaClient, Login, read_client_properties
+from quorate.inspection.kv import KvInspector
+from quorate.inspection.sentinel import SentinelInspector
+from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.runtime import loop
+from quorate.runtime.disk.secret_files import describe_access_error
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import client_context
+from quorate.transactions.config import Config, load
+
+_ENDPOINTS: Final = {
+    "kafka": "Kafka's bootstrap servers",
+    "zookeeper": "ZooKeeper's connection string",
+    "consul": "Consul's HTTP API",
+    "sentinel": "the sentinels",
+    "kv": "the native ports of the key-value store",
+}
+_TIMEOUT_S: Final = 4.0
+
+
+class _Access(NamedTuple):
+    """The way to reach one endpoint. ``secret`` is a password or a token."""
+
+    addresses: str
+    tls: ssl.SSLContext | None = None
+    mechanism: str = ""
+    user: str = ""
+    secret: str = ""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    running_cluster.add_argument(parser)
+    parser.add_argument(
+        "--listen",
+        metavar="HOST:PORT",
+        help=f"the console's address (default: {HOST}:{console_launcher.USUAL_PORT}, or a free port)",
+    )
+    parser.add_argument("--listen-fd", type=int, help=argparse.SUPPRESS)
+    parser.add_argument(
+        "--faults", action="store_true", help="add buttons that kill, pause and partition the members of `quorate up`"
+    )
+    parser.add_argument("--txn", metavar="FILE.toml", help="show the transactions in doubt of this configuration")
+    others = parser.add_argument_group("other servers", "Quorate's or the originals, instead of `quorate up`")
+    for name, what in _ENDPOINTS.items():
+        others.add_argument(f"--{name}", metavar="HOST:PORT[,…]", help=what)
+    others.add_argument("--kafka-config", metavar="FILE", help="a Java client's properties, for Kafka's TLS and SASL")
+    others.add_argument(
+        "--zookeeper-auth-file", metavar="FILE", help="a file with digest:USER:PASSWORD or sasl:USER:PASSWORD"
+    )
+    others.add_argument(
+        "--token-file", metavar="FILE", help=f"a file with Consul's ACL token (default: ${TOKEN_FILE}, or ${TOKEN})"
+    )
+    others.add_argument("--sentinel-user", metavar="NAME", default="", help="the sentinels' ACL user")
+    others.add_argument("--sentinel-password-file", metavar="FILE", help="a file with the sentinels' password")
+    parser.set_defaults(token=None)
+    tls.add_arguments(parser)
+    logs.add_argument(parser)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Print the console's URL, and serve until SIGINT or SIGTERM. Raises UsageError."""
+    transactions = load(arguments.txn) if arguments.txn else None
+    endpoints, data_dir = _given(arguments), ""
+    if endpoints and (arguments.data_dir or arguments.faults):
+        raise UsageError("--data-dir and --faults are for `quorate up`, and cannot be combined with addresses")
+    if not endpoints:
+        try:
+            cluster = discovery.find(arguments.data_dir)
+            endpoints, data_dir = _discovered(cluster), cluster.data_dir
+        except discovery.NotRunningError as error:
+            if transactions is None or arguments.data_dir or arguments.faults:
+                raise UsageError(f"{error}; for other servers, use --{', --'.join(_ENDPOINTS)}") from None
+    if arguments.listen is not None and not is_host_port(arguments.listen):
+        raise UsageError(f"--listen {arguments.listen!r} is not an address, expected HOST:PORT")
+    host, port = split_host_port(arguments.listen) if arguments.listen else (HOST, None)
+    on_demand = arguments.listen_fd is not None
+    listener = socket.socket(fileno=arguments.listen_fd) if on_demand else console_launcher.listen(host, port)
+    token = os.environ.get(console_launcher.TOKEN, "")
+    # Without a token, the console would lend its credentials, or its place in the network, to other users.
+    privileged = transactions is not None or any(access.secret or access.tls for access in endpoints.values())
+    if not token and (privileged or not is_loopback(host)):
+        token = console_launcher.new_token()
+    logs.configure(arguments.log_level, None)
+
+    def main(env: AsyncioEnvironment) -> loop.Stopper:
+        connect = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
+        server = ConsoleServer(env, listener, host, token, connect, on_demand)
+        if not on_demand:
+            sys.stdout.write(f"console {console_launcher.url_of(listener, token)}\n")
+            sys.stdout.flush()
+        return server.stop
+
+    return loop.run(main)
+
+
+def _discovered(cluster: discovery.RunningCluster) -> dict[str, _Access]:
+    """Return the endpoints of ``quorate up``, with its own credentials and no others."""
+    endpoints = {}
+    for name, addresses in cluster.endpoints.items():
+        service = next(service.name for service in SERVICES.values() if name in service.endpoints)
+        found = cluster.credentials.get(service, {})
+        files = [found.get(key, "") for key in ("ca", "certificate", "key")]
+        endpoints[name] = _Access(
+            ",".join(addresses),
+            client_context(*files) if files[0] else None,
+            "sasl" if name == "zookeeper" else found.get("mechanism", ""),
+            found.get("user", ""),
+            found.get("password") or found.get("token", ""),
+        )
+    return endpoints
+
+
+def _given(arguments: argparse.Namespace) -> dict[str, _Access]:
+    """Return the endpoints that the options name. Raises UsageError."""
+    named = {name: addresses for name in _ENDPOINTS if (addresses := getattr(arguments, name))}
+    for name, option in (
+        ("kafka", "kafka_config"),
+        ("zookeeper", "zookeeper_auth_file"),
+        ("consul", "token_file"),
+        ("sentinel", "sentinel_password_file"),
+        ("sentinel_password_file", "sentinel_user"),
+    ):
+        if getattr(arguments, option) and not getattr(arguments, name):
+            raise UsageError(f"--{option} requires --{name}".replace("_", "-"))
+    context = tls.context(arguments) if named else None
+    found = {name: _Access(addresses, context) for name, addresses in named.items()}
+    if arguments.kafka_config:
+        properties = read_client_properties(arguments.kafka_config)
+        found["kafka"] = _Access(arguments.kafka, properties.tls, *properties.login or ())
+    if arguments.zookeeper_auth_file:
+        login = _secret(arguments.zookeeper_auth_file).split(":", 2)
+        if len(login) != 3 or login[0] not in ("digest", "sasl"):
+            raise UsageError(f"{arguments.zookeeper_auth_file}: expected digest:USER:PASSWORD or sasl:USER:PASSWORD")
+        found["zookeeper"] = _Access(arguments.zookeeper, context, *login)
+    if arguments.consul:
+        found["consul"] = found["consul"]._replace(secret=token_of(arguments))
+    if arguments.sentinel_password_file:
+        password = _secret(arguments.sentinel_password_file)
+        found["sentinel"] = found["sentinel"]._replace(user=arguments.sentinel_user, secret=password)
+    return found
+
+
+def _secret(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.read().rstrip("\r\n")
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {describe_access_error(path, error)}") from None
+
+
+def _sources(
+    env: AsyncioEnvironment, endpoints: Mapping[str, _Access], transactions: Config | None, data_dir: str, faults: bool
+) -> Sources:
+    """Create the clients, which connect on first use. Raises UsageError for an invalid address."""
+    members = {
+        name: [split_host_port(address) for address in split_addresses(access.addresses.partition("/")[0])]
+        for name, access in endpoints.items()
+        # The probes do not log in, so they would report the members of a secured service as unreachable.
+        if name in SERVICES and not access.secret and access.tls is None
+    }
+    sources = Sources(env, members, transactions=transactions, data_dir=data_dir, faults=faults)
+    if one := endpoints.get("kafka"):
+        login = Login(one.mechanism, one.user, one.secret) if one.secret else None
+        sources.kafka = KafkaClient(one.addresses, tls=one.tls, login=login, timeout=_TIMEOUT_S)
+    if one := endpoints.get("zookeeper"):
+        credentials = [(one.mechanism, f"{one.user}:{one.secret}".encode())] if one.secret else []
+        sources.zookeeper = ZooKeeperClient(one.addresses, tls=one.tls, credentials=credentials, timeout=_TIMEOUT_S)
+    if one := endpoints.get("consul"):
+        sources.consul = ConsulInspector(one.addresses, tls=one.tls, token=one.secret, timeout=_TIMEOUT_S)
+        # Without ZooKeeper, `quorate up` serves Consul's keys but no services.
+        sources.catalog = sources.consul if not data_dir or "zookeeper" in endpoints else None
+    if one := endpoints.get("sentinel"):
+        sources.sentinel = SentinelInspector(
+            one.addresses, tls=one.tls, user=one.user, password=one.secret, timeout=_TIMEOUT_S
+        )
+    if one := endpoints.get("kv"):
+        sources.kv = KvInspector(one.addresses, tls=one.tls, timeout=_TIMEOUT_S)
+    return sources

@@ -1,0 +1,19 @@
+"""The web console. ``quorate ui`` serves all of it, and a registry node serves the views of its own data at ``/ui``.
+
+``router``
+    maps URLs to views, and turns their errors into pages;
+``views``
+    load the data of each page from ``sources``, through ``quorate.inspection``;
+``rendering``, ``values``, ``templates/`` and ``static/``
+    produce the HTML, in which all stored data is escaped text;
+``members``, ``progress``
+    probe the members, and compute their epochs and lag;
+``history``
+    keeps the samples of the plots, and the last results of slow queries;
+``local_catalog``
+    is a registry node's source of services;
+``server``
+    is the process of ``quorate ui``.
+
+The console does nothing between requests. An open page requests itself again every two seconds.
+"""

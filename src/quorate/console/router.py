@@ -1,0 +1,180 @@
+"""Maps the console's URLs to views and static files, and turns errors into pages."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from functools import cache
+from importlib import import_module, resources
+from importlib.resources.abc import Traversable
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl
+
+from quorate.console.query import ROOT, Query
+from quorate.console.sources import Sources
+from quorate.errors import ConfigError, QuorateError, UsageError
+from quorate.inspection.errors import AccessDeniedError, NotFoundError
+from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed
+
+log = logging.getLogger(__name__)
+
+_SECURITY: Final = (
+    (
+        "Content-Security-Policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; "
+        "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    # With no-referrer, a browser would send "Origin: null" with the console's own forms.
+    ("Referrer-Policy", "same-origin"),
+)
+_PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
+_CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
+_TIMEOUT_S: Final = 25.0
+_REQUESTS_MAX: Final = 32
+"""The number of pages that may be loading, including those whose browser has left."""
+
+
+class Section(NamedTuple):
+    """An entry of the navigation. It is shown if one of the attributes ``needs`` of ``Sources`` is set."""
+
+    heading: str
+    title: str
+    path: str
+    icon: str
+    needs: tuple[str, ...]
+    views: dict[str, str]
+    """The ``module.function`` in ``views`` by path. Its template has the function's name."""
+
+
+_SECTIONS: Final = (
+    Section("", "Overview", "", "overview", ("env",), {"": "overview.overview"}),
+    Section("", "Faults", "faults", "faults", ("faults",), {"faults": "faults.faults"}),
+    Section(
+        "Kafka", "Topics", "kafka/topics", "topics", ("kafka",),
+        {
+            "kafka/topics": "kafka.topics", "kafka/topic": "kafka.records", "kafka/record": "kafka.record",
+            "kafka/partitions": "kafka.partitions", "kafka/settings": "kafka.settings",
+        },
+    ),
+    Section(
+        "Kafka", "Consumer groups", "kafka/groups", "groups", ("kafka",),
+        {"kafka/groups": "kafka.groups", "kafka/group": "kafka.group"},
+    ),
+    Section("Kafka", "Brokers", "kafka/brokers", "brokers", ("kafka",), {"kafka/brokers": "kafka.brokers"}),
+    Section("ZooKeeper", "Znodes", "zookeeper", "znodes", ("zookeeper",), {"zookeeper": "zookeeper.znode"}),
+    Section(
+        "Consul", "Services", "consul/services", "services", ("catalog",),
+        {"consul/services": "consul.services", "consul/service": "consul.service"},
+    ),
+    Section("Consul", "Health checks", "consul/checks", "checks", ("catalog",), {"consul/checks": "consul.checks"}),
+    Section("Consul", "Key/value", "consul/keys", "consul-keys", ("consul",), {"consul/keys": "consul.consul_keys"}),
+    Section(
+        "Sentinel", "Masters", "sentinel/masters", "masters", ("sentinel",),
+        {"sentinel/masters": "sentinel.masters", "sentinel/master": "sentinel.master"},
+    ),
+    Section("Store", "Keys", "kv/keys", "keys", ("kv",), {"kv/keys": "kv.keys", "kv/key": "kv.key"}),
+    Section(
+        "Store", "Transactions", "transactions", "transactions", ("kv", "transactions"),
+        {"transactions": "transactions.transactions"},
+    ),
+)  # fmt: skip
+
+
+class Console:
+    """The console's router. It must run on an asyncio loop, behind an ``OriginCheck``."""
+
+    def __init__(self, sources: Sources) -> None:
+        self.sources = sources
+        self._navigation = [one for one in _SECTIONS if any(getattr(sources, name) for name in one.needs)]
+        self._loading: set[asyncio.Task[None]] = set()
+
+    def route(self, request: Request) -> Response | Pending:
+        """Handle a request for ``/``, ``/ui`` or a path below it."""
+        path = "" if request.path in ("/", "/ui") else request.path.removeprefix(ROOT)
+        if request.method != "GET" and not (request.method == "POST" and path == "faults" and self.sources.faults):
+            return method_not_allowed("GET, HEAD")
+        if (file := _static_files().get(path)) is not None:
+            return file
+        if len(self._loading) >= _REQUESTS_MAX:
+            return error_response(503, "the console is loading too many pages")
+        pending = Pending()
+        task = asyncio.get_running_loop().create_task(self._serve(request, Query(path, request.query), pending))
+        self._loading.add(task)
+        task.add_done_callback(self._loading.discard)
+        return pending
+
+    async def _serve(self, request: Request, query: Query, pending: Pending) -> None:
+        try:
+            pending.respond(await self._respond(request, query))
+        except Exception:
+            log.exception("the console cannot show %r", request.path)
+            pending.respond(error_response(500, "the console cannot show this page; its log has the reason"))
+
+    async def _respond(self, request: Request, query: Query) -> Response:
+        section = next((one for one in self._navigation if query.path in one.views), None)
+        try:
+            if section is None:
+                raise NotFoundError("there is no such page, or this console was not given an address of its service")
+            module, _, name = section.views[query.path].partition(".")
+            # A view is imported on first use, and off the loop, because a registry node also serves clients.
+            views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
+            async with asyncio.timeout(_TIMEOUT_S):
+                if request.method == "POST":
+                    await views.submit(self.sources, Query(query.path, parse_qsl(request.body.decode("latin-1"))))
+                    return Response(303, headers=(("Location", query.here()), *_PRIVATE))
+                view: Callable[[Sources, Query], Awaitable[dict[str, Any] | bytes]] = getattr(views, name)
+                found = await view(self.sources, query)
+            if isinstance(found, bytes):
+                download = ("Content-Disposition", 'attachment; filename="value.bin"')
+                return Response(200, found, "application/octet-stream", (download, *_PRIVATE))
+            status = 200
+        except (QuorateError, TimeoutError) as error:
+            status, heading = _classify(error)
+            name, found = "error", {"heading": heading, "reason": str(error) or f"no response within {_TIMEOUT_S:g} s"}
+        section = section or _SECTIONS[0]
+        context = {
+            "title": section.title,
+            "section": section,
+            "navigation": self._navigation,
+            "faults": self.sources.faults,
+            "query": query,
+            "here": query.here,
+            # The page that reports a failed form stays, because a refresh would replace the message.
+            "refreshes": request.method == "GET",
+            **found,
+        }
+        body = await asyncio.to_thread(_render, f"{name}.html", context)
+        return Response(status, body, "text/html; charset=utf-8", _PRIVATE)
+
+
+def _classify(error: Exception) -> tuple[int, str]:
+    """Return the HTTP status and the heading for an error of a view."""
+    if isinstance(error, AccessDeniedError):
+        return 403, "Access denied"
+    if isinstance(error, NotFoundError):
+        return 404, "Not found"
+    if isinstance(error, UsageError) and not isinstance(error, ConfigError):
+        return 400, "Invalid request"
+    return 502, "Request failed"
+
+
+def _render(template: str, context: dict[str, Any]) -> bytes:
+    from quorate.console.rendering import render
+
+    return render(template, context)
+
+
+@cache
+def _static_files() -> dict[str, Response]:
+    """Return the response for each static file by path. No request ever names a file to open."""
+
+    def walk(folder: Traversable, path: str) -> Iterator[tuple[str, Response]]:
+        for entry in folder.iterdir():
+            if entry.is_dir():
+                yield from walk(entry, f"{path}/{entry.name}")
+            elif kind := _CONTENT_TYPES.get(entry.name.rpartition(".")[2]):
+                headers = (*_SECURITY, ("Cache-Control", "private, max-age=600"))
+                yield f"{path}/{entry.name}", Response(200, entry.read_bytes(), kind, headers)
+
+    return dict(walk(resources.files("quorate.console") / "static", "static"))

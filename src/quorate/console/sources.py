@@ -1,0 +1,74 @@
+"""The services that a console shows. The clients are imported only for typing, because a registry node needs none."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from quorate.cluster.services.table import Address
+from quorate.common.environment import Environment
+from quorate.console.history import Plots, Recent
+from quorate.inspection.errors import NotFoundError
+from quorate.inspection.service_model import CheckInfo, InstanceInfo
+
+if TYPE_CHECKING:
+    from quorate.inspection.consul import ConsulInspector
+    from quorate.inspection.kafka import KafkaClient
+    from quorate.inspection.kv import KvInspector
+    from quorate.inspection.sentinel import SentinelInspector
+    from quorate.inspection.zookeeper import ZooKeeperClient
+    from quorate.transactions.config import Config
+
+_T = TypeVar("_T")
+
+
+class ServiceSource(Protocol):
+    """The part of ``ConsulInspector`` that reads services."""
+
+    async def services(self) -> Sequence[str]: ...
+
+    async def instances(self, service: str) -> Sequence[InstanceInfo]: ...
+
+    async def checks(self) -> Sequence[CheckInfo]: ...
+
+
+@dataclass
+class Sources:
+    """The client of each service, or None if the console does not show it.
+
+    Attributes:
+        env: The environment in which the members are probed.
+        members: The members to probe, by the name of their service in the service table.
+        data_dir: The data directory of the ``quorate up`` that runs the members, or "".
+        faults: Whether the user may inject faults into that cluster.
+        on_node: Whether a registry node serves the console.
+    """
+
+    env: Environment
+    members: Mapping[str, Sequence[Address]]
+    catalog: ServiceSource | None = None
+    consul: "ConsulInspector | None" = None
+    kafka: "KafkaClient | None" = None
+    zookeeper: "ZooKeeperClient | None" = None
+    kv: "KvInspector | None" = None
+    sentinel: "SentinelInspector | None" = None
+    transactions: "Config | None" = None
+    data_dir: str = ""
+    faults: bool = False
+    on_node: bool = False
+    plots: Plots = field(default_factory=Plots)
+    recent: Recent = field(default_factory=Recent)
+
+    async def close(self) -> None:
+        """Close all connections."""
+        if self.kafka is not None:
+            self.kafka.close()
+        for client in (self.zookeeper, self.kv):
+            if client is not None:
+                await client.close()
+
+
+def given(source: _T | None) -> _T:
+    """Return ``source``. Raises NotFoundError if it is None."""
+    if source is None:
+        raise NotFoundError("this console was not given an address of that service (see quorate ui --help)")
+    return source

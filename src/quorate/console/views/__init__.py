@@ -1,0 +1,28 @@
+"""The views: each loads the data of one page, for the template of the same name.
+
+A view takes the ``Sources`` and the ``Query``. It returns the template's variables, or the bytes of a download. It
+raises a ``QuorateError`` to show that error instead. A module's ``summary`` returns its tile of the overview.
+"""
+
+from typing import Any, NamedTuple
+
+Context = dict[str, Any]
+
+
+class Summary(NamedTuple):
+    """A service's tile of the overview: its health, and the number of its main objects."""
+
+    state: str
+    tone: str
+    amount: int | None = None
+    unit: str = ""
+    detail: str = ""
+
+
+def health(problems: int, what: str, tone: str = "bad") -> tuple[str, str]:
+    """Return the state and the tone of a ``Summary``."""
+    return (f"{problems:,} {what}", tone) if problems else ("healthy", "good")
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

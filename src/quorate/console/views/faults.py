@@ -1,0 +1,105 @@
+"""The fault buttons of ``quorate up --faults``, and the timeline of the roles that the supervisor has recorded."""
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.console.query import Query
+from quorate.console.sources import Sources
+from quorate.console.views import Context
+from quorate.errors import UsageError
+from quorate.inspection.errors import NotFoundError
+
+_FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal")
+_WINDOW_S: Final = 60
+_EVENTS_SHOWN: Final = 40
+_AFTERMATH_S: Final = 60
+"""A later change of role is not attributed to the fault."""
+
+
+class RoleSpan(NamedTuple):
+    """A period in which a member had one role, in percent of the timeline."""
+
+    role: str
+    start: float
+    width: float
+
+
+async def supervised(sources: Sources, command: str, **details: object) -> Any:
+    """Send a command to the supervisor. Raises ClusterError, or NotFoundError if there is no supervisor."""
+
+    def request() -> Any:
+        try:
+            with closing(ControlClient(sources.data_dir)) as control:
+                return control.request(command, **details)
+        except UsageError as error:
+            raise ClusterError(str(error)) from None
+
+    if not sources.data_dir:
+        raise NotFoundError("the members are not run by `quorate up`")
+    return await asyncio.to_thread(request)
+
+
+async def submit(sources: Sources, form: Query) -> None:
+    """Inject the fault that a button names."""
+    fault = form.required("fault")
+    if fault not in _FAULTS:
+        raise UsageError(f"there is no fault {fault[:40]!r}, expected one of {', '.join(_FAULTS)}")
+    await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
+
+
+async def faults(sources: Sources, query: Query) -> Context:
+    everyone, events = await asyncio.gather(supervised(sources, "members"), supervised(sources, "events"))
+    services = list(dict.fromkeys(_service_of(member["name"]) for member in everyone))
+    service = query.text("service") or services[0]
+    if service not in services:
+        raise NotFoundError(f"the cluster does not run {service[:40]!r}; it has {', '.join(services)}")
+    members = [member for member in everyone if _service_of(member["name"]) == service]
+    events = [event for event in events if _service_of(event["member"]) in (service, "")]
+    window, now = query.number("window") or _WINDOW_S, time.time()
+    return {
+        "services": services,
+        "service": service,
+        "members": members,
+        "partitioned": any(member["cut"] or member["lost"] for member in everyone),
+        "window": window,
+        "lanes": [lane(member, events, now, window) for member in members],
+        "events": with_delays(events)[::-1][:_EVENTS_SHOWN],
+    }
+
+
+def _service_of(member: str) -> str:
+    return member.partition("/")[0]
+
+
+def lane(member: Mapping[str, Any], events: Sequence[Mapping[str, Any]], now: float, window: float) -> Context:
+    """Return a member's roles and faults during the last ``window`` seconds."""
+
+    def percent(at: float) -> float:
+        return round(min(max(100 - (now - at) / window * 100, 0), 100), 2)
+
+    own = [event for event in events if event["member"] in (member["name"], "")]
+    changes = [(percent(event["time"]), event["what"]) for event in own if not event["fault"]] or [(0, member["role"])]
+    spans = [
+        RoleSpan(role, start, max(round(end - start, 2), 0.3))
+        for (start, role), (end, _) in pairwise([*changes, (100, "")])
+        if end > 0
+    ]
+    marks = [percent(event["time"]) for event in own if event["fault"] and event["time"] > now - window]
+    return {"member": member["name"], "spans": spans, "faults": marks}
+
+
+def with_delays(events: Sequence[Mapping[str, Any]]) -> list[Context]:
+    """Pair each event with the seconds since the last fault, or None."""
+    rows = []
+    injected = float("-inf")
+    for event in events:
+        delay = event["time"] - injected
+        rows.append({"event": event, "delay": None if event["fault"] or delay > _AFTERMATH_S else delay})
+        if event["fault"]:
+            injected = event["time"]
+    return rows

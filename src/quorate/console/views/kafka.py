@@ -1,0 +1,159 @@
+"""The views of Kafka's topics, records, groups and brokers."""
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from quorate.console.query import PAGE_SIZE, Query, natural
+from quorate.console.sources import Sources, given
+from quorate.console.views import Context, Summary, counted, health
+from quorate.errors import UsageError
+from quorate.inspection.errors import InspectionError, NotFoundError
+from quorate.inspection.kafka import KafkaClient, Record, Topic
+
+_BYTES_MAX: Final = 4 << 20
+"""The size of the records on one page, unless a single record is larger."""
+_GROUPS_MAX: Final = 200
+"""The number of groups whose lag the overview adds up."""
+
+
+def _end_offsets(topics: Iterable[Topic]) -> dict[tuple[str, int], int]:
+    return {(t.name, p.id): p.end_offset for t in topics for p in t.partitions if p.end_offset is not None}
+
+
+def _health(topics: Sequence[Topic]) -> tuple[str, str]:
+    found = [partition for topic in topics for partition in topic.partitions]
+    if offline := sum(partition.leader is None for partition in found):
+        return health(offline, "offline")
+    return health(sum(len(partition.isr) < len(partition.replicas) for partition in found), "under-replicated", "warn")
+
+
+async def summary(sources: Sources) -> Summary:
+    kafka = given(sources.kafka)
+    everything = await kafka.topics(internal=True)
+    found = [topic for topic in everything if not topic.internal]
+    sources.plots.rate("throughput", _end_offsets(found))
+    # The topics may be readable although the groups are not, or a coordinator is down.
+    with suppress(InspectionError):
+        sources.plots.gauge("lag", sum(one.lag or 0 for one in await kafka.groups(limit=_GROUPS_MAX)))
+    detail = counted(sum(len(topic.partitions) for topic in found), "partition")
+    return Summary(*_health(everything), len(found), "topic", detail)
+
+
+async def topics(sources: Sources, query: Query) -> Context:
+    found = await given(sources.kafka).topics(internal=bool(query.text("internal")))
+    return {"page": query.page(found, lambda topic: topic.name), "health_of": _health}
+
+
+async def brokers(sources: Sources, query: Query) -> Context:
+    kafka = given(sources.kafka)
+    cluster = await kafka.cluster()
+    found = [partition for topic in await kafka.topics(internal=True, offsets=False) for partition in topic.partitions]
+    replicas = Counter(id for partition in found for id in partition.replicas)
+    live = {broker.id: broker for broker in cluster.brokers}
+    return {
+        "cluster": cluster,
+        "live": live,
+        "page": query.page(sorted({*live, *replicas})),
+        "leaders": Counter(partition.leader for partition in found),
+        "replicas": replicas,
+        "in_sync": Counter(id for partition in found for id in partition.isr),
+    }
+
+
+async def _topic(sources: Sources, query: Query) -> tuple[Topic, Context]:
+    """Return the topic of the URL, and the variables that all of its tabs share."""
+    topic = await given(sources.kafka).topic(query.required("name"))
+    throughput = sources.plots.rate(("topic", topic.name), _end_offsets([topic]))
+    return topic, {"title": topic.name, "topic": topic, "health": _health([topic]), "throughput": throughput}
+
+
+async def partitions(sources: Sources, query: Query) -> Context:
+    topic, context = await _topic(sources, query)
+    return context | {"page": query.page(topic.partitions)}
+
+
+async def settings(sources: Sources, query: Query) -> Context:
+    topic, context = await _topic(sources, query)
+    found = await given(sources.kafka).topic_settings(topic.name)
+    return context | {"settings": sorted(found, key=lambda setting: not setting.overridden)}
+
+
+async def records(sources: Sources, query: Query) -> Context:
+    """Show the newest records, or those from ``offset`` or ``time`` on. ``after`` continues an earlier page."""
+    topic, context = await _topic(sources, query)
+    kafka, chosen = given(sources.kafka), query.number("partition")
+    if chosen is not None and chosen >= len(topic.partitions):
+        raise NotFoundError(f"topic {topic.name} has no partition {chosen}")
+    wanted = [partition for partition in topic.partitions if chosen in (None, partition.id)]
+    readable = [partition.id for partition in wanted if partition.end_offset is not None]
+    start = _start(query)
+    context |= {"unreadable": len(wanted) - len(readable), "tail": not start, "following": None}
+    if not start:
+        return context | {"records": (await _read(kafka, topic.name, readable, last=PAGE_SIZE))[::-1]}
+    cursor = _cursor(query.text("after"))
+    begun = await _read(kafka, topic.name, [id for id in readable if id in cursor], offset=cursor)
+    others = await _read(kafka, topic.name, [id for id in readable if id not in cursor], **start)
+    found = list(heapq.merge(begun, others, key=lambda record: record.timestamp))[:PAGE_SIZE]
+    cursor |= {record.partition: record.offset + 1 for record in found}
+    if found and any(cursor.get(one.id, one.start_offset or 0) < (one.end_offset or 0) for one in wanted):
+        context["following"] = ",".join(f"{id}:{offset}" for id, offset in sorted(cursor.items()))
+    return context | {"records": found}
+
+
+async def _read(kafka: KafkaClient, topic: str, ids: list[int], **start: Any) -> list[Record]:
+    return await kafka.read(topic, partitions=ids, limit=PAGE_SIZE, max_bytes=_BYTES_MAX, **start) if ids else []
+
+
+def _start(query: Query) -> dict[str, int]:
+    """Return the argument of ``KafkaClient.read`` that the URL selects, or none for the newest records."""
+    offset, text = query.number("offset"), query.text("time")
+    if not text:
+        return {} if offset is None else {"offset": offset}
+    if offset is not None:
+        raise UsageError("both an offset and a time are given, expected one of them")
+    try:
+        at = datetime.fromisoformat(text)
+        return {"timestamp": max(round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000), 0)}
+    except (ValueError, OverflowError):
+        raise UsageError(f"time is {text[:40]!r}, expected one such as 2026-01-31T12:00:00") from None
+
+
+def _cursor(text: str) -> dict[int, int]:
+    """Parse ``PARTITION:OFFSET,...``."""
+    pairs = (pair.partition(":") for pair in text.split(",") if pair)
+    return {natural("after", id): natural("after", offset) for id, _, offset in pairs}
+
+
+async def record(sources: Sources, query: Query) -> Context | bytes:
+    name = query.required("name")
+    partition, offset = (natural(what, query.required(what)) for what in ("partition", "offset"))
+    found = await given(sources.kafka).read(name, partitions=[partition], offset=offset, limit=1)
+    if not found or found[0].offset != offset:
+        raise NotFoundError(f"partition {partition} of topic {name} has no committed record at offset {offset}")
+    if query.text("download"):
+        return found[0].value or b""
+    return {"title": f"Partition {partition}, offset {offset}", "record": found[0]}
+
+
+async def groups(sources: Sources, query: Query) -> Context:
+    kafka = given(sources.kafka)
+    page = query.page(await kafka.group_ids(), str)
+    return {"page": page, "groups": await kafka.groups(ids=page.rows)}
+
+
+async def group(sources: Sources, query: Query) -> Context:
+    found = await given(sources.kafka).group(query.required("name"))
+    committed = {(one.topic, one.partition): one.committed for one in found.offsets if one.committed is not None}
+    return {
+        "title": found.id,
+        "group": found,
+        "page": query.page(found.offsets),
+        "clients": {member.id: member.client_id for member in found.members},
+        "lag_max": max((one.lag or 0 for one in found.offsets), default=0),
+        "lag": sources.plots.gauge(("lag", found.id), found.lag),
+        "progress": sources.plots.rate(("progress", found.id), committed),
+    }

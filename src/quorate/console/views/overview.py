@@ -1,0 +1,70 @@
+"""The overview: a tile for each service, the plots of Kafka, and all members."""
+
+import asyncio
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+from quorate.console.members import SERVING, MemberRow, MemberTable, probe_members
+from quorate.console.query import Query
+from quorate.console.sources import Sources
+from quorate.console.views import Context, Summary
+from quorate.console.views.faults import supervised
+from quorate.errors import QuorateError
+from quorate.inspection.errors import AccessDeniedError
+
+_TILES: Final = (
+    ("kafka", "kafka", "Kafka", "kafka/topics"),
+    ("zookeeper", "zookeeper", "ZooKeeper", "zookeeper"),
+    ("catalog", "consul", "Consul", "consul/services"),
+    ("sentinel", "sentinel", "Sentinel", "sentinel/masters"),
+    ("kv", "kv", "Key-value store", "kv/keys"),
+)
+"""For each tile: the attribute of ``Sources``, the module of the views, the title and the link."""
+
+
+async def overview(sources: Sources, query: Query) -> Context:
+    probes = sources.recent.get("members", partial(probe_members, sources.env, sources.members), wait=True)
+    wanted = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
+    tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*wanted))
+    tables = [*(tables or ()), *_unprobed(sources, children)]
+    rows = [member for table in tables for member in table.members]
+    return {
+        "tiles": tiles,
+        "members": tables,
+        "children": children,
+        "serving": sum(row.state == SERVING for row in rows),
+        "total": len(rows),
+        "throughput": sources.plots.points("throughput") if sources.kafka else None,
+        "lag": sources.plots.points("lag"),
+        "on_node": sources.on_node,
+    }
+
+
+async def _children(sources: Sources) -> Context:
+    """Return the supervisor's description of each member by address, if there is a supervisor."""
+    try:
+        members = await sources.recent.get("children", partial(supervised, sources, "members"))
+    except QuorateError:
+        return {}
+    return {member["address"]: member for member in members or ()}
+
+
+def _unprobed(sources: Sources, children: Context) -> list[MemberTable]:
+    """Return the members of secured services, with the roles that the supervisor knows."""
+    tables: dict[str, MemberTable] = {}
+    for address, child in children.items():
+        if (name := child["name"].partition("/")[0]) not in sources.members:
+            row = MemberRow(address, SERVING if child["serves"] else "not serving", child["role"])
+            tables.setdefault(name, MemberTable(name, (), [])).members.append(row)
+    return list(tables.values())
+
+
+async def _tile(sources: Sources, module: str, title: str, path: str) -> Context:
+    views = await asyncio.to_thread(import_module, f"{__package__}.{module}")
+    try:
+        summary = await sources.recent.get(module, partial(views.summary, sources)) or Summary("waiting", "plain")
+    except QuorateError as error:
+        state = "access denied" if isinstance(error, AccessDeniedError) else "unavailable"
+        summary = Summary(state, "bad", detail=str(error))
+    return {"icon": module, "title": title, "path": path, "summary": summary}

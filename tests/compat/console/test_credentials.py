@@ -1,0 +1,109 @@
+"""The console for the original servers and for secured ones, with and without their credentials."""
+
+import asyncio
+import json
+import re
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
+from tests.support import ensembles, kafka, redis
+from tests.support.console import PAGES, Ui, console_of, get, shown
+from tests.support.consul import Consul, why_no_consul
+from tests.support.processes import wait_until
+from tests.support.up import Up
+
+from quorate.console.query import url
+from quorate.inspection.kafka import KafkaClient, NewRecord
+
+SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
+
+
+def log_in(printed: str) -> dict[str, str]:
+    """Check that the console requires its token, and return the header with its cookie."""
+    assert get(printed.partition("?")[0]).status == get(printed + "0").status == 403
+    return {"Cookie": get(printed).headers["Set-Cookie"].partition(";")[0]}
+
+
+@pytest.mark.skipif(bool(why_no_consul() or redis.why_no(redis.REDIS)), reason="Consul or Redis is not installed")
+def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
+    (secret := tmp_path / "secret").write_text(f"{SECRET}\n")
+    acl = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": SECRET}}}
+    lines = [f"requirepass {SECRET}", "sentinel monitor cache 127.0.0.1 1 1"]
+    sentinel = redis.SentinelNode(tmp_path / "sentinel", redis.REDIS, lines)
+    sentinel.start(wait=False)
+    try:
+        with Consul(tmp_path / "consul", settings=acl, token=SECRET) as consul:
+            service = json.dumps({"Name": "web", "Port": 80, "Tags": ["blue"], "Check": {"TTL": "1h"}}).encode()
+            for path, body in (("kv/shop/config", b"stored in Consul"), ("agent/service/register", service)):
+                assert get(f"http://{consul.http}/v1/{path}", {"X-Consul-Token": SECRET}, body, "PUT").status == 200
+            addresses = ("--consul", consul.http, "--sentinel", f"127.0.0.1:{sentinel.port}")
+            with Ui(*addresses) as ui:
+                assert "Permission denied" in shown(ui.url + PAGES["consul-key"], 403)
+                assert "NOAUTH" in shown(ui.url + PAGES["masters"], 403)
+            with Ui(*addresses, "--token-file", str(secret), "--sentinel-password-file", str(secret)) as ui:
+                cookie = log_in(ui.printed)
+                wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, cookie), 60, "web")
+                for target, text in (
+                    (PAGES["consul-key"], "stored in Consul"),
+                    (PAGES["service"], "blue"),
+                    (PAGES["checks"], "Serf Health Status"),
+                    (url("sentinel/master", name="cache"), "127.0.0.1:1"),
+                    (PAGES["overview"], "Sentinel"),
+                ):
+                    html = shown(ui.url + target, 200, cookie)
+                    assert text in html
+                    assert SECRET not in html
+                assert "No such master" in shown(ui.url + PAGES["master"], 404, cookie)
+    finally:
+        sentinel.kill()
+
+
+@pytest.mark.parametrize("kind", ensembles.THEIRS_IN_SOAK)
+def test_a_znode_that_needs_credentials(kind: str, tmp_path: Path) -> None:
+    (auth := tmp_path / "auth").write_text(f"digest:app:{SECRET}\n")
+    with ensembles.Ensemble([kind], tmp_path / "ensemble") as ensemble:
+        with closing(KazooClient(ensemble.addresses, timeout=60)) as client:
+            client.start(60)
+            client.create("/private", b"confidential", [make_digest_acl("app", SECRET, all=True)])
+            client.stop()
+        with Ui("--zookeeper", ensemble.addresses) as ui:
+            html = shown(ui.url + url("zookeeper", path="/private"))
+            assert "Access denied" in html
+            assert "confidential" not in html
+        with Ui("--zookeeper", ensemble.addresses, "--zookeeper-auth-file", str(auth)) as ui:
+            assert "confidential" in shown(ui.url + url("zookeeper", path="/private"), 200, log_in(ui.printed))
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(bool(kafka.why_no_apache()), reason="Apache Kafka is not installed")
+def test_apache_kafka(tmp_path: Path) -> None:
+    async def produce(bootstrap: str) -> None:
+        async with KafkaClient(bootstrap, timeout=60) as client:
+            await client.create_topic("orders", 2, 1)
+            await client.produce("orders", [NewRecord(b"stored in Kafka")])
+
+    with kafka.Cluster(kafka.APACHE, tmp_path, 1) as cluster, Ui("--kafka", cluster.bootstrap) as ui:
+        asyncio.run(produce(cluster.bootstrap))
+        assert "stored in Kafka" in shown(ui.url + PAGES["records"])
+        for name in ("topics", "partitions", "settings", "groups", "brokers"):
+            shown(ui.url + PAGES[name])
+        wait_until(lambda: bool(re.search("1 of 1 members serving.*healthy", shown(ui.url), re.S)), 60, "health")
+
+
+def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:
+    (security := tmp_path / "security.toml").write_text(
+        f'[kafka]\npassword = "{SECRET}"\ntls = true\n[zookeeper]\npassword = "{SECRET}"\n[kv]\npassword = "{SECRET}"\n'
+    )
+    options = ("--nodes", "1", "--services", "kafka,zookeeper,kv", "--with-parent", "--console-port", "0")
+    up = Up("--data-dir", str(tmp_path / "data"), "--security", str(security), *options)
+    try:
+        printed = console_of(up)
+        base, cookie = printed.rpartition("/")[0], log_in(printed)
+        wait_until(lambda: shown(base, 200, cookie).count(">healthy<") == 4, 60, "all services accept the login")
+        wait_until(lambda: "3 of 3 members serving" in shown(base, 200, cookie), 60, "all members are shown")
+        shown(base + url("consul/keys", key="shop/config"), 200, cookie)
+    finally:
+        up.end()

@@ -1,0 +1,76 @@
+"""The console on a registry node's port, in a real browser: registered services, live changes and member health."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from tests.support.browser import CHROMIUM, Page
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
+
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+
+NARROW = 360
+"""The width of a phone screen in pixels."""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
+    folder = tmp_path_factory.mktemp("page")
+    nodes = RegistryNodes(folder)
+    with (folder / "node1.toml").open("a") as file:
+        file.write(f'[page]\nzookeeper = "{nodes.ensemble.addresses}"\nkv = "127.0.0.1:1"\n')
+    with nodes:
+        yield nodes.nodes[0]
+
+
+@pytest.fixture(scope="module")
+def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+    with Page("about:blank", tmp_path_factory.mktemp("profile"), NARROW) as page:
+        yield page
+
+
+def register(node: RegistryNode, number: int, **more: Any) -> None:
+    service = {"ID": f"web{number}", "Name": "web", "Address": "10.0.0.1", "Port": 8000 + number, **more}
+    node.request("PUT", "/v1/agent/service/register", service)
+
+
+def test_services_update_live(node: RegistryNode, page: Page) -> None:
+    register(node, 1, Tags=["<i>blue</i>"], Meta={"zone": "a"})
+    page.open(f"http://{node.address}/")
+    page.follow("#tile-consul")
+    page.until("byId('services').innerText.includes('1 of 1 passing')")
+    assert page.run("document.querySelector('#services i')") is None, "registered values must be escaped"
+    page.run("document.querySelector('[type=search]').focus()")
+    register(node, 2, Check={"TTL": "1h"})
+    page.until("byId('services').innerText.includes('1 of 2 passing')")
+    # The refresh keeps the focus. In tab order, the service follows the filter.
+    page.press("Tab", 9)
+    assert page.run("document.activeElement.innerText") == "web"
+    page.follow(":focus")
+    page.until("byId('view').innerText.includes('10.0.0.1:8002') && byId('view').innerText.includes('critical')")
+    node.request("PUT", "/v1/agent/check/pass/service:web2")
+    page.until("!byId('view').innerText.includes('critical')")
+    assert page.run("document.documentElement.scrollWidth <= innerWidth"), "wider than a phone"
+    for number in (1, 2):
+        node.request("PUT", f"/v1/agent/service/deregister/web{number}")
+    page.follow(".crumbs a")
+    page.until("byId('services').innerText.includes('No service is registered yet')")
+    assert not page.errors
+
+
+def test_members_are_shown_with_their_roles(node: RegistryNode, page: Page) -> None:
+    page.open(f"http://{node.address}/ui")
+    text = page.until(
+        "byId('members').innerText.includes('unreachable') && byId('members').innerText.includes('standalone') "
+        "&& byId('view').innerText"
+    )
+    assert "Members of zookeeper" in text
+    assert "Members of kv" in text
+    assert "quorate ui" in text
+
+
+@pytest.mark.parametrize("path", ["zookeeper", "kv/keys", "consul/keys", "kafka/topics", "faults"])
+def test_a_node_shows_only_its_registry(node: RegistryNode, page: Page, path: str) -> None:
+    """The node checks only the permissions for services and nodes."""
+    page.open(f"http://{node.address}/ui/{path}")
+    assert "Not found" in page.run("byId('view').innerText")

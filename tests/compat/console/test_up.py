@@ -1,0 +1,235 @@
+"""The console of ``quorate up`` and of ``quorate ui``, on a real cluster and in a real browser."""
+
+import asyncio
+import re
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+import pytest
+from tests.support.browser import CHROMIUM, Page
+from tests.support.console import DOCUMENT, HUGE, LONG_TOPIC, ORDERS, PAGES, Ui, console_of, fill, get, shown
+from tests.support.processes import wait_until
+from tests.support.up import Up
+
+from quorate.console.query import url
+from quorate.inspection.kafka import KafkaClient, NewRecord
+from quorate.kv.client.aio import Client
+from quorate.kv.client.records import put
+from quorate.transactions.gtid import new
+
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+
+PHONE, DESKTOP = 360, 1280
+
+
+class Running(NamedTuple):
+    up: Up
+    data_dir: Path
+    endpoints: dict[str, list[str]]
+    console: str
+    """The console's URL, without the final slash."""
+    processes: int
+    """The number of the supervisor's children before the first request to the console."""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    folder = tmp_path_factory.mktemp("console") / "data"
+    services = "zookeeper=3,kv=1,sentinel=1,kafka=1"
+    options = ("--nodes", "1", "--services", services, "--faults", "--with-parent", "--console-port", "0")
+    up = Up("--data-dir", str(folder), *options, lines=7)
+    try:
+        endpoints = up.services()
+        console = console_of(up)
+        fill(endpoints)
+        yield Running(up, folder, endpoints, console.removesuffix("/"), len(up.members()))
+    finally:
+        up.end()
+
+
+@pytest.fixture(scope="module")
+def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+    with Page("about:blank", tmp_path_factory.mktemp("profile"), DESKTOP) as page:
+        yield page
+
+
+def consoles(cluster: Running) -> list[psutil.Process]:
+    return [child for child in cluster.up.members() if child.status() != "zombie" and "ui" in child.cmdline()]
+
+
+def test_the_console_starts_on_demand(cluster: Running) -> None:
+    assert cluster.processes == 7, "only the members run until a browser connects"
+    shown(cluster.console + PAGES["keys"])
+    (first,) = consoles(cluster)
+    first.terminate()
+    wait_until(lambda: not first.is_running(), 60, "the end of the console")
+    assert not consoles(cluster)
+    shown(cluster.console + PAGES["keys"])
+
+
+@pytest.mark.soak
+def test_an_idle_console_exits(cluster: Running) -> None:
+    shown(cluster.console + PAGES["overview"])
+    (console,) = consoles(cluster)
+    wait_until(lambda: not console.is_running(), 120, "the end of the idle console")
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page: Page, name: str) -> None:
+    assert len(shown(cluster.console + PAGES[name], 404 if name == "missing" else 200)) < 200_000
+    page.open(cluster.console + PAGES[name])
+    page.run("for (const one of document.querySelectorAll('details')) one.open = true")
+    assert page.run("document.querySelector('i')") is None, "stored markup must be escaped"
+    assert "\u202e" not in page.run("document.body.innerText"), "stored text must not reverse the page"
+    for width in (PHONE, DESKTOP):
+        page.resize(width)
+        page.until("document.documentElement.scrollWidth <= innerWidth")
+    assert not page.errors
+
+
+def test_every_service_shows_role_epoch_and_lag(cluster: Running, page: Page) -> None:
+    page.open(cluster.console)
+    rows = "[...document.querySelectorAll('#members tbody tr')]"
+    page.until(rf"{rows}.filter(row => /^\w+\/\d \S+\t[a-z]+\t\d[^\t]*\t0\t/.test(row.innerText)).length == 7")
+    assert page.run("byId('members').innerText").lower().count("role\tepoch\tlag (") == 5
+    page.until("byId('tile-consul').innerText.includes('1 critical')")
+    page.until("document.querySelectorAll('.plot canvas').length == 2")
+
+
+def orders(html: str) -> list[int]:
+    return [int(number) for number in re.findall(r"customer-(\d+)", html)]
+
+
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [
+        ({"offset": 0}, range(ORDERS)),
+        ({"offset": 30, "partition": 1}, range(91, ORDERS, 3)),
+        ({"time": "2026-01-01T00:00:10"}, range(10, ORDERS)),
+        ({}, range(ORDERS - 1, ORDERS - 51, -1)),
+    ],
+)
+def test_paging_from_a_position_shows_each_record_once(
+    cluster: Running, start: dict[str, object], expected: range
+) -> None:
+    found: list[int] = []
+    following: list[str] = [url("kafka/topic", name="orders", **start)]
+    while following:
+        html = shown(cluster.console + following[0].replace("&amp;", "&"))
+        found += orders(html)
+        following = re.findall(r'rel="next" href="([^"]+)"', html)
+    assert found == list(expected)
+
+
+def test_the_tail_follows_and_keeps_an_open_record(cluster: Running, page: Page) -> None:
+    async def produce(value: bytes, count: int = 1) -> None:
+        async with KafkaClient(cluster.endpoints["kafka"][0], timeout=60) as kafka:
+            if not any(topic.name == "tail" for topic in await kafka.topics()):
+                await kafka.create_topic("tail", 1)
+            await kafka.produce("tail", [NewRecord(value)] * count)
+
+    asyncio.run(produce(b'{"id":12345678901234567890123}'))
+    page.open(cluster.console + url("kafka/topic", name="tail"))
+    page.until("byId('record-0-0') && (byId('record-0-0').open = true)")
+    page.run("byId('seek').offset.value = 7")
+    asyncio.run(produce(b"second"))
+    page.until("document.querySelector('.record')?.innerText.includes('second')")
+    assert page.run("byId('record-0-0').querySelector('pre').innerText") == '{\n  "id": 12345678901234567890123\n}'
+    assert page.run("byId('seek').offset.value") == "7"
+    asyncio.run(produce(b"flood", 60))
+    page.until("byId('live').innerText == 'Paused' && byId('record-0-0').open")
+
+
+def test_views_show_the_stored_data(cluster: Running, page: Page) -> None:
+    for target, *texts in (
+        (PAGES["groups"], "billing", "orders\t0\t60"),
+        (PAGES["partitions"], "ISR 1\t0\t40"),
+        (PAGES["znode"], '"db-1"', "world\tanyone\tcdrwa"),
+        (url("zookeeper", path="/shop/queue", page=2), "job-059", "51 to 60 of 60"),
+        (PAGES["key"], "Version 3", "00 01 02", "first"),
+        (url("kv/keys", prefix="shop/stock/", start="shop/stock/050"), "shop/stock/059"),
+        (url("kv/key", key="binary/\udcff\0"), "behind a binary key"),
+        (PAGES["consul-key"], '"db-2"', "stock/"),
+        (PAGES["master"], cluster.endpoints["redis"][0]),
+        (url("kafka/topic", name="orders", time="noon"), "Invalid request", "time is 'noon'"),
+    ):
+        page.open(cluster.console + target)
+        page.until(f"{texts!r}.every(text => byId('view').innerText.replaceAll('\\n', '').includes(text))")
+
+
+def test_values_are_downloaded_whole_and_never_as_a_page(cluster: Running) -> None:
+    for offset, value in enumerate((DOCUMENT, HUGE)):
+        target = cluster.console + url("kafka/record", name=LONG_TOPIC, partition=0, offset=offset, download=1)
+        assert shown(target) == value.decode()
+    assert get(target).headers["Content-Disposition"].startswith("attachment")
+
+
+def test_a_prepared_transaction_is_shown(cluster: Running, page: Page, tmp_path: Path) -> None:
+    gtid, address = new("shop", time.time(), 600, 1), cluster.endpoints["kv"][0]
+
+    async def branch(prepare: bool) -> None:
+        async with Client(address, timeout=60) as store:
+            (group,), id = await store.groups(), f"{gtid.text}/stock"
+            if prepare:
+                await store.prepare(group, id, "", gtid.deadline, [], [put("zz/reserved", b"1")])
+            else:
+                await store.finish(group, id, False, gtid.deadline)
+
+    (tmp_path / "txn.toml").write_text(
+        f'[transactions]\nspace = "shop"\ndecisions = "zookeeper://{",".join(cluster.endpoints["zookeeper"])}"\n'
+        f'[[participants]]\nname = "stock"\nkind = "kv"\naddresses = "{address}"\n'
+    )
+    asyncio.run(branch(True))
+    try:
+        assert gtid.text in shown(cluster.console + PAGES["transactions"])
+        with Ui("--kv", address, "--txn", str(tmp_path / "txn.toml")) as ui:
+            page.open(ui.printed)
+            page.follow("nav a[href$=transactions]")
+            page.until(f"/{gtid.text}\\s+undecided, in its time\\s+stock/.test(byId('view').innerText)")
+    finally:
+        asyncio.run(branch(False))
+
+
+def test_other_sites_can_neither_read_nor_inject_faults(cluster: Running) -> None:
+    assert get(cluster.console, {"Host": "rebound.example"}).status == 403
+    for header in ({"Origin": "http://other.example"}, {"Sec-Fetch-Site": "same-site"}):
+        assert get(cluster.console + PAGES["faults"], header, b"fault=kill&member=kv/1").status == 403
+    assert get(cluster.console + PAGES["faults"], body=b"fault=shutdown").status == 400
+    policy = get(cluster.console).headers["Content-Security-Policy"]
+    assert "default-src 'none'" in policy
+    assert "unsafe" not in policy
+
+
+def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: Page) -> None:
+    page.open(cluster.console + url("faults", service="zookeeper"))
+    row = "[...document.querySelectorAll('tr:has(form)')].find(row => row.innerText.includes('leader'))"
+    leader = page.until(f"{row}?.cells[0].innerText")
+    form = f"form[aria-label='{leader}']"
+    for fault, remedy in (
+        ("kill", f"{form} [value=start]"),
+        ("pause", f"{form} [value=resume]"),
+        ("cut", "#heal button"),
+    ):
+        page.follow(f"{form} [value={fault}]")
+        if fault == "kill":
+            page.until(r"/\tleader\s+\+\d+\.\d+ s/.test(byId('events').innerText)")
+            assert page.run("document.querySelectorAll('#timeline line').length") == 1
+            assert "config" in shown(cluster.console + PAGES["znode"]), "the other members serve"
+        page.follow(remedy)
+    page.until("byId('view').querySelector('table').innerText.match(/leader|follower/g)?.length == 3")
+    assert not page.errors
+
+
+def test_ui_is_read_only_and_survives_a_service_that_is_down(cluster: Running) -> None:
+    down = [f"--{name}=127.0.0.1:1" for name in ("kafka", "sentinel", "consul", "kv")]
+    with Ui("--zookeeper", ",".join(cluster.endpoints["zookeeper"]) + "/shop", *down) as ui:
+        wait_until(lambda: shown(ui.url).count(">unavailable<") == 4, 60, "four tiles report a failure")
+        assert "queue" in shown(ui.url + url("zookeeper"))
+        assert "127.0.0.1:1" in shown(ui.url + PAGES["topics"], 502)
+    with Ui("--data-dir", str(cluster.data_dir)) as ui:
+        assert "Read-only" in shown(ui.url)
+        assert get(ui.url + PAGES["faults"]).status == 404
+        assert get(ui.url + PAGES["faults"], body=b"fault=kill&member=kv/1").status == 405
