@@ -8,7 +8,7 @@ import pytest
 from tests.support.commands import ESCAPES, Commands
 from tests.support.processes import free_ports
 
-from quorate.testing import Cluster
+from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 PATIENT = ("--timeout", "120")
 
@@ -56,6 +56,18 @@ def test_commands_about_the_cluster_print_json(quorate: Commands, tmp_path: Path
     assert {(row["member"], row["role"]) for row in quorate.json("member", "list")} == {(1, "leader")}
     assert [row["member"] for row in quorate.json("logs", "kafka", "-n", "1")] == ["kafka/1"]
     assert quorate.json("backup", "kv", str(tmp_path / "backup"))[0]["folder"] == str(tmp_path / "backup")
+
+
+def test_credentials_of_the_running_cluster_are_used() -> None:
+    kafka, zookeeper = Kafka(sasl="SCRAM-SHA-256", tls="mutual"), ZooKeeper(sasl=True, tls=True)
+    with Cluster(kafka=kafka, zookeeper=zookeeper) as cluster:
+        quorate = Commands("--data-dir", cluster.data_dir, *PATIENT)
+        assert quorate.json("topic", "create", "secured") == [{"name": "secured", "created": True}]
+        assert quorate.json("znode", "create", "/secured") == [{"path": "/secured"}]
+    with Cluster(registry=Registry(token="management", tls=True)) as cluster:
+        quorate = Commands("--data-dir", cluster.data_dir, *PATIENT)
+        assert quorate.json("registry", "register", "web", "--id", "web-1") == [{"id": "web-1"}]
+        assert quorate.json("kv", "put", "key", "value") == [{"key": "key", "version": 1}]
 
 
 def test_verification_commands_print_json() -> None:
