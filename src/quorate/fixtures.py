@@ -77,13 +77,16 @@ def _spec(request: pytest.FixtureRequest, service: str) -> "Spec":
     return spec_of(service, int(nodes))
 
 
-@contextmanager
-def _for_test(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+def _pool(request: pytest.FixtureRequest) -> "ClusterPool":
     from quorate.testing.pool import ClusterPool
 
-    spec = _spec(request, service)
-    pool = request.config.stash.setdefault(_POOL, ClusterPool())
-    pooled = pool.acquire(spec)
+    return request.config.stash.setdefault(_POOL, ClusterPool())
+
+
+@contextmanager
+def _for_test(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+    pool = _pool(request)
+    pooled = pool.acquire(_spec(request, service))
     try:
         _mark(request.node, pooled.cluster)
         yield pooled.cluster
@@ -92,10 +95,13 @@ def _for_test(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster
         (pool.discard if request.node.stash.get(_FAILED, False) else pool.release)(pooled)
 
 
-def _for_session(request: pytest.FixtureRequest, service: str) -> "Cluster":
-    from quorate.testing import Cluster
-
-    return Cluster(**_spec(request, service).argument)
+@contextmanager
+def _for_session(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
+    pooled = _pool(request).acquire(_spec(request, service))
+    try:
+        yield pooled.cluster
+    finally:
+        _pool(request).discard(pooled)
 
 
 def _mark(item: pytest.Item, cluster: "Cluster") -> None:

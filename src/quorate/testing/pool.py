@@ -2,6 +2,7 @@
 
 import gc
 import socket
+import sys
 import time
 from collections import deque
 from contextlib import suppress
@@ -15,6 +16,8 @@ from quorate.testing.specs import Spec
 
 _IDLE_MAX: Final = 6
 """The number of unused clusters that keep running. The least recently used one is stopped first."""
+_RETIRED_MAX: Final = 4
+"""The number of discarded clusters that keep running for their leftover clients."""
 _BLOCKED_MAX: Final = 32
 """The number of discarded clusters whose ports stay blocked."""
 _CLOSE_PAUSES_S: Final = (0.0, 0.005, 0.05)
@@ -39,8 +42,13 @@ class PooledCluster:
         processes = [row["pid"] for row in self._parts.control.request("members")]
         return processes, [service._remains() for service in self._parts.all()]
 
+    @property
+    def connected(self) -> bool:
+        """Whether this process has a connection to the cluster."""
+        return not self.ports.isdisjoint(peer_ports())
+
     def _has_clients(self) -> bool:
-        return not self.ports.isdisjoint(peer_ports()) or any(service._has_clients() for service in self._parts.all())
+        return self.connected or any(service._has_clients() for service in self._parts.all())
 
     def recycle(self) -> bool:
         """Delete all data. Return False if an earlier test may have left anything else behind.
@@ -65,6 +73,7 @@ class ClusterPool:
 
     def __init__(self) -> None:
         self._idle: list[PooledCluster] = []
+        self._retired: list[PooledCluster] = []
         self._blocked: deque[socket.socket] = deque()
 
     def acquire(self, spec: Spec) -> PooledCluster:
@@ -76,6 +85,9 @@ class ClusterPool:
                 if reusable:
                     return pooled
                 self.discard(pooled)
+        for pooled in list(self._retired):
+            if not pooled.connected or (spec.fixed_ports and pooled.spec.fixed_ports):
+                self._stop(pooled)
         return PooledCluster(spec)
 
     def release(self, pooled: PooledCluster) -> None:
@@ -85,7 +97,20 @@ class ClusterPool:
             self.discard(self._idle.pop(0))
 
     def discard(self, pooled: PooledCluster) -> None:
-        """Stop a cluster. Unless its ports are fixed, its leftover clients will not reach a later cluster."""
+        """Never use a cluster again. Unless its ports are fixed, its leftover clients will not reach a later one.
+
+        It keeps running while they are connected. Otherwise a consumer of librdkafka would block the test in which it
+        is collected, because it tries to commit its offsets until its session times out.
+        """
+        self._retired.append(pooled)
+        if not pooled.connected:
+            self._stop(pooled)
+        elif len(self._retired) > _RETIRED_MAX:
+            gc.collect()
+            self._stop(self._retired[0])
+
+    def _stop(self, pooled: PooledCluster) -> None:
+        self._retired.remove(pooled)
         pooled.cluster.close()
         if not pooled.spec.fixed_ports:
             self._block(min(pooled.ports))
@@ -103,8 +128,14 @@ class ClusterPool:
             self._blocked.popleft().close()
 
     def close(self) -> None:
-        """Stop all unused clusters."""
-        while self._idle:
-            self._idle.pop().cluster.close()
+        """Stop all clusters that were released or discarded."""
+        clusters, self._idle, self._retired = self._idle + self._retired, [], []
+        if any(pooled.connected for pooled in clusters):
+            # pytest keeps the frames of the last failure here. Their clients must end before their cluster does.
+            for name in ("last_type", "last_value", "last_traceback", "last_exc"):
+                vars(sys).pop(name, None)
+            gc.collect()
+        for pooled in clusters:
+            pooled.cluster.close()
         while self._blocked:
             self._blocked.pop().close()

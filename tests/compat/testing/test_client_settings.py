@@ -187,11 +187,12 @@ def test_sizes_settings_and_ports() -> None:
     kafka = Kafka(1, port=port, config={"num.partitions": 4, "auto.create.topics.enable": False})
     sentinel = Sentinel(1, port=port + 1, redis_port=port + 2, redis_nodes=1, redis_config={"appendonly": False})
     with Cluster(
-        kafka=kafka, sentinel=sentinel, kv=Kv(1, port=port + 3, config={"history": 50}), zookeeper=3
+        kafka=kafka, sentinel=sentinel, kv=Kv(1, port=port + 3, config={"kv.history": 50}, token="t0ken"), zookeeper=3
     ) as cluster:
         assert cluster.kafka.hosts == f"127.0.0.1:{port}"
         assert (cluster.sentinel.hosts, cluster.redis.hosts) == ([("127.0.0.1", port + 1)], [("127.0.0.1", port + 2)])
         assert cluster.kv.consul == f"127.0.0.1:{port + 3}"
+        assert consul.Consul(**cluster.kv.py_consul_config()).kv.put("key", "value")
         assert len(cluster.zookeeper.members) == 3
         assert cluster.kafka.produce("wide", "last", partition=3)[0].partition == 3
         assert redis.Redis(*cluster.redis.hosts[0]).config_get("appendonly") == {"appendonly": "no"}

@@ -174,7 +174,7 @@ def test_cluster_with_leftovers_is_replaced(pool: ClusterPool, name: str) -> Non
         pool.release(first)
         second = pool.acquire(spec)
     pool.release(second)
-    assert not first.cluster.running
+    assert second is not first
     assert first.ports.isdisjoint(second.ports)
 
 
@@ -241,7 +241,7 @@ def test_helpers_and_reset_with_live_clients_on_one_broker() -> None:
 
 def run_pytest(folder: Path, *options: str) -> str:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--strict-markers", *options]
-    return subprocess.run(command, capture_output=True, text=True, timeout=4 * TIMEOUT_S, cwd=folder).stdout
+    return subprocess.run(command, capture_output=True, text=True, timeout=10 * TIMEOUT_S, cwd=folder).stdout
 
 
 FAILING = """
@@ -254,7 +254,8 @@ seen = []
 def test_fails_with_a_consumer(kafka):
     seen.append(kafka.hosts)
     kafka.produce("orders", "apples")
-    consumer = Consumer({**kafka.confluent_config(), "group.id": "shop", "auto.offset.reset": "earliest"})
+    consumer = Consumer({**kafka.confluent_config(), "group.id": "shop", "auto.offset.reset": "earliest",
+        "session.timeout.ms": 1_800_000, "max.poll.interval.ms": 1_800_000})  # how long it would block without a broker
     consumer.subscribe(["orders"])
     assert consumer.poll(60).value() == b"pears"
 
@@ -269,24 +270,29 @@ def test_fails_with_a_fault(session_zookeeper):
 @pytest.mark.quorate(kafak=1)
 def test_misspelled(kafka):
     pass
+
+def test_fails_last(kafka):
+    test_fails_with_a_consumer(kafka)
 """
 
 
 def test_failed_tests(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(FAILING)
     output = run_pytest(tmp_path, "-o", "quorate_nodes=1")
-    assert re.search(r"2 failed, 1 passed.* 1 error", output), output
+    assert re.search(r"3 failed, 1 passed.* 1 error", output), output
     assert "kill zookeeper/1" in output
     assert "there is no service 'kafak'" in output
 
 
+@pytest.mark.timeout(10 * TIMEOUT_S)
 def test_documented_examples_with_xdist(tmp_path: Path) -> None:
     examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL)
     for name, code in examples:
         (tmp_path / name).write_text(code)
     code = "".join(code for _, code in examples)
-    for fixture in ("kafka", "zookeeper", "redis_sentinel", "kv", "registry", "session_kafka"):
-        assert re.search(rf"^def \w+\({fixture}\b", code, re.MULTILINE), f"{fixture} has no example"
+    used = set(re.findall(r"\w+", " ".join(re.findall(r"^def \w+\((.*)\):", code, re.MULTILINE))))
+    for fixture in ("kafka", "zookeeper", "redis_sentinel", "kv", "registry"):
+        assert {fixture, f"session_{fixture}"} <= used
     output = run_pytest(tmp_path, "-n", "2")
     assert re.search(rf"= {code.count('def test_')} passed\b", output), output
 
