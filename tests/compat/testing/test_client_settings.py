@@ -16,6 +16,8 @@ import redis
 import redis.asyncio
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 from tests.support.processes import QUICK_JAVA, ROOT, free_row, wait_until
 
 from quorate.cli.main import main
@@ -139,7 +141,7 @@ def test_redis_py(spec: Sentinel) -> None:
         master = redis.Sentinel(**sentinel.redis_py_config()).master_for(sentinel.master_name)
         for host, port in (*sentinel.hosts, *sentinel.redis.hosts):
             with pytest.raises(redis.ConnectionError):
-                redis.Redis(host, port, retry=None).ping()
+                redis.Redis(host, port, retry=Retry(NoBackoff(), 0)).ping()
         master.set("key", "value")
 
         async def get() -> object:
