@@ -1,5 +1,6 @@
 """A detached ``quorate up`` as a developer uses it: options, discovery by the commands, logs and ``down``."""
 
+import asyncio
 import json
 import os
 import select
@@ -7,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -25,7 +27,10 @@ from tests.support.up import Up
 from quorate.cluster import discovery
 from quorate.cluster.data_dir import CONTROL, LOCK, MARKER
 from quorate.errors import UsageError
+from quorate.kv.client import aio
+from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
+from quorate.transactions.gtid import new
 
 TIMEOUT_S = 120.0
 BIND = "127.28.0.1"
@@ -195,6 +200,21 @@ def test_commands_find_the_cluster(everything: Everything) -> None:
     assert f"{BIND}:9092" in shell.output("status", "--wait", 60)
     assert "znodes" in shell.output("backup", "zookeeper", "znodes")
     assert "1 groups" in shell.output("backup", "kv", "keys")
+
+
+def test_txn_lists_the_branches_in_the_store(everything: Everything) -> None:
+    shell, _ = everything
+    gtid = new("shop", time.time(), 600, 1)
+
+    async def prepare() -> None:
+        async with aio.Client(discovery.find(str(shell.root / "data")).addresses("kv"), timeout=TIMEOUT_S) as store:
+            (group,) = await store.groups()
+            await store.prepare(group, f"{gtid.text}/stock", "", gtid.deadline, [], [put("reserved", b"1")])
+
+    asyncio.run(prepare())
+    found = json.loads(shell.output("txn", "list", "--json"))
+    assert (found["transaction"], found["participant"]) == (gtid.text, "stock")
+    assert shell.run("txn", "sweep").stderr.startswith("quorate: no configuration")
 
 
 def test_a_taken_standard_port_is_an_error(everything: Everything, shell: Shell) -> None:

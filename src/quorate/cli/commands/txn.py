@@ -1,5 +1,8 @@
 """``quorate txn``: inspects and resolves in-doubt transactions.
 
+Without a configuration file, ``list`` shows the branches that are prepared in the store of the running ``quorate up``.
+The other actions never use a discovered store, because recovery against the wrong decision log aborts committed work.
+
 The exit status is 1 in these cases:
 
 - ``list``: a participant or the decision log could not be queried.
@@ -10,15 +13,17 @@ The exit status is 1 in these cases:
 """
 
 import argparse
+import asyncio
 import getpass
 import logging
 import os
 import socket
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.cli import logs, output, txn_format
+from quorate.cli import logs, output, running_cluster, tls, txn_format
 from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
@@ -31,6 +36,8 @@ from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 ENVIRONMENT = "QUORATE_TXN"
+_STORE_SECONDS = 30.0
+_NO_CONFIG = f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/transactions.md)"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -48,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "list", parents=[common], help="list the unfinished transactions in the log and at each participant"
     )
     listing.add_argument("--all", action="store_true", help="include finished transactions that are still in the log")
+    running_cluster.add_argument(listing)
     show = actions.add_parser(
         "show", parents=[common], help="show one transaction, its branches, their locks and the blocked sessions"
     )
@@ -76,7 +84,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return its exit status. Raises UsageError or QuorateError."""
     if not arguments.config:
-        raise UsageError(f"no configuration: name a file with --config or in ${ENVIRONMENT} (docs/transactions.md)")
+        if arguments.action == "list":
+            return _list_store(arguments)
+        raise UsageError(_NO_CONFIG)
     config = load(arguments.config)
     config.check_log()
     if arguments.action == "serve":
@@ -106,6 +116,30 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     else:
         output.print_text(txn_format.survey_text(found, arguments.all))
     return 1 if found.unreachable or found.log_error else 0
+
+
+def _list_store(arguments: argparse.Namespace) -> int:
+    from quorate.cluster import discovery
+    from quorate.inspection.transactions import StoreBranch, store_branches
+    from quorate.kv.client.aio import Client
+
+    try:
+        cluster = discovery.find(arguments.data_dir)
+    except discovery.NotRunningError as error:
+        raise UsageError(f"{_NO_CONFIG}, and {error}") from None
+    context = tls.context(argparse.Namespace(cacert="", cert=""), cluster.credentials.get("kv"))
+
+    async def query() -> Sequence[StoreBranch]:
+        async with Client(cluster.addresses("kv"), timeout=_STORE_SECONDS, tls=context) as client:
+            return await store_branches(client)
+
+    rows = [
+        (branch.transaction, branch.participant, branch.shard, output.format_time(round(branch.deadline * 1000)))
+        for branch in asyncio.run(query())
+    ]
+    output.print_rows(arguments.json, ("transaction", "participant", "shard", "deadline"), rows)
+    sys.stderr.write("These are only the store's branches; for decisions and databases, use --config.\n")
+    return 0
 
 
 def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
