@@ -78,6 +78,9 @@ class EventLoop:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.ready.append(callback)
 
+    def next_period(self, period: int, phase: int = 0) -> int:
+        return self.now() + period
+
     def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
         timer = Timer(callback)
         self._count += 1

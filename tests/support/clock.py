@@ -36,6 +36,9 @@ class Clock:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.call_at(self._now, callback)
 
+    def next_period(self, period: int, phase: int = 0) -> int:
+        return self.now() + period
+
     def call_at(self, when: int, callback: Callable[[], None]) -> ManualTimer:
         timer = ManualTimer(callback)
         self._count += 1

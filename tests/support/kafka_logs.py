@@ -51,6 +51,9 @@ class VirtualTime:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self._scheduler.after(0, self._enter, callback)
 
+    def next_period(self, period: int, phase: int = 0) -> int:
+        return self.now() + period
+
     def call_at(self, when: int, callback: Callable[[], None]) -> _Timer:
         timer = _Timer(callback)
         self._scheduler.at(when, self._enter, timer.fire)

@@ -18,10 +18,7 @@ MILLISECOND: Final = 1_000_000
 
 
 def next_multiple(now: int, period: int) -> int:
-    """Return the first multiple of ``period`` after ``now``.
-
-    Periodic timers that are set to such times expire together, so an idle process wakes up less often.
-    """
+    """Return the first multiple of ``period`` after ``now``."""
     return (now // period + 1) * period
 
 
@@ -130,6 +127,12 @@ class Environment(Protocol):
         """Call ``callback`` after the events that are already pending.
 
         Drivers use this to drain a core once per batch.
+        """
+
+    def next_period(self, period: int, phase: int = 0) -> int:
+        """Return the time for the next run of a periodic task, which is at most ``period`` from now.
+
+        Tasks with the same ``phase`` may be given the same times, so that an idle process wakes up less often.
         """
 
     def call_at(self, when: int, callback: Callable[[], None]) -> Timer:

@@ -8,7 +8,7 @@ import stat
 from collections.abc import Callable, Iterator
 
 from quorate.common import properties
-from quorate.common.environment import MILLISECOND, Listener, next_multiple
+from quorate.common.environment import MILLISECOND, Listener
 from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
 from quorate.errors import UsageError
@@ -256,7 +256,7 @@ class _Pauses:
         self._sleep()
 
     def _sleep(self) -> None:
-        self._due = next_multiple(self._env.now(), _PAUSE_SLEEP)
+        self._due = self._env.next_period(_PAUSE_SLEEP)
         self._timer = self._env.call_at(self._due, self._awake)
 
     def _awake(self) -> None:

@@ -16,7 +16,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer, next_multiple
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 
@@ -69,8 +69,7 @@ class _Link:
         self.process = b""
         """The id of the peer's process; see ``handshake``."""
         self.opened_at = self.heard_at = links.env.now()
-        self.sent = True
-        """True if something was sent since the last check of the links."""
+        self.sent_at = self.heard_at
         self.connection: Connection | None = None
         self.dialled = expected != 0
         self._links = links
@@ -226,6 +225,8 @@ class Links:
         self._timer: Timer | None = None
         self._check_at = 0
         """The time of the next check of the links."""
+        self._checked_at = 0
+        """The time at which the last check ended."""
         self._silent: dict[int, int] = {}
         """The members whose connection was closed for silence, with the time."""
         self._idle_timeouts: dict[int, tuple[int, int]] = {}
@@ -422,7 +423,7 @@ class Links:
             log.warning("member %d is not reading its messages: closing the connection", sid)
             link.connection.abort()
             return
-        link.sent = True
+        link.sent_at = self.env.now()
         link.connection.write(frame)
 
     def timed_out(self, sid: int) -> bool:
@@ -455,8 +456,8 @@ class Links:
                     log.info("member %d timed out: closing the connection", link.sid)
                     self._silent[link.sid] = now
                 connection.abort()
-            elif link.sid and not link.sent:
+            elif link.sid and link.sent_at <= max(self._checked_at, now - self._idle // 4):
                 self.send(link.sid, wire.frame([]))
-            link.sent = False
-        self._check_at = next_multiple(now, self._idle // 4)
+        self._checked_at = self.env.now()
+        self._check_at = self.env.next_period(self._idle // 4)
         self._timer = self.env.call_at(self._check_at, self._check_links)

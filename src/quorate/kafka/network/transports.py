@@ -54,6 +54,7 @@ class _PeerEnvironment:
         self.wall_ms = env.wall_ms
         self.secret = env.secret
         self.call_soon = env.call_soon
+        self.next_period = env.next_period
         self.call_at = env.call_at
         self.listen = env.listen
         self._env = env

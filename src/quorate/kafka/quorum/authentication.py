@@ -46,6 +46,7 @@ class AuthenticatingEnvironment:
         self.wall_ms = env.wall_ms
         self.secret = env.secret
         self.call_soon = env.call_soon
+        self.next_period = env.next_period
         self.call_at = env.call_at
         self.connect = env.connect
         self._env = env

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
-from quorate.common.environment import MILLISECOND, Handler
+from quorate.common.environment import MILLISECOND, Handler, next_multiple
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error
@@ -151,6 +151,9 @@ class AsyncioEnvironment:
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.loop.call_soon(callback)
+
+    def next_period(self, period: int, phase: int = 0) -> int:
+        return phase + next_multiple(self.now() - phase, period)
 
     def call_at(self, when: int, callback: Callable[[], None]) -> _Timer:
         return _Timer(self, when, callback)

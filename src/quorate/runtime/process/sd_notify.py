@@ -7,7 +7,7 @@ The protocol is systemd's (sd_notify(3), sd_watchdog_enabled(3)): datagrams to t
 import os
 import socket
 
-from quorate.common.environment import Environment, Timer, next_multiple
+from quorate.common.environment import Environment, Timer
 
 SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
@@ -47,7 +47,7 @@ class ServiceManager:
     def _beat(self) -> None:
         """Send a watchdog keep-alive, which shows that the event loop is running."""
         self._notify("WATCHDOG=1")
-        self._timer = self._env.call_at(next_multiple(self._env.now(), self._pause or 1), self._beat)
+        self._timer = self._env.call_at(self._env.next_period(self._pause or 1), self._beat)
 
     def _notify(self, text: str) -> None:
         if self._socket is None:

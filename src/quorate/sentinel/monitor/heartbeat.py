@@ -11,7 +11,7 @@ SDOWN just because no connection has been attempted yet.
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, next_multiple
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG, Events
@@ -203,7 +203,7 @@ class Heartbeat:
         has_capacity = link.pending < PENDING_MAX * len(link.users)
         link.hold()
         if now >= link.ping_due:
-            link.ping_due = link.phase + next_multiple(now - link.phase, self._ping_period(link))
+            link.ping_due = self._env.next_period(self._ping_period(link), link.phase)
             if has_capacity:
                 self._ping(link, now)
         if link.users[0].kind != SENTINEL and now >= link.info_due:
@@ -211,7 +211,7 @@ class Heartbeat:
             if has_capacity:
                 self.request_info(link.users[0])
         if now >= link.hello_due:
-            link.hello_due = link.phase + next_multiple(now - link.phase, self._parameters.publish_period * MILLISECOND)
+            link.hello_due = self._env.next_period(self._parameters.publish_period * MILLISECOND, link.phase)
             if has_capacity:
                 for user in link.users:
                     self._hellos.send(user)

@@ -229,7 +229,7 @@ class Link(Generic[User]):
         self.last_message_at = now
         """The time of the last message on the subscription."""
         self.phase = 0
-        """The offset of its periodic commands from the multiples of their periods."""
+        """The phase of its periodic commands (``Environment.next_period``)."""
         self.ping_due = self.info_due = self.hello_due = self.retry_at = 0
         """The next deadline of each periodic action."""
         self.failures = 0

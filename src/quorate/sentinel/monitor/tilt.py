@@ -6,7 +6,7 @@ not start a failover then. In TILT mode, it monitors for 30 seconds without acti
 Every timer calls ``Tilt.beat`` before it acts. A separate timer ensures at least ten calls per second.
 """
 
-from quorate.common.environment import MILLISECOND, Environment, Timer, next_multiple
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
 
@@ -39,7 +39,7 @@ class Tilt:
     def _on_timer(self) -> None:
         self.beat()
         env = self._env
-        self._timer = env.call_at(next_multiple(env.now(), CHECK_INTERVAL), self._on_timer)
+        self._timer = env.call_at(env.next_period(CHECK_INTERVAL), self._on_timer)
 
     def beat(self) -> bool:
         """Enter or leave TILT mode, based on the time since the last call. Return whether this sentinel may act."""

@@ -279,6 +279,10 @@ class SimulatedEnvironment:
         if self.alive:
             self.machine._ready.append(callback)
 
+    def next_period(self, period: int, phase: int = 0) -> int:
+        """Return the latest permitted time. Virtual wakeups cost nothing, so tasks keep their own phases."""
+        return self.now() + period
+
     def call_at(self, when: int, callback: Callable[[], None]) -> _Timer:
         timer = _Timer(self, when, callback)
         self.machine._timers[timer] = None

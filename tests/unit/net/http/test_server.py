@@ -52,6 +52,9 @@ class World:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.calls.append(Call(self.time, callback))
 
+    def next_period(self, period: int, phase: int = 0) -> int:
+        return self.now() + period
+
     def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
         call = Call(when, callback)
         self.calls.append(call)
