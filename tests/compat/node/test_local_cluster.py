@@ -164,6 +164,7 @@ def test_standard_ports_and_one_table(everything: Everything) -> None:
         f"kafka {BIND}:9092",
     }
     assert done.stderr.count(" serve\n") == 1
+    assert f" http://{BIND}:8500/ " in done.stderr
     assert "warning" not in done.stderr
     assert "applications" in http(f"{BIND}:8761", "/eureka/apps")
 

@@ -174,6 +174,9 @@ def _child(
     ports = folder.ports[service.name][number - 1]
     host, port = folder.options.local_host, service.port(ports)
     name, address, page = f"{service.name}/{number}", f"{host}:{port}", service.page(ports)
+    # A page on a client port follows --bind. The other ports stay on loopback.
+    for key in service.endpoints.values():
+        page = page.replace(f"//{HOST}:{ports[key]}/", f"//{host}:{ports[key]}/")
     if not program:
         command = [sys.executable, *service.command, file, "--log-level", log_level]
         return Child(
