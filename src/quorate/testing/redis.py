@@ -17,6 +17,8 @@ from quorate.testing.members import Member, Service, wait_for
 
 _QUERY_TIMEOUT_S: Final = 1.0
 """The timeout for one sentinel's view, which is asked again or replaced by the others'."""
+_PERIODS: Final = ("INFO-PERIOD", "PUBLISH-PERIOD")
+_DISCOVERY_PERIOD_MS: Final = 100
 _MASTER_SETTINGS: Final = (b"name", b"port", b"quorum", b"down-after-milliseconds", b"failover-timeout")
 _MASTER_STATE: Final = (b"parallel-syncs", b"config-epoch", b"num-slaves", b"num-other-sentinels")
 
@@ -156,7 +158,15 @@ class SentinelService(_RespService):
         def ready() -> bool:
             return [(int(view[b"num-other-sentinels"]), int(view[b"num-slaves"])) for view in self._views()] == expected
 
+        # With the usual periods, discovery takes up to ten seconds.
+        usual = _mapping(self._command(self.addresses[0], "SENTINEL", "DEBUG"))
+        self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD_MS))
         wait_for(ready, "the sentinels did not discover each other and the replicas")
+        self._set_periods({name: int(usual[name.encode()]) for name in _PERIODS})
+
+    def _set_periods(self, periods: dict[str, int]) -> None:
+        for address in self.addresses:
+            self._command(address, "SENTINEL", "DEBUG", *(str(word) for pair in periods.items() for word in pair))
 
     def _remains(self) -> object:
         return [
