@@ -17,7 +17,7 @@ MOMENTS = {
     "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_read", 2), ("select", 5)],
     "explore": [("cb", 1), ("cb", 30), ("any", 100_000)],
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
-    "up": [("cb", 1), ("cb", 30), ("_execute_child", 2), ("_set_role", 4)],
+    "up": [("cb", 1), ("cb", 30), ("_preload", 2), ("_set_role", 4)],
     "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
     "zookeeper": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("call_at", 1)],
 }
