@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.cli import logs, running_cluster, tls
+from quorate.cli import logs, output, running_cluster, tls
 from quorate.cli.commands.registry import TOKEN, TOKEN_FILE, token_of
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.services import HOST, SERVICES
@@ -50,6 +50,7 @@ class _Access(NamedTuple):
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    output.add_argument(parser)
     running_cluster.add_argument(parser)
     parser.add_argument(
         "--listen",
@@ -107,7 +108,8 @@ def run(arguments: argparse.Namespace) -> int:
         connect = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
         server = ConsoleServer(env, listener, host, token, connect, on_demand)
         if not on_demand:
-            sys.stdout.write(f"console {console_launcher.url_of(listener, token)}\n")
+            url = console_launcher.url_of(listener, token)
+            output.print_result(arguments, f"console {url}", {"console": url})
             sys.stdout.flush()
         return server.stop
 

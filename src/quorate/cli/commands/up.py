@@ -109,7 +109,8 @@ def run(arguments: argparse.Namespace) -> int:
                 sys.stderr.write(f"console {console.url}\n")
         try:
             if arguments.json:
-                output.print_json({"data_dir": description["data_dir"], "endpoints": description["advertised"]})
+                fields = {"data_dir": description["data_dir"], "endpoints": description["advertised"]}
+                output.print_json({**fields, "console": None if console is None else console.url})
             else:
                 sys.stdout.write("\n".join(lines) + "\n")
             sys.stdout.flush()
