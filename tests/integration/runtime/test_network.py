@@ -284,6 +284,15 @@ def test_closed_listener_refuses_connections(harness: Harness) -> None:
     assert client.events == ["closed"]
 
 
+@pytest.mark.parametrize("phase", [0, 7 * MILLISECOND, 900 * MILLISECOND])
+def test_periodic_tasks_share_their_times_and_are_never_later(harness: Harness, phase: int) -> None:
+    period = 125 * MILLISECOND
+    before = harness.env.now()
+    when = harness.env.next_period(period, phase)
+    assert before < when <= harness.env.now() + period
+    assert (when - phase) % period == 0
+
+
 def test_timers_are_never_early(harness: Harness) -> None:
     fired: list[int] = []
     start = harness.env.now()

@@ -45,6 +45,16 @@ def test_valid_file_is_parsed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
+    ("line", "expected"),
+    [("", 125), ("lease_ms = 100", 50), ("election_timeout_ms = 499", 50), ("heartbeat_ms = 7", 7)],
+)
+def test_heartbeats_are_rare_only_if_the_timeouts_allow_it(tmp_path: Path, line: str, expected: int) -> None:
+    path = tmp_path / "node.toml"
+    path.write_text(GOOD.replace("[kv]", f"[kv]\n{line}"))
+    assert load(str(path)).heartbeat_ms == expected
+
+
+@pytest.mark.parametrize(
     ("old", "new", "message"),
     [
         ("id = 2\ndata", "id = 3\ndata", "node.id: 3 is not listed in kv.members"),
