@@ -153,7 +153,7 @@ class Router:
         return channel
 
     def _lost(self, address: tuple[str, int]) -> None:
-        """Handle a lost connection. The leader may have changed, so the next request tries another member first."""
+        """Handle a lost connection or majority. The leader may have changed, so another member is tried first."""
         self._failed[address] = asyncio.get_running_loop().time()
         for shard in self.shards:
             if self.members.get(shard.leader) == address:
@@ -286,6 +286,11 @@ class Router:
                 waiting = channel.request(op, body, deadline)
                 sent = True
                 status, response = await waiting
+                if status == wire.UNAVAILABLE:
+                    # The member may be cut off from the majority, so the next attempt goes to another one.
+                    leader = True
+                    for address in [address for address, other in self._channels.items() if other is channel]:
+                        self._lost(address)
             except ConnectionLostError as error:
                 reason = str(error) or "the connection was lost"
             except TimeoutError:
