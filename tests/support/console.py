@@ -117,8 +117,8 @@ def get(
 def shown(target: str, status: int = 200, headers: Mapping[str, str] | None = None) -> str:
     """Return a page once it has this status. On a stalled machine, a query may time out first."""
     deadline = time.monotonic() + 60
-    while (found := get(target, headers)).status != status:
-        assert found.status == 502 and time.monotonic() < deadline, found  # noqa: PT018
+    while (found := get(target, headers)).status != status or "Some records are missing" in found.text:
+        assert found.status in (status, 502) and time.monotonic() < deadline, found  # noqa: PT018
         time.sleep(0.2)
     return found.text
 

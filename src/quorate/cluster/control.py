@@ -278,7 +278,7 @@ class ControlServer:
             "ports": dict(child.ports),
             "log": child.log,
             "lost": self._lost(child.name),
-            "paused": child.process is not None and self._paused.get(child.name) is child.process,
+            "paused": self._is_paused(child),
             "can_cut": self._network and child.ours,
             "cut": sum(child.name in pair for pair in self._cuts) == len(self._children) - 1 > 0,
         }
@@ -343,7 +343,11 @@ class ControlServer:
         }
         return json.dumps(state).encode()
 
-    def _broadcast(self) -> tuple[Condition, str]:
+    def _is_paused(self, child: Child) -> bool:
+        return child.process is not None and self._paused.get(child.name) is child.process
+
+    def _broadcast(self, *, await_paused: bool = False) -> tuple[Condition, str]:
+        """Send each member its fault state. A paused member reads it when it resumes."""
         wanted = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
         for name, state in wanted.items():
             line = self._children[name].line
@@ -353,7 +357,10 @@ class ControlServer:
 
         def held() -> bool:
             return all(
-                self._held.get(name) == state or self._children[name].process is None for name, state in wanted.items()
+                self._held.get(name) == state
+                or self._children[name].process is None
+                or (not await_paused and self._is_paused(self._children[name]))
+                for name, state in wanted.items()
             )
 
         return held, "the network fault update"
@@ -379,14 +386,14 @@ class ControlServer:
                 f"the clock advance must be above 0 and at most {_ADVANCE_MAX} s in total, found {seconds:g}"
             )
         self._advanced[service] = before + round(seconds * 1000)
-        counted, _ = self._broadcast()
+        counted, _ = self._broadcast(await_paused=True)
         finished: Condition | None = None
 
         def passed() -> bool:
             nonlocal finished
             if finished is None and counted():
                 self._elapsed[service] = self._advanced[service]
-                finished, _ = self._broadcast()
+                finished, _ = self._broadcast(await_paused=True)
             return finished is not None and finished()
 
         return passed, f"{service} {seconds:g} s later"

@@ -215,9 +215,15 @@ def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: P
     ):
         page.follow(f"{form} [value={fault}]")
         if fault == "kill":
-            page.until(r"/\tleader\s+\+\d+\.\d+ s/.test(byId('events').innerText)")
+            page.until(r"/\tdown\s+\+\d+\.\d+ s/.test(byId('events').innerText)")
+            # One lane ends with the killed member's outage, and another with the new leader.
+            page.until("['.bad', '.accent'].every(tone => document.querySelector(`.lanes svg > ${tone}:last-of-type`))")
             assert page.run("document.querySelectorAll('#timeline line').length") == 1
             assert "config" in shown(cluster.console + PAGES["znode"]), "the other members serve"
+            wait_until(lambda: "1 member down" in shown(cluster.console), 60, "the overview reports the member")
+        if fault == "pause":
+            # A paused member must not block a network fault.
+            assert get(cluster.console + PAGES["faults"], body=b"fault=heal").status == 303
         page.follow(remedy)
     page.until("byId('view').querySelector('table').innerText.match(/leader|follower/g)?.length == 3")
     assert not page.errors

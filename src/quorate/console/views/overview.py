@@ -8,7 +8,7 @@ from typing import Final
 from quorate.console.members import SERVING, MemberRow, MemberTable, probe_members
 from quorate.console.query import Query
 from quorate.console.sources import Sources
-from quorate.console.views import Context, Summary
+from quorate.console.views import Context, Summary, counted
 from quorate.console.views.faults import supervised
 from quorate.errors import QuorateError
 from quorate.inspection.errors import AccessDeniedError
@@ -28,6 +28,10 @@ async def overview(sources: Sources, query: Query) -> Context:
     wanted = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
     tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*wanted))
     tables = [*(tables or ()), *_unprobed(sources, children)]
+    down = {table.name: sum(row.state != SERVING for row in table.members) for table in tables}
+    for tile in tiles:
+        if (count := down.get(tile["icon"])) and tile["summary"].tone == "good":
+            tile["summary"] = tile["summary"]._replace(state=f"{counted(count, 'member')} down", tone="warn")
     rows = [member for table in tables for member in table.members]
     return {
         "tiles": tiles,
