@@ -54,7 +54,8 @@ def wait_gone(processes: list[psutil.Process]) -> None:
     assert alive == []
 
 
-def test_all_services_start_and_keep_data_across_restart(tmp_path: Path) -> None:
+def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CLUSTER_ID", " for another program, and invalid for Kafka")
     folder = str(tmp_path / "data")
     first = Up("--data-dir", folder, lines=7)
     try:

@@ -31,6 +31,8 @@ def run(arguments: argparse.Namespace) -> int:
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s", warning)
+    if arguments.file is None:
+        log.info("configured by %s; the data is in %s", config.file, config.data_dir)
     # Imported late, so that configuration errors are reported without loading the server.
     from quorate.node import zookeeper
 
