@@ -132,8 +132,9 @@ class ProducerStateManager:
         self.last_marker = -1
         """No transaction marker comes after this offset. It is -1 if no marker is known."""
         self.states: dict[int, ProducerStateEntry] = {}
-        self.rejected: dict[int, tuple[int, int]] = {}
-        """The epoch and the earliest sequence number that this leader has told a producer without batches to retry."""
+        self.rejected: dict[int, tuple[int, int, int]] = {}
+        """For each producer without batches that this leader has told to retry: its epoch, and the sequence numbers of
+        the first and the last batch in its latest round of attempts."""
         self._open: dict[int, int] = {}
         """The producer of each open transaction, keyed and ordered by the transaction's first offset."""
         self._completed: dict[int, int] = {}
@@ -158,7 +159,7 @@ class ProducerStateManager:
 
         Raises:
             KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER, DUPLICATE_SEQUENCE_NUMBER, or
-                NOT_ENOUGH_REPLICAS if the producer has to retry.
+                NOT_ENOUGH_REPLICAS if the producer has to retry. The caller records that with ``reject``.
         """
         state = self.states.get(producer_id)
         if state is None:
@@ -197,23 +198,27 @@ class ProducerStateManager:
         unless this leader has rejected an earlier batch. The error is one that every client retries.
         """
         known = self.rejected.get(producer_id)
-        retried = known is not None and known[0] == epoch
-        if not first or (known == (epoch, first) if retried else forgotten):
+        if not first or (known[1] == first if known is not None and known[0] == epoch else forgotten):
             return
-        self.reject(producer_id, epoch, first)
         raise KafkaError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
             f"Producer {producer_id} begins at sequence {first}; its earlier batches, if any, must be retried first.",
         )
 
     def reject(self, producer_id: int, epoch: int, first: int) -> None:
-        """Record that the batch with the sequence number ``first`` got a retriable error."""
+        """Record that the batch with the sequence number ``first`` got a retriable error.
+
+        A batch that does not follow the last rejected one begins a new round. The producer may have given up the
+        batches before it, so the leader must not wait for them.
+        """
         state, known = self.states.get(producer_id), self.rejected.get(producer_id)
         if producer_id < 0 or (state is not None and state.batches):
             return
-        earlier = known is not None and (known[1] - first) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE
-        if known is None or epoch > known[0] or (epoch == known[0] and earlier):
-            self.rejected[producer_id] = (epoch, first)
+        if known is None or epoch > known[0]:
+            self.rejected[producer_id] = (epoch, first, first)
+        elif epoch == known[0]:
+            new_round = (known[2] - first) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE
+            self.rejected[producer_id] = (epoch, first if new_round else known[1], first)
 
     def add(
         self,

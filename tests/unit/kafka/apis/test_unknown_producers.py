@@ -34,6 +34,15 @@ def test_producer_continues_in_a_topic_that_was_created_again() -> None:
     assert read_records(nodes) == ["2", "3"]
 
 
+def test_producer_that_gave_up_a_rejected_batch_continues_with_the_next() -> None:
+    nodes, client = one_node("t")
+    assert send(client, 2, 3, 4) == [RETRY] * 3
+    assert send(client, 3, 4) == [RETRY] * 2
+    assert send(client, 3, 4) == [0, 0]
+    assert send(client, 2) == [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER]
+    assert read_records(nodes) == ["3", "4"]
+
+
 def test_fetch_session_by_name_follows_a_topic_that_was_created_again() -> None:
     nodes, client = one_node("t")
     session = session_fetch(client, 0, 0, fetch_topic("t", 0))["session_id"]

@@ -22,6 +22,7 @@ def accepts(states: ProducerStateManager, first: int, epoch: int = 0, log_start:
     try:
         states.check(7, epoch, first, first, log_start)
     except KafkaError:
+        states.reject(7, epoch, first)
         return False
     return True
 
@@ -29,8 +30,8 @@ def accepts(states: ProducerStateManager, first: int, epoch: int = 0, log_start:
 @pytest.mark.parametrize("first", [5, 0x7FFFFFFE])
 def test_unknown_producer_continues_with_the_oldest_batch_that_it_retries(first: int) -> None:
     states = ProducerStateManager()
-    sent = (first + 1, first, first + 1, first + 1, first)
-    assert [accepts(states, sequence) for sequence in sent] == [False, False, False, False, True]
+    sent = (first + 1, first, first + 1, first + 1, first, first)
+    assert [accepts(states, sequence) for sequence in sent] == [False] * 5 + [True]
 
 
 def test_rejected_batch_holds_back_later_ones_of_its_epoch_in_a_shortened_log() -> None:
