@@ -3,7 +3,8 @@
 As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
 own writes. Produce requests are the exception: they are appended in order anyway, so one need not wait until the
 previous one is replicated. A follower's waiting Fetch ends when its next request arrives, because that is how a
-follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to.
+follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to,
+but holds back a later request only for ``STALL_TIMEOUT``.
 
 Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
 most one read of requests, plus one incomplete request of up to ``socket.request.max.bytes``. Memory is allocated as
@@ -253,10 +254,8 @@ class ClientConnection:
                 frame = frames[0]
                 is_produce = frame.startswith(_PRODUCE)
                 if in_flight and not (is_produce and self._producing and len(in_flight) < IN_FLIGHT_MAX):
-                    waiting = in_flight[0]
-                    if waiting.kind == FETCH_FOLLOWER and waiting.force_complete is not None:
-                        force_complete, waiting.force_complete = waiting.force_complete, None
-                        force_complete()
+                    if in_flight[0].kind == FETCH_FOLLOWER:
+                        self.end_blocking_fetch()
                     if in_flight:
                         break
                 if not first and self._server.arrivals.full():
@@ -285,6 +284,14 @@ class ClientConnection:
         finally:
             self._busy = False
         self._set_reading(not (frames or self._write_paused or self._muted_until or self._deferred))
+
+    def end_blocking_fetch(self) -> None:
+        """Complete a Fetch that only waits for more data, if another request is queued behind it."""
+        if self._in_flight and self._frames.complete:
+            waiting = self._in_flight[0]
+            force_complete, waiting.force_complete = waiting.force_complete, None
+            if force_complete is not None:
+                force_complete()
 
     def response_ready(self, request: Request) -> None:
         """Send the response to ``request`` as soon as the responses to all earlier requests are sent."""
@@ -485,6 +492,8 @@ class SocketServer:
                 client.abort()
             elif 0 < self._max_idle < idle_time and not client.has_pending_requests:
                 client.close()
+            elif idle_time > STALL_TIMEOUT:
+                client.end_blocking_fetch()  # Reading is paused meanwhile, so a disconnect would go unnoticed.
         self._timer = self.env.call_at(now + self._idle_check_interval, self._close_idle)
 
     def close(self) -> None:

@@ -93,6 +93,24 @@ def test_consumer_fetch_keeps_waiting_when_another_request_arrives() -> None:
     assert ids(bench.take_dispatched()) == [2]
 
 
+def test_consumer_fetch_holds_back_other_requests_for_a_minute_at_most() -> None:
+    """The broker does not read meanwhile, so it would not notice that the client has disconnected."""
+    bench = Bench()
+    client = bench.client()
+    client.handler.received(frame(Api.FETCH, 4, 1))
+    (fetch,) = bench.take_dispatched()
+    fetch.kind = FETCH_CONSUMER
+    fetch.force_complete = lambda: fetch.send((b"nothing",))
+    bench.env.go(100_000)
+    client.handler.received(frame(Api.METADATA, 1, 2))
+    bench.env.go(59_000)
+    assert client.take_sent() == b""
+    bench.env.go(12_000)
+    assert client.take_sent() == b"nothing"
+    assert client.reading
+    assert ids(bench.take_dispatched()) == [2]
+
+
 def test_follower_fetch_completes_when_another_request_arrives() -> None:
     bench = Bench()
     client = bench.client()
