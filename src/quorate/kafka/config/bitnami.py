@@ -27,7 +27,7 @@ CONFIG_DIR = "/opt/bitnami/kafka/config"
 _OWN = re.compile(
     r"KAFKA_(CLIENT_(USERS|PASSWORDS|LISTENER_NAME|SASL_MECHANISM)|(INTER_BROKER|CONTROLLER)_(USER|PASSWORD)"
     r"|CERTIFICATE_PASSWORD|TLS_(TYPE|TRUSTSTORE_FILE|(\w+_)?CLIENT_AUTH)|KRAFT_(CLUSTER_ID|VERSION)|ENABLE_KRAFT"
-    r"|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
+    r"|KRAFT_BOOTSTRAP_SCRAM_USERS|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
 )
 """The variables that only Bitnami's image reads. With ``_FILE``, the value is in the file that the variable names."""
 _ALIASES = {
@@ -44,6 +44,7 @@ _OTHERS_FROM_FILES = (
 )
 _CLIENT_AUTH = re.compile(r"KAFKA_TLS_(\w+)_CLIENT_AUTH")
 _CLUSTER_ID = "KAFKA_CLUSTER_ID"
+_CREATE_USERS = "KAFKA_KRAFT_BOOTSTRAP_SCRAM_USERS"
 _MECHANISMS = "sasl.enabled.mechanisms"
 _SECURITY = "org.apache.kafka.common.security"
 _JAAS_PROPERTY = "java.security.auth.login.config"
@@ -51,8 +52,9 @@ _SOURCE = "the defaults of Bitnami's image"
 
 
 def is_used(environ: Mapping[str, str]) -> bool:
-    """Return whether the variables were written for Bitnami's image."""
-    return any(name.startswith(PREFIX) or _OWN.fullmatch(name) for name in environ)
+    """Return whether the variables or a mounted ``server.properties`` were written for Bitnami's image."""
+    has_variables = any(name.startswith(PREFIX) or _OWN.fullmatch(name) for name in environ)
+    return has_variables or bool(Variables({}).mounted_file)
 
 
 class Variables:
@@ -60,7 +62,8 @@ class Variables:
 
     Attributes:
         others: The variables that are not handled here.
-        mounted_file: The path of a ``server.properties`` that replaces all variables if it exists.
+        mounted_file: The path of a ``server.properties`` that replaces the variables, or an empty string.
+        creates_users: Whether the variables name SCRAM users even with that file, as they do in Bitnami's Helm chart.
     """
 
     def __init__(self, environ: Mapping[str, str]) -> None:
@@ -75,7 +78,8 @@ class Variables:
                 name, value = plain, _read(value, name).rstrip("\n")
             (self._own if _OWN.fullmatch(name) or name == _CLUSTER_ID else self.others)[name] = value
         self._mounted_dir = self._get("KAFKA_MOUNTED_CONF_DIR", f"{VOLUME_DIR}/kafka/config")
-        self.mounted_file = f"{self._mounted_dir}/server.properties"
+        self.mounted_file = self._find("server.properties")
+        self.creates_users = self._get(_CREATE_USERS).lower() in ("yes", "true", "1")
         self._jaas_file = self._find("kafka_jaas.conf")
         if self._jaas_file:
             options = f"{self.others.get('KAFKA_OPTS', '')} -D{_JAAS_PROPERTY}={self._jaas_file}"
@@ -93,8 +97,9 @@ class Variables:
         return self._get(_CLUSTER_ID, self._get("KAFKA_KRAFT_CLUSTER_ID"))
 
     def access_variables(self) -> list[str]:
-        """Return the names of the variables that are set and that decide who may connect."""
-        return [name for name in self._own if self._get(name) and name.endswith(("_AUTH", "_USERS", "_PASSWORD"))]
+        """Return the names of the variables that decide who may connect, but that ``mounted_file`` replaces."""
+        endings = ("_AUTH",) if self.creates_users else ("_AUTH", "_CLIENT_USERS", "_PASSWORD")
+        return [name for name in self._own if self._get(name) and name.endswith(endings)]
 
     def apply(self, found: dict[str, Setting], ignored: IgnoredSettings) -> list[ScramUser]:
         """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create."""
@@ -121,7 +126,7 @@ class Variables:
                 implied += self._sasl(found, listener)
         for setting in implied:
             found.setdefault(setting.key, setting)
-        return self._scram_users(found)
+        return self.scram_users(found)
 
     def _quorum(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
         variable = "KAFKA_INITIAL_CONTROLLERS"
@@ -215,7 +220,8 @@ class Variables:
             raise ConfigError(message, "KAFKA_CLIENT_PASSWORDS")
         return dict(zip(users, passwords, strict=True))
 
-    def _scram_users(self, found: Mapping[str, Setting]) -> list[ScramUser]:
+    def scram_users(self, found: Mapping[str, Setting]) -> list[ScramUser]:
+        """Return the users to create in a new cluster, for the SCRAM mechanisms that ``found`` enables."""
         passwords = {
             (mechanism, user): password
             for mechanism in _split(_text(found, _MECHANISMS))

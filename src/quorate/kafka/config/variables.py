@@ -75,11 +75,12 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     cluster_id = "" if image is None else image.cluster_id()
     given = _from_variables(environ if image is None else image.others)
     environ = environ if image is None else {**environ, **image.others}
-    if image is not None and os.path.exists(image.mounted_file):
+    if image is not None and image.mounted_file:
         for setting in (*given.values(), *(Setting("security", "", name) for name in image.access_variables())):
             ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
         settings = [*_from_file(image.mounted_file), *overrides]
-        return ImageSettings(settings, image.mounted_file, cluster_id, [], environ)
+        users = image.scram_users({each.key: each for each in settings}) if image.creates_users else []
+        return ImageSettings(settings, image.mounted_file, cluster_id, users, environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)

@@ -36,6 +36,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(variables, "LOG_DIRS", (f"{tmp_path}/volume", f"{tmp_path}/temporary"))
     monkeypatch.setattr(bitnami, "VOLUME_DIR", f"{tmp_path}/bitnami")
     monkeypatch.setattr(bitnami, "DATA_DIR", f"{tmp_path}/bitnami/kafka/data")
+    monkeypatch.setattr(bitnami, "CONFIG_DIR", f"{tmp_path}/opt")
     monkeypatch.setattr(mounts, "TABLE", f"{tmp_path}/mountinfo")
     return tmp_path
 
@@ -146,6 +147,20 @@ def test_bitnami_warns_of_client_authentication_that_is_not_applied(root: Path) 
     (root / "server.properties").write_text("\n".join(f"{key}={value}" for key, value in values(APACHE).items()))
     [warning] = read({"KAFKA_MOUNTED_CONF_DIR": str(root), "KAFKA_TLS_CLIENT_AUTH": "required"}).warnings
     assert warning.startswith("KAFKA_TLS_CLIENT_AUTH: security: has no effect")
+
+
+@pytest.mark.parametrize("folder", ["opt", "bitnami/kafka/config"])
+def test_bitnamis_mounted_file_applies_with_the_helm_charts_variables_or_with_none(root: Path, folder: str) -> None:
+    users = {"KAFKA_CLIENT_USERS": "ann", "KAFKA_CLIENT_PASSWORDS": "a"}
+    text = "\n".join(f"{key}={value}" for key, value in values({**SASL, **users}).items())
+    (root / folder).mkdir(parents=True)
+    (root / folder / "server.properties").write_text(text)
+    chart = {**users, "KAFKA_KRAFT_CLUSTER_ID": "id", "KAFKA_KRAFT_BOOTSTRAP_SCRAM_USERS": "true"}
+    for environ in ({}, chart):
+        config = read(environ)
+        assert ([each.protocol for each in config.listeners], config.warnings) == (["PLAINTEXT", "SASL_PLAINTEXT"], [])
+    created = variables.read(chart, [], IgnoredSettings()).scram_users
+    assert created == [("SCRAM-SHA-256", "ann", "a"), ("SCRAM-SHA-512", "ann", "a")]
 
 
 def test_bitnami_warns_of_variables_without_effect(root: Path) -> None:
