@@ -27,6 +27,7 @@ TYPES: Final = {
     "password": PASSWORD,
 }
 _REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
+MECHANISM_PREFIX: Final = re.compile(r"(?:plain|scram-sha-256|scram-sha-512|oauthbearer|gssapi)\.|")
 LISTENER_LIMIT: Final = re.compile(r"listener\.name\.[^.]+\.max\.connections")
 """The name of one listener's ``max.connections``."""
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
@@ -267,6 +268,11 @@ def check_topic(settings: Mapping[str, str]) -> None:
 def broker_key(name: str) -> ConfigKey | None:
     """Return the definition of a broker setting, or of one listener's ``max.connections``. None if it is unknown."""
     return broker().get("max.connections" if LISTENER_LIMIT.fullmatch(name) else name)
+
+
+def described_key(name: str) -> ConfigKey | None:
+    """Return the definition of a broker setting with or without a listener's prefix. None if it is unknown."""
+    return broker().get(re.sub(rf"^listener\.name\.[^.]+\.(?:{MECHANISM_PREFIX.pattern})", "", name))
 
 
 def parse_broker(name: str, value: str) -> Any:

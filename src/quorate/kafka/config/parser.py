@@ -20,7 +20,6 @@ VALIDATION = "quorate.produce.validation"
 _QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_NUMERIC_SETTINGS)
 """The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _LISTENER_PREFIX = "listener.name."
-_MECHANISM_PREFIX = re.compile(r"(?:plain|scram-sha-256|scram-sha-512|oauthbearer|gssapi)\.|")
 
 
 def parse(text: str, file: str, hostname: str) -> ServerConfig:
@@ -70,13 +69,7 @@ def build(
     if len(own.controllers) > 1:
         reason = f"only the first listener, {own.controller_name}, is opened"
         ignored.add(settings.found[listeners.CONTROLLER_NAMES], reason)
-    values = {
-        name: value
-        for name, value in settings.values.items()
-        if not name.startswith(security.PREFIXES)
-        or definitions.LISTENER_LIMIT.fullmatch(name)
-        or (name in known and known[name].type != definitions.PASSWORD)
-    }
+    values = {name: None if _is_secret(name) else value for name, value in settings.values.items()}
     values.update({name: _quorate_number(settings, name) for name in QUORATE_NUMERIC_SETTINGS if name in settings})
     texts = {name: each.value for name, each in settings.found.items() if name.startswith(security.PREFIXES)}
     try:
@@ -103,6 +96,12 @@ def build(
         raise settings.locate(error) from None
     config.locate = settings.locate
     return config
+
+
+def _is_secret(name: str) -> bool:
+    """Return whether only ``SecurityConfig`` may have the value of this setting."""
+    definition = definitions.described_key(name)
+    return definition is None or definition.type == definitions.PASSWORD
 
 
 def _check_required(settings: StaticSettings) -> None:
@@ -186,7 +185,7 @@ def _review_listener_setting(
     if not prefixes:
         ignored.add(setting, f"there is no such listener, expected one of {', '.join(used).lower()}")
         return
-    name = _MECHANISM_PREFIX.sub("", key.removeprefix(max(prefixes, key=len)), count=1)
+    name = definitions.MECHANISM_PREFIX.sub("", key.removeprefix(max(prefixes, key=len)), count=1)
     if name in definitions.broker():
         settings.values[key] = settings.parse(key, name)
     else:

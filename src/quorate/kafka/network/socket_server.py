@@ -62,6 +62,7 @@ class ClientConnection:
         "_write_paused",
         "client_software",
         "close_callbacks",
+        "hand_over",
         "host",
         "last_active_at",
         "listener",
@@ -85,6 +86,8 @@ class ClientConnection:
         """The callbacks to call when the connection closes."""
         self.token_handler: Callable[[bytes], bytes | None] | None = None
         """While it is set, frames are SASL tokens without a header. It returns the response to each, if any."""
+        self.hand_over: Callable[[bytes], None] | None = None
+        """If it is set, it gets the bytes that have arrived behind the SASL login, which are then not run here."""
         self.unsent = 0
         """The bytes that were queued for sending at the last idle check."""
         self._connection: Connection | None = None
@@ -168,6 +171,8 @@ class ClientConnection:
         self.principal = principal
         self.token_handler = None
         self._frames.max_bytes = self._server.request_max_bytes
+        if self.hand_over is not None:
+            self.hand_over(self._frames.take())
 
     @property
     def authorizer(self) -> Authorizer | None:

@@ -69,6 +69,13 @@ class FrameReader:
         if at < end:
             self._pieces.append(data[at:])
 
+    def take(self) -> bytes:
+        """Remove and return all buffered bytes, as they were received."""
+        parts = [_LENGTH.pack(len(frame)) + frame for frame in self.complete]
+        data = b"".join([*parts, _LENGTH.pack(self._size) if self._missing else b"", *self._pieces])
+        self.clear()
+        return data
+
     def clear(self) -> None:
         self._pieces = []
         self._missing = 0

@@ -13,6 +13,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Connection, Environment, Handler, Listener, Timer
+from quorate.errors import RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
 from quorate.kafka.metadata.image import MetadataImage
@@ -97,6 +98,9 @@ class _GuardedConnection:
         self._guard = guard
         self._accept = accept
         self._login: ClientConnection = guard.accept_login()
+        self._login.hand_over = self._keep
+        self._pipelined = b""
+        """The bytes that arrived together with the end of the login."""
         self._handler: Handler = self._login
         self._connection: Connection | None = None
         self._expiry: Timer | None = None
@@ -126,7 +130,22 @@ class _GuardedConnection:
             self._login.closed("passed to the controller listener")
             self._handler = self._accept()
             self._handler.connected(self._connection)
+            data, self._pipelined = self._pipelined + data, b""
         self._handler.received(data)
+
+    def _keep(self, data: bytes) -> None:
+        """Pass ``data`` on after the login's last response has been sent."""
+        self._pipelined = data
+        self._guard.call_soon(self._receive_pipelined)
+
+    def _receive_pipelined(self) -> None:
+        assert self._connection is not None
+        try:
+            if self._pipelined:
+                self.received(b"")
+        except RemoteProtocolError as error:
+            log.warning("disconnecting %s on the controller listener: %s", self._login.host, error)
+            self._connection.abort()
 
     def writing_paused(self) -> None:
         self._handler.writing_paused()
@@ -135,6 +154,7 @@ class _GuardedConnection:
         self._handler.writing_resumed()
 
     def closed(self, reason: str) -> None:
+        self._pipelined = b""
         if self._expiry is not None:
             self._expiry.cancel()
         self._handler.closed(reason)

@@ -6,6 +6,7 @@ import pytest
 
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
+from quorate.kafka.config import definitions
 from quorate.kafka.config.parser import build
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.config.sources import ConfigSources
@@ -146,3 +147,13 @@ def test_unusable_jaas_file_is_an_error(tmp_path: Path) -> None:
         read(options="-Djava.security.auth.login.config=/none")
     with pytest.raises(ConfigError, match=r"jaas\.conf:2: "):
         read(options=jaas_option(tmp_path, f"KafkaServer {{\n {PLAIN} user_a }};"))
+
+
+def test_describe_configs_lists_one_listeners_settings_and_hides_passwords() -> None:
+    login = f"{OWN}.plain.sasl.jaas.config"
+    config = read(f"{OWN}.ssl.client.auth=none", f'{login}={PLAIN} user_a="secret";', "ssl.key.password=secret")
+    sources = ConfigSources(config, {}, {})
+    assert sources.value(f"{OWN}.ssl.client.auth") == "none"
+    assert definitions.described_key(f"{OWN}.ssl.client.auth") is definitions.broker()["ssl.client.auth"]
+    for name in (login, "ssl.key.password"):
+        assert sources.synonyms(name) == [(name, None, definitions.FILE_SOURCE)]

@@ -10,7 +10,7 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 
 from quorate.kafka.config.security import AUTHORIZER, SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.protocol import Api, ErrorCode, Message, encode_request
 
 SECURED = 9094
 PACKAGE = "org.apache.kafka.common.security"
@@ -224,3 +224,20 @@ def test_access_without_acls(controllers: int, everyone: str, users: str, allowe
         nodes.advance(1)
         found = response()
         assert (found is not None and found["error_code"] != ErrorCode.CLUSTER_AUTHORIZATION_FAILED) == allowed
+
+
+@pytest.mark.parametrize(("password", "served"), [(b"b", True), (b"x", False)])
+def test_controller_serves_requests_that_were_sent_with_the_login(password: bytes, served: bool) -> None:
+    client = SecuredNodes(1).client(CONTROLLER_PORT)
+    last = encode_request(Api.DESCRIBE_QUORUM, 0, 4, "", {"topics": []})
+    client.send(
+        encode_request(Api.SASL_HANDSHAKE, 1, 1, "", {"mechanism": "PLAIN"})
+        + encode_request(Api.SASL_AUTHENTICATE, 2, 2, "", {"auth_bytes": b"\0bob\0" + password})
+        + encode_request(Api.DESCRIBE_QUORUM, 0, 3, "", {"topics": []})
+        + last[:6]
+    )
+    client.nodes.advance(1)
+    if served:
+        client.send(last[6:])
+        client.nodes.advance(1)
+    assert (list(client.responses), not client.close_reason) == ([1, 2, 3, 4] if served else [1, 2], served)
