@@ -25,6 +25,7 @@ from quorate.cluster.console_launcher import ConsoleLauncher
 from quorate.cluster.control import ControlServer
 from quorate.cluster.launcher import Process, launch
 from quorate.cluster.status import Prober
+from quorate.common.settings import JAVA_OPTIONS
 from quorate.common.text_table import table
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig, syscalls
@@ -292,7 +293,9 @@ class Supervisor:
         listener, path = self._sockets[child.name]
         # Discard the last reports of the previous process.
         _drain(listener)
-        environment = {**os.environ, SOCKET: path, WATCHDOG: str(round(SILENT_SECONDS * 1_000_000))}
+        # The caller's Java options are meant for its own programs, and must not reconfigure the members.
+        environment = {name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS}
+        environment |= {SOCKET: path, WATCHDOG: str(round(SILENT_SECONDS * 1_000_000))}
         child.reported_role = STARTING
         child.served = False
         child.probe_at = 0.0

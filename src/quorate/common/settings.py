@@ -11,6 +11,8 @@ from typing import NamedTuple
 from quorate.common import properties
 from quorate.errors import ConfigError
 
+JAVA_OPTIONS = ("JAVA_TOOL_OPTIONS", "KAFKA_OPTS", "JVMFLAGS", "SERVER_JVMFLAGS")
+"""The environment variables whose ``-D`` properties configure a server even if it has a configuration file."""
 _SIMILARITY = 0.7
 _BASE64 = re.compile(r"[A-Za-z0-9+/]{40,}")
 

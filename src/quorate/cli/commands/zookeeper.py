@@ -25,7 +25,9 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.file is None:
         config = environment.parse(os.environ, zoocfg.read_file, os.path.exists, arguments.strict_config)
     else:
-        config = zoocfg.load(arguments.file, arguments.strict_config)
+        config = environment.parse_file(
+            arguments.file, os.environ, zoocfg.read_file, os.path.exists, arguments.strict_config
+        )
     logs.configure(arguments.log_level, config.my_id)
     serve_privately(config.file)
     log = logging.getLogger(__name__)

@@ -9,10 +9,11 @@ ensemble's members.
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from quorate.common import mounts
-from quorate.common.settings import IgnoredSettings, Setting, did_you_mean
+from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, Setting, did_you_mean
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import parser, sasl
 from quorate.zookeeper.config.member_config import MemberConfig
@@ -20,9 +21,9 @@ from quorate.zookeeper.config.unsupported_keys import OFF
 
 _SOURCE = "the environment"
 _LOCAL_FOLDER = "zookeeper-data"
-_JAVA_OPTIONS = ("JAVA_TOOL_OPTIONS", "KAFKA_OPTS", "JVMFLAGS", "SERVER_JVMFLAGS")
 _SCRIPTS = ("java.env", "zookeeper-env.sh")
 """The files in the configuration folder that Apache's start script runs. They often turn on authentication."""
+_NOT_RUN = "scripts are not run; move its -D properties to the variable JVMFLAGS"
 _UNPREFIXED_PROPERTIES = (sasl.FILE, "jute.maxbuffer", "readonlymode.enabled")
 _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT)(_\w+)?|PORT_\d+_TCP\w*)=.*|.*=tcp://.*")
 """Matches ``NAME=value`` of the variables that Kubernetes sets for a service, which may be named zookeeper."""
@@ -225,15 +226,12 @@ def parse(
         raise ConfigError("only yes is supported; require logins with enforce.auth.enabled", "ALLOW_ANONYMOUS_LOGIN")
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
     conf = variables.get("ZOO_CONF_DIR")
-    for script in (os.path.join(conf, name) for name in _SCRIPTS if conf):
-        if exists(script) and re.search(rb"(?m)^[^#\n]*-D(zookeeper\.(?!log\.|root\.)|java\.security\.)", read(script)):
-            raise ConfigError("scripts are not run; move its -D properties to the variable JVMFLAGS", script)
+    if conf and (scripts := _scripts(conf, read, exists)):
+        raise ConfigError(_NOT_RUN, scripts[0])
     mounted = [path for path in (os.path.join(conf, "zoo.cfg"), _BITNAMI_FILE) if conf and exists(path)]
     if mounted:
         file = mounted[0]
-        written = parser.file_settings(read(file), file)
-        keys = {setting.key.removeprefix(parser.PREFIX) for setting in written}
-        settings = [*[found for found in _last(_java_properties(variables)) if found.key not in keys], *written]
+        settings = _from_file(file, variables, read)
     else:
         file = _SOURCE
         settings = _last(_generated(image, variables, _folders(image, variables, read, exists)))
@@ -248,6 +246,38 @@ def parse(
                 raise ConfigError(f"is refused, because ignoring it would be unsafe: {reason}", name)
             ignored.add(Setting(name, value, _SOURCE), f"has no effect: {reason}")
     return parser.from_settings(settings, file, read, exists, ignored, my_id)
+
+
+def parse_file(
+    file: str,
+    environ: Mapping[str, str],
+    read: Callable[[str], bytes],
+    exists: Callable[[str], bool],
+    strict: bool = False,
+) -> MemberConfig:
+    """Like :func:`parse`, for the zoo.cfg ``file``. As with ``zkServer.sh``, only the Java options apply next to it."""
+    ignored = IgnoredSettings(strict)
+    for script in _scripts(os.path.dirname(file), read, exists):
+        ignored.add(Setting("-D", "", script), _NOT_RUN)
+    return parser.from_settings(_from_file(file, _Variables(environ), read), file, read, exists, ignored)
+
+
+def _from_file(file: str, variables: _Variables, read: Callable[[str], bytes]) -> list[Setting]:
+    """Return the settings of a zoo.cfg, and the Java properties that it does not override."""
+    written = parser.file_settings(read(file), file)
+    keys = {setting.key.removeprefix(parser.PREFIX) for setting in written}
+    return [*[found for found in _last(_java_properties(variables)) if found.key not in keys], *written]
+
+
+def _scripts(folder: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> list[str]:
+    """Return the paths of the scripts in a configuration folder that set properties of ZooKeeper or of security."""
+    found = []
+    for path in filter(exists, (os.path.join(folder, name) for name in _SCRIPTS)):
+        # A script that this user cannot read was not run for the original server either.
+        with suppress(ConfigError):
+            if re.search(rb"(?m)^[^#\n]*-D(zookeeper\.(?!log\.|root\.)|java\.security\.)", read(path)):
+                found.append(path)
+    return found
 
 
 def _image(values: Mapping[str, str]) -> _Image:
@@ -278,11 +308,12 @@ def _folders(
     for other in (image, _OFFICIAL, _BITNAMI, _CONFLUENT):
         if exists(os.path.join(other.folders[0], "version-2")):
             return other.folders
-    # The other images' folders are always volumes.
-    if mounts.is_on_volume(_BITNAMI.folders[0], read, exists):
-        return _BITNAMI.folders
     if image is _BITNAMI:
-        return (_CONFLUENT if "ZOOKEEPER_CLIENT_PORT" in variables.values else _OFFICIAL).folders
+        image = _CONFLUENT if "ZOOKEEPER_CLIENT_PORT" in variables.values else _OFFICIAL
+    # Bitnami's folder is first, because it is the only one that Quorate's image does not declare as a volume.
+    for other in (_BITNAMI, image, _OFFICIAL, _CONFLUENT):
+        if mounts.is_on_volume(other.folders[0], read, exists):
+            return other.folders
     return image.folders
 
 
@@ -297,7 +328,7 @@ def _generated(image: _Image, variables: _Variables, folders: tuple[str, ...]) -
 
 def _java_properties(variables: _Variables) -> Iterator[Setting]:
     """Yield ZooKeeper's system properties among the JVM's options."""
-    for name in _JAVA_OPTIONS:
+    for name in JAVA_OPTIONS:
         for word in variables.get(name).split():
             key, _, value = word.strip("\"'").removeprefix("-D").partition("=")
             if key.startswith(parser.PREFIX) or key in _UNPREFIXED_PROPERTIES:

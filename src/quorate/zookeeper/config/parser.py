@@ -67,9 +67,9 @@ _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
 
 
-def load(path: str, strict: bool = False) -> MemberConfig:
+def load(path: str) -> MemberConfig:
     """Read zoo.cfg at ``path``, its dynamic file and its ``myid``. Raises ConfigError."""
-    return parse(read_file(path), path, read_file, os.path.exists, strict)
+    return parse(read_file(path), path, read_file, os.path.exists)
 
 
 def parse(

@@ -125,8 +125,7 @@ class _LoginParser:
         if not self._file:
             self._fail(
                 required_by,
-                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS is read "
-                "only if the command names no zoo.cfg",
+                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}",
             )
         modules = self._sections.get(section)
         if not modules:

@@ -146,6 +146,30 @@ def test_existing_data_and_then_a_volume_select_the_folders(variables: dict[str,
     assert (config.data_dir, config.data_log_dir) == ("/data", "/datalog")
 
 
+@pytest.mark.parametrize("variables", [{}, {"ZOO_MY_ID": "1"}, BITNAMI, CONFLUENT])
+@pytest.mark.parametrize("folder", ["/data", "/var/lib/zookeeper/data"])
+def test_the_users_volume_has_priority_over_the_images_own(variables: dict[str, str], folder: str) -> None:
+    names = {"/data": "a" * 64, "/var/lib/zookeeper/data": "b" * 64, folder: "project_zookeeper"}
+    table = "".join(f"2 1 8:1 /var/lib/docker/volumes/{name}/_data {point} rw\n" for point, name in names.items())
+    assert in_image(variables, {mounts.TABLE: table}).data_dir == folder
+
+
+def test_java_options_apply_next_to_a_named_file_and_a_script_is_reported() -> None:
+    files = {
+        "/etc/zoo.cfg": b"dataDir=/data\nclientPort=2181\nsnapCount=7",
+        "/etc/java.env": b"SERVER_JVMFLAGS=-Dzookeeper.skipACL=no",
+        "/jaas": JAAS.encode(),
+    }
+    flags = (
+        f"-Djava.security.auth.login.config=/jaas -Dzookeeper.authProvider.1={SASL_PROVIDER} -Dzookeeper.snapCount=9"
+    )
+    variables = {"SERVER_JVMFLAGS": flags, "ZOO_SERVERS": "stray"}
+    config = environment.parse_file("/etc/zoo.cfg", variables, files.__getitem__, files.__contains__)
+    assert (config.logins.clients is not None, config.snap_count) == (True, 7)
+    (warning,) = config.warnings
+    assert warning.startswith("/etc/java.env: -D: scripts are not run")
+
+
 def test_a_stray_bitnami_variable_changes_neither_the_folders_nor_the_port() -> None:
     assert in_image(BITNAMI, {mounts.TABLE: "1 0 0:1 / / rw\n"}).data_dir == "/data"
     config = in_image({**CONFLUENT, **BITNAMI})
