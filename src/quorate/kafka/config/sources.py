@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from quorate.kafka.config import definitions
 from quorate.kafka.config.definitions import BROKER_SOURCE, CLUSTER_SOURCE, DEFAULT_SOURCE, FILE_SOURCE, text
+from quorate.kafka.config.dynamic import needs_restart
 from quorate.kafka.config.server import Listener, ServerConfig
 
 ConfigSynonym = tuple[str, str | None, int]
@@ -29,9 +30,9 @@ class ConfigSources:
         return sorted({*shown, *(name for _, values in self._set for name in values)})
 
     def value(self, name: str) -> str | None:
-        """Return the effective value of a setting."""
-        for _, values in self._set:
-            if name in values:
+        """Return the effective value of a setting. For listeners and security, that is never a dynamic one."""
+        for source, values in self._set:
+            if name in values and (source == FILE_SOURCE or not needs_restart(name)):
                 return values[name]
         known = definitions.broker().get(name)
         return None if known is None else known.default_text

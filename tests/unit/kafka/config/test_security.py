@@ -157,3 +157,9 @@ def test_describe_configs_lists_one_listeners_settings_and_hides_passwords() -> 
     assert definitions.described_key(f"{OWN}.ssl.client.auth") is definitions.broker()["ssl.client.auth"]
     for name in (login, "ssl.key.password"):
         assert sources.synonyms(name) == [(name, None, definitions.FILE_SOURCE)]
+
+
+def test_describe_configs_reports_the_files_value_where_a_dynamic_one_has_no_effect() -> None:
+    dynamic = {"ssl.client.auth": "required", "ssl.keystore.location": "/other.jks", "max.connections": "5"}
+    sources = ConfigSources(read(), dynamic, {})
+    assert [sources.value(name) for name in dynamic] == ["none", "/node.jks", "5"]

@@ -167,8 +167,8 @@ def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> 
 
 
 def _broker_row(name: str, value: str | None, sources: Sequence[ConfigSynonym]) -> Message:
-    definition = definitions.described_key(name)
-    row = _row(name, value, sources, definition)
+    row = _row(name, value, sources, definitions.described_key(name))
+    definition = definitions.broker_key(name)
     row["read_only"] = definition is None or not definition.update
     return row
 
