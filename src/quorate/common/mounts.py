@@ -1,11 +1,19 @@
 """Finds out whether a container's folder is on a volume, and so outlives the container."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 TABLE = "/proc/self/mountinfo"
 _ANONYMOUS = re.compile(r"/volumes/[0-9a-f]{64}(/_data)?$")
 """The source of a volume that the engine has created for an image's ``VOLUME``. The next container gets a new one."""
+
+
+class _Mount(NamedTuple):
+    """A mount point. ``is_temporary`` means that it is a container's root or an anonymous volume."""
+
+    point: str
+    is_temporary: bool
 
 
 def is_on_volume(path: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> bool:
@@ -13,6 +21,39 @@ def is_on_volume(path: str, read: Callable[[str], bytes], exists: Callable[[str]
 
     Unlike ``os.path.ismount``, this also detects a bind mount from the same file system.
     """
+    return bool(_volumes(path, _table(read, exists)))
+
+
+def missed_volumes(
+    folders: Iterable[str], usual: Iterable[str], read: Callable[[str], bytes], exists: Callable[[str], bool]
+) -> list[str]:
+    """Return a warning for each of ``folders`` that ends with the container, if one of ``usual`` has a user's volume.
+
+    An anonymous volume counts as temporary even inside the user's volume, part of which it hides.
+    """
+    table = _table(read, exists)
+    chosen = [point for path in usual for point in _volumes(path, table)]
+    return [
+        f"{folder} is not on the volume at {chosen[0]}, so its data is lost with the container; mount a volume on it"
+        for folder in dict.fromkeys(folders)
+        if chosen and (above := _above(folder, table)) and above[-1].is_temporary
+    ]
+
+
+def _table(read: Callable[[str], bytes], exists: Callable[[str], bool]) -> list[_Mount]:
     lines = read(TABLE).decode("latin-1").split("\n") if exists(TABLE) else []
-    mounts = [fields[3:5] for line in lines if len(fields := line.split(" ")) > 4]
-    return any(f"{path}/".startswith(f"{point}/") and not _ANONYMOUS.search(source) for source, point in mounts)
+    return [
+        _Mount(fields[4], "overlay" in fields if fields[4] == "/" else bool(_ANONYMOUS.search(fields[3])))
+        for line in lines
+        if len(fields := line.split(" ")) > 4
+    ]
+
+
+def _above(path: str, table: list[_Mount]) -> list[_Mount]:
+    """Return the mounts that contain ``path``, the innermost last."""
+    found = [mount for mount in table if f"{path}/".startswith(f"{mount.point.rstrip('/')}/")]
+    return sorted(found, key=lambda mount: len(mount.point))
+
+
+def _volumes(path: str, table: list[_Mount]) -> list[str]:
+    return [mount.point for mount in _above(path, table) if mount.point != "/" and not mount.is_temporary]

@@ -11,8 +11,14 @@ from typing import NamedTuple
 from quorate.common import properties
 from quorate.errors import ConfigError
 
-JAVA_OPTIONS = ("JAVA_TOOL_OPTIONS", "KAFKA_OPTS", "JVMFLAGS", "SERVER_JVMFLAGS")
-"""The environment variables whose ``-D`` properties configure a server even if it has a configuration file."""
+JAVA_OPTIONS = (
+    "JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "KAFKA_HEAP_OPTS", "KAFKA_JVM_PERFORMANCE_OPTS", "KAFKA_JMX_OPTS",
+    "KAFKA_LOG4J_OPTS", "KAFKA_OPTS", "EXTRA_ARGS", "SERVER_JVMFLAGS", "JVMFLAGS", "_JAVA_OPTIONS",
+)  # fmt: skip
+"""The environment variables that Java or the originals' start scripts turn into JVM options. Later ones override.
+
+Their ``-D`` properties configure a server even if it has a configuration file.
+"""
 _SIMILARITY = 0.7
 _BASE64 = re.compile(r"[A-Za-z0-9+/]{40,}")
 

@@ -23,7 +23,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.oneshot import send_all, session
-from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.config import environment as zoocfg
 from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
 from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.recovery import snapshot_paths

@@ -22,7 +22,7 @@ from quorate.node.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.config import environment as zoocfg
 from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.txn_log import FOLDER
 

@@ -18,7 +18,7 @@ import pytest
 from tests.support.processes import JAVA_FOLDER, QUICK_JAVA, classpath, why_no_apache
 
 from quorate.errors import ConfigError
-from quorate.zookeeper.config import parser
+from quorate.zookeeper.config import environment
 from quorate.zookeeper.config.member_config import MemberConfig
 
 PROBE = Path(__file__).parents[2] / "support" / "ApacheConfig.java"
@@ -223,7 +223,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]
 
 def read(path: Path) -> dict[str, str]:
     try:
-        config = parser.load(os.fspath(path))
+        config = environment.load(os.fspath(path))
     except ConfigError as error:
         return {"error": str(error)}
     return {key: shown(value) for key, value in values(config).items()}

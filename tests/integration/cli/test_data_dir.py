@@ -15,7 +15,7 @@ from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Po
 from quorate.errors import UsageError
 from quorate.node import config as node_config
 from quorate.sentinel.config import file as sentinel_conf
-from quorate.zookeeper.config import parser
+from quorate.zookeeper.config import environment
 
 OFFSETS = (0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 100, 110)
 """The offsets of the first members' ports from --port-base."""
@@ -52,7 +52,7 @@ def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
     ports = written(path, 5)
     assert len(set(all_of(ports))) == 60
     for number in range(1, 6):
-        config = parser.load(str(path / "zookeeper" / str(number) / "zoo.cfg"))
+        config = environment.load(str(path / "zookeeper" / str(number) / "zoo.cfg"))
         assert config.warnings == []
         assert config.my_id == number
         assert config.data_dir == str(path / "zookeeper" / str(number))
@@ -65,7 +65,7 @@ def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
 
 def test_one_member_is_standalone(tmp_path: Path) -> None:
     written(tmp_path, 1)
-    config = parser.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
+    config = environment.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
     assert config.standalone
     assert config.servers == ()
 
@@ -73,7 +73,7 @@ def test_one_member_is_standalone(tmp_path: Path) -> None:
 def test_a_relative_folder_gives_absolute_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     written(Path("data"))
-    assert parser.load("data/zookeeper/3/zoo.cfg").data_dir == str(tmp_path / "data" / "zookeeper" / "3")
+    assert environment.load("data/zookeeper/3/zoo.cfg").data_dir == str(tmp_path / "data" / "zookeeper" / "3")
 
 
 def test_ports_and_size_are_kept(tmp_path: Path) -> None:

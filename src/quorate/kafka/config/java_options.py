@@ -1,12 +1,12 @@
-"""The Java system properties in ``KAFKA_OPTS`` that concern security. Kafka's start script passes them to the JVM."""
+"""The Java system properties that concern security, from ``KAFKA_OPTS`` and the other variables for the JVM."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from quorate.common import properties
-from quorate.common.settings import Setting
+from quorate.common.settings import JAVA_OPTIONS, Setting
 from quorate.security import jaas
 
-VARIABLE: Final = "KAFKA_OPTS"
 JAAS_FILE: Final = "java.security.auth.login.config"
 TRUST_STORE: Final = "javax.net.ssl.trustStore"
 """The trust store of listeners that name none. ``Password`` and ``Type`` are appended for its other properties."""
@@ -28,10 +28,17 @@ SECURITY_PREFIXES: Final = (
 )
 
 
-def system_properties(options: str) -> dict[str, Setting]:
+def system_properties(environ: Mapping[str, str]) -> dict[str, Setting]:
     """Return the ``-Dname=value`` options by name. As in the start script, spaces separate them, even in quotes."""
-    pairs = (word[2:].partition("=")[::2] for word in options.split() if word.startswith("-D"))
-    return {name: Setting(name, value, VARIABLE) for name, value in pairs}
+    found = {}
+    for variable in JAVA_OPTIONS:
+        if variable.endswith("JVMFLAGS"):  # only ZooKeeper's script reads these
+            continue
+        for word in environ.get(variable, "").split():
+            if word.startswith("-D"):
+                name, _, value = word[2:].partition("=")
+                found[name] = Setting(name, value, variable)
+    return found
 
 
 def read_jaas(found: dict[str, Setting]) -> dict[str, list[jaas.LoginModule]]:

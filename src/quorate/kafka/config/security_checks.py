@@ -37,7 +37,7 @@ def check(
     security = config.security
     served = {listener.name: listener.protocol for listener in (*config.listeners, *config.controller_listeners)}
     protocols = {config.controller_listener: config.controller_protocol, **served}
-    _apply_java_options(security, environ.get(java_options.VARIABLE, ""), set(protocols.values()), ignored)
+    _apply_java_options(security, environ, set(protocols.values()), ignored)
     for listener, protocol in served.items():
         security.principals(listener)
         if protocol.startswith("SASL"):
@@ -58,8 +58,10 @@ def check(
             ignored.add(setting, reason)
 
 
-def _apply_java_options(security: SecurityConfig, options: str, protocols: set[str], ignored: IgnoredSettings) -> None:
-    found = java_options.system_properties(options)
+def _apply_java_options(
+    security: SecurityConfig, environ: Mapping[str, str], protocols: set[str], ignored: IgnoredSettings
+) -> None:
+    found = java_options.system_properties(environ)
     security.system_properties = {name: setting.value for name, setting in found.items()}
     if any(protocol.startswith("SASL") for protocol in protocols):
         security.jaas_sections = java_options.read_jaas(found)

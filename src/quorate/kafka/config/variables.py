@@ -22,6 +22,17 @@ SOURCE = "the environment"
 DEFAULT_CLUSTER_ID = "5L6g3nShT-eMCtK--X86sw"
 """The id with which the apache/kafka image formats a directory if ``CLUSTER_ID`` is not set."""
 MOUNTED_FILE = "/mnt/shared/config/server.properties"
+UNREAD_FILES = (
+    "/etc/kafka/docker/server.properties",
+    "/etc/kafka/kafka.properties",
+    "/etc/kafka/server.properties",
+    "/etc/kafka/kraft/server.properties",
+    "/opt/kafka/config/server.properties",
+    "/opt/kafka/config/kraft/server.properties",
+    "/opt/bitnami/kafka/conf/server.properties",
+    "/opt/bitnami/kafka/config/kraft/server.properties",
+)
+"""The other places of a configuration file in the images. Whether it applies there depends on version and command."""
 SECRETS_DIR = "/etc/kafka/secrets"
 LOG_DIRS = ("/var/lib/kafka/data", "/tmp/kraft-combined-logs", "/tmp/kafka-logs")
 """The log directories of cp-kafka, of apache/kafka without variables, and of Kafka itself."""
@@ -80,13 +91,22 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
             ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
         settings = [*_from_file(image.mounted_file), *overrides]
         users = image.scram_users({each.key: each for each in settings}) if image.creates_users else []
+        ignored.warnings += _missed_volumes({each.key: each for each in settings})
         return ImageSettings(settings, image.mounted_file, cluster_id, users, environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)
         given[LISTENERS] = given[ADVERTISED]._replace(key=LISTENERS, value=value)
     found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *given.values(), *overrides)}
-    if file == SOURCE and found.keys().isdisjoint(("process.roles", "zookeeper.connect", VOTERS, BOOTSTRAP_SERVERS)):
+    is_single = file == SOURCE and found.keys().isdisjoint(
+        ("process.roles", "zookeeper.connect", VOTERS, BOOTSTRAP_SERVERS)
+    )
+    for path in filter(os.path.isfile, UNREAD_FILES if file == SOURCE else ()):
+        message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
+        if is_single and mounts.is_on_volume(path, _read_bytes, os.path.exists):
+            raise ConfigError(message, path)
+        ignored.warnings.append(f"{path} {message}")
+    if is_single:
         _add_single_node(found)
     users = []
     if image is not None:
@@ -96,7 +116,19 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         users = image.apply(found, ignored)
     if "log.dir" not in found:
         _add_defaults(found, {"log.dirs": _log_dir()})
+    ignored.warnings += _missed_volumes(found)
     return ImageSettings(list(found.values()), file, cluster_id, users, environ)
+
+
+def _read_bytes(path: str) -> bytes:
+    return Path(path).read_bytes()
+
+
+def _missed_volumes(found: Mapping[str, Setting]) -> list[str]:
+    texts = {key: setting.value for key, setting in found.items()}
+    logs = texts.get("log.dirs") or texts.get("log.dir") or LOG_DIRS[-1]
+    folders = [os.path.abspath(path) for path in re.findall(r"[^,\s]+", f"{logs},{texts.get('metadata.log.dir', '')}")]
+    return mounts.missed_volumes(folders, (bitnami.DATA_DIR, *LOG_DIRS), _read_bytes, os.path.exists)
 
 
 def _from_file(path: str) -> list[Setting]:
@@ -169,6 +201,6 @@ def _log_dir() -> str:
     # The image always has a volume on the first of LOG_DIRS, so any other volume is the one that the user chose.
     for path in (bitnami.DATA_DIR, *reversed(LOG_DIRS)):
         exists = path == bitnami.DATA_DIR or os.path.isdir(path)
-        if exists and mounts.is_on_volume(path, lambda table: Path(table).read_bytes(), os.path.exists):
+        if exists and mounts.is_on_volume(path, _read_bytes, os.path.exists):
             return path
     return next(filter(os.path.isdir, LOG_DIRS), LOG_DIRS[-1])

@@ -86,6 +86,7 @@ _OFFICIAL_KEYS = {
 _BITNAMI_KEYS = {
     **_COMMON_KEYS,
     "ZOO_PORT_NUMBER": "clientPort",
+    "ZOO_ADMIN_SERVER_ADDRESS": "admin.serverAddress",
     "ZOO_ADMIN_SERVER_PORT_NUMBER": "admin.serverPort",
     "ZOO_PROMETHEUS_METRICS_PORT_NUMBER": "metricsProvider.httpPort",
     "ZOO_AUTOPURGE_INTERVAL": "autopurge.purgeInterval",
@@ -105,8 +106,10 @@ _BITNAMI_SWITCHES = {
 _BITNAMI_STORES = {
     "KEYSTORE_FILE": "keyStore.location",
     "KEYSTORE_PASSWORD": "keyStore.password",
+    "KEYSTORE_TYPE": "keyStore.type",
     "TRUSTSTORE_FILE": "trustStore.location",
     "TRUSTSTORE_PASSWORD": "trustStore.password",
+    "TRUSTSTORE_TYPE": "trustStore.type",
 }
 
 
@@ -200,7 +203,9 @@ _CONFLUENT = _Image(
     {"initLimit": "10", "syncLimit": "5"},
     _confluent,
 )
-_BITNAMI_FILE = "/opt/bitnami/zookeeper/conf/zoo.cfg"
+_BITNAMI_CONF = "/opt/bitnami/zookeeper/conf"
+_CONFLUENT_FILE = "/etc/kafka/zookeeper.properties"
+"""Confluent's image overwrites this file from its variables. Without them, a container's own command reads it."""
 
 
 def parse(
@@ -225,15 +230,16 @@ def parse(
     if not variables.is_on("ALLOW_ANONYMOUS_LOGIN", "yes"):
         raise ConfigError("only yes is supported; require logins with enforce.auth.enabled", "ALLOW_ANONYMOUS_LOGIN")
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
-    conf = variables.get("ZOO_CONF_DIR")
-    if conf and (scripts := _scripts(conf, read, exists)):
-        raise ConfigError(_NOT_RUN, scripts[0])
-    mounted = [path for path in (os.path.join(conf, "zoo.cfg"), _BITNAMI_FILE) if conf and exists(path)]
+    if path := variables.get("JVMFLAGS_FILE"):
+        variables.values["JVMFLAGS"] = read(path).decode("latin-1")
+    mounted = _mounted_file(image, variables, read, exists)
     if mounted:
-        file = mounted[0]
+        file = mounted
         settings = _from_file(file, variables, read)
     else:
         file = _SOURCE
+        if image is _BITNAMI and mounts.is_on_volume(image.folders[0], read, exists):
+            variables.values.pop("ZOO_DATA_DIR", None)  # Bitnami's image overwrites it
         settings = _last(_generated(image, variables, _folders(image, variables, read, exists)))
     ignored = IgnoredSettings(strict)
     has_servers = any(setting.key.startswith(("server.", "dynamicConfigFile")) for setting in settings)
@@ -245,7 +251,37 @@ def parse(
             if unsafe and not (name == "ZOO_SERVERS" and has_servers):
                 raise ConfigError(f"is refused, because ignoring it would be unsafe: {reason}", name)
             ignored.add(Setting(name, value, _SOURCE), f"has no effect: {reason}")
-    return parser.from_settings(settings, file, read, exists, ignored, my_id)
+    config = parser.from_settings(settings, file, read, exists, ignored, my_id)
+    if variables.get("ZOO_CONF_DIR"):
+        usual = [folder for each in (_OFFICIAL, _BITNAMI, _CONFLUENT) for folder in each.folders]
+        config.warnings += mounts.missed_volumes((config.data_dir, config.data_log_dir), usual, read, exists)
+    return config
+
+
+def _mounted_file(
+    image: _Image, variables: _Variables, read: Callable[[str], bytes], exists: Callable[[str], bool]
+) -> str:
+    """Return the path of zoo.cfg, or an empty string. Raises ConfigError for a file that would be missed."""
+    conf = variables.get("ZOO_CONF_DIR")
+    folder = variables.get("ZOOCFGDIR", conf)
+    if not folder:
+        return ""
+    if scripts := [*_scripts(folder, read, exists), *_scripts(_BITNAMI_CONF, read, exists)]:
+        raise ConfigError(_NOT_RUN, scripts[0])
+    named = os.path.normpath(os.path.join(folder, variables.get("ZOOCFG", "zoo.cfg")))
+    if named != os.path.normpath(f"{conf}/zoo.cfg") and not exists(named):
+        raise ConfigError("there is no such file, but ZOOCFGDIR or ZOOCFG names it", named)
+    found = next(filter(exists, (named, f"{_BITNAMI_CONF}/zoo.cfg")), "")
+    if not found and image is not _CONFLUENT and exists(_CONFLUENT_FILE):
+        raise ConfigError(
+            f"is not read; pass it as the argument of quorate zookeeper, or mount it as {named}", _CONFLUENT_FILE
+        )
+    return found
+
+
+def load(file: str) -> MemberConfig:
+    """Return the configuration that a server gets from the zoo.cfg ``file`` in this environment. Raises ConfigError."""
+    return parse_file(file, os.environ, parser.read_file, os.path.exists)
 
 
 def parse_file(

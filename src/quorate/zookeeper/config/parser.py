@@ -15,7 +15,7 @@ Apache parses its own keys strictly, with ``Integer.parseInt``. Other keys becom
 ``Integer.getInteger``: hexadecimal (``0x10``) and octal (``010``) are allowed, and a malformed value leaves the
 default.
 
-:func:`load` reads the files. :func:`parse` does the same without I/O.
+:func:`parse` does no I/O of its own. ``environment.load`` reads the files and adds the Java options.
 """
 
 import os
@@ -65,11 +65,6 @@ _MAX_SERVER_ID = (1 << 63) - 2
 _MAX_TTL_SERVER_ID = 254
 _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
-
-
-def load(path: str) -> MemberConfig:
-    """Read zoo.cfg at ``path``, its dynamic file and its ``myid``. Raises ConfigError."""
-    return parse(read_file(path), path, read_file, os.path.exists)
 
 
 def parse(

@@ -32,6 +32,7 @@ LOGIN = 'org.apache.kafka.common.security.plain.PlainLoginModule required user_a
 def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Move the images' fixed paths into a temporary directory."""
     monkeypatch.setattr(variables, "MOUNTED_FILE", f"{tmp_path}/server.properties")
+    monkeypatch.setattr(variables, "UNREAD_FILES", (f"{tmp_path}/other.properties",))
     monkeypatch.setattr(variables, "SECRETS_DIR", str(tmp_path))
     monkeypatch.setattr(variables, "LOG_DIRS", (f"{tmp_path}/volume", f"{tmp_path}/temporary"))
     monkeypatch.setattr(bitnami, "VOLUME_DIR", f"{tmp_path}/bitnami")
@@ -191,3 +192,26 @@ def test_error_names_the_variable(environ: dict[str, str], text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read(environ)
     assert str(caught.value).startswith(text)
+
+
+@pytest.mark.parametrize("name", ["EXTRA_ARGS", "KAFKA_JVM_PERFORMANCE_OPTS", "JAVA_TOOL_OPTIONS"])
+def test_every_variable_that_reaches_the_jvm_applies(name: str) -> None:
+    config = read({**APACHE, name: "-Djavax.net.ssl.trustStore=/ours.jks"})
+    assert config.security.system_properties == {"javax.net.ssl.trustStore": "/ours.jks"}
+
+
+def test_a_mounted_file_that_is_not_read_never_leaves_a_single_open_node(root: Path) -> None:
+    (root / "other.properties").write_text("listeners=SSL://:9093")
+    (warning,) = read({}).warnings
+    assert warning.startswith(f"{root}/other.properties is not read")
+    (root / "mountinfo").write_text(f"2 1 8:1 /file {root}/other.properties rw\n")
+    assert read(APACHE).warnings == [warning]
+    with pytest.raises(ConfigError, match=r"other\.properties: is not read"):
+        read({})
+
+
+def test_a_log_directory_that_misses_the_users_volume_is_reported(root: Path) -> None:
+    (root / "mountinfo").write_text(f"1 0 0:1 / / rw - overlay overlay rw\n2 1 8:1 /mine {root}/volume rw\n")
+    assert read({"KAFKA_LOG_DIRS": f"{root}/volume/logs"}).warnings == []
+    (warning,) = read({"KAFKA_LOG_DIRS": "/elsewhere"}).warnings
+    assert warning.startswith(f"/elsewhere is not on the volume at {root}/volume")

@@ -1,6 +1,7 @@
 """The configuration from the environment variables of ZooKeeper's images."""
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -213,3 +214,54 @@ def test_an_error_names_the_variable_and_shows_no_secret(others: dict[str, str],
     with pytest.raises(ConfigError, match=f"^{name}: ") as caught:
         in_image({**others, name: value})
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("name", ["EXTRA_ARGS", "KAFKA_JVM_PERFORMANCE_OPTS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"])
+def test_every_variable_that_reaches_the_jvm_applies(name: str) -> None:
+    assert in_image({**CONFLUENT, name: "-Dzookeeper.snapCount=7"}).snap_count == 7
+
+
+def test_jvmflags_overrides_server_jvmflags_and_may_be_in_a_file() -> None:
+    others = {"SERVER_JVMFLAGS": "-Dzookeeper.skipACL=yes"}
+    assert not in_image({**others, "JVMFLAGS": "-Dzookeeper.skipACL=no"}).skip_acl
+    assert not in_image({**others, "JVMFLAGS_FILE": "/flags"}, {"/flags": "-Dzookeeper.skipACL=no\n"}).skip_acl
+
+
+@pytest.mark.parametrize(
+    ("variables", "file"), [({"ZOOCFGDIR": "/etc/zk"}, "/etc/zk/zoo.cfg"), ({"ZOOCFG": "one.cfg"}, "/conf/one.cfg")]
+)
+def test_the_start_scripts_variables_select_the_file(variables: dict[str, str], file: str) -> None:
+    assert in_image(variables, {file: "dataDir=/d\nclientPort=1"}).file == file
+    with pytest.raises(ConfigError, match=f"^{file}: there is no such file"):
+        in_image(variables)
+    assert in_image({"ZOOCFGDIR": "/conf"}) == in_image({})
+
+
+@pytest.mark.parametrize("file", ["/opt/bitnami/zookeeper/conf/java.env", "/etc/kafka/zookeeper.properties"])
+def test_a_file_of_another_image_is_not_ignored(file: str) -> None:
+    with pytest.raises(ConfigError, match=f"^{file}: "):
+        in_image({}, {file: "JVMFLAGS=-Dzookeeper.sessionRequireClientSASLAuth=true"})
+
+
+def test_zoo_data_dir_does_not_move_the_data_off_bitnamis_volume() -> None:
+    config = in_image({**BITNAMI, "ZOO_DATA_DIR": "/elsewhere"}, {mounts.TABLE: "2 1 8:1 /volume /bitnami rw\n"})
+    assert config.data_dir == "/bitnami/zookeeper/data"
+    assert in_image({**BITNAMI, "ZOO_DATA_DIR": "/elsewhere"}).data_dir == "/elsewhere"
+
+
+@pytest.mark.parametrize("folder", ["/var/lib/zookeeper/data", "/elsewhere"])
+def test_a_folder_that_misses_the_users_volume_is_reported(folder: str) -> None:
+    root = "1 0 0:1 / / rw - overlay overlay rw\n"
+    own = f"3 2 8:1 /volumes/{'a' * 64}/_data /var/lib/zookeeper/data rw\n"
+    variables = {"ZOO_DATA_DIR": folder, "ZOO_DATA_LOG_DIR": folder}
+    assert in_image(variables, {mounts.TABLE: root + own}).warnings == []
+    (warning,) = in_image(variables, {mounts.TABLE: f"{root}2 1 8:1 /mine /var/lib/zookeeper rw\n{own}"}).warnings
+    assert warning.startswith(f"{folder} is not on the volume at /var/lib/zookeeper")
+
+
+def test_backups_load_a_file_with_the_java_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}\nclientPort=2181")
+    monkeypatch.setenv(
+        "SERVER_JVMFLAGS", "-Dzookeeper.enforce.auth.enabled=true -Dzookeeper.enforce.auth.schemes=digest"
+    )
+    assert list(environment.load(f"{tmp_path}/zoo.cfg").logins.required) == ["digest"]

@@ -14,7 +14,7 @@ from quorate.common import properties
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
 from quorate.security.tls_settings import StoreFile, TlsSettings
-from quorate.zookeeper.config import parser, sasl, tls
+from quorate.zookeeper.config import environment, parser, sasl, tls
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
@@ -645,13 +645,13 @@ def test_load_reads_the_files(tmp_path: Path) -> None:
     (data / "myid").write_text("2\n")
     path = tmp_path / "zoo.cfg"
     path.write_text(f"dataDir={properties.escape(str(data))}\nclientPort=2181\n{THREE}")
-    config = parser.load(str(path))
+    config = environment.load(str(path))
     assert config.my_id == 2
     assert config.data_dir == str(data)
     with pytest.raises(ConfigError, match=r"the file cannot be read \(No such file or directory\)"):
-        parser.load(str(tmp_path / "absent"))
+        environment.load(str(tmp_path / "absent"))
     with pytest.raises(ConfigError, match=r"the file cannot be read \(Is a directory\)"):
-        parser.load(os.fspath(tmp_path))
+        environment.load(os.fspath(tmp_path))
 
 
 def test_apache_sample_config(tmp_path: Path) -> None:
