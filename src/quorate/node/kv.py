@@ -243,6 +243,8 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         election_timeout=config.election_timeout_ms * MILLISECOND,
         lease=config.lease_ms * MILLISECOND,
         clock_error=config.clock_error_ppm,
+        # With several shards, random timeouts spread the leaders over the members.
+        eager_first=len(config.shards) == 1,
         limits=Limits(snapshot_bytes=config.snapshot_mib << 20),
         segment=config.journal_segment_mib << 20,
         preallocate=config.journal_segment_mib << 18,

@@ -44,6 +44,7 @@ class HostSettings:
         "clock_error",
         "cluster",
         "eager",
+        "eager_first",
         "election_timeout",
         "folder",
         "groups",
@@ -72,6 +73,7 @@ class HostSettings:
         lease: int = 0,
         clock_error: int = 1000,
         eager: bool = False,
+        eager_first: bool = False,
         limits: Limits | None = None,
         segment: int = 64 << 20,
         preallocate: int = 16 << 20,
@@ -93,6 +95,7 @@ class HostSettings:
             lease: The duration of a leader lease in nanoseconds, or 0 for no leases.
             clock_error: The maximum drift of a clock, in parts per million.
             eager: If true, connection events also start elections (see ``PaxosSettings``).
+            eager_first: If true, they start at least the first election.
             limits: The snapshot limits of each group, or None for the defaults.
             segment: The size in bytes beyond which a new journal segment starts.
             preallocate: The step in bytes by which journal files grow; 0 disables preallocation.
@@ -110,6 +113,7 @@ class HostSettings:
         self.lease = lease
         self.clock_error = clock_error
         self.eager = eager
+        self.eager_first = eager_first
         self.keys = keys
         self.limits = limits or Limits()
         self.segment = segment
@@ -127,6 +131,7 @@ class HostSettings:
             lease=self.lease,
             clock_error=self.clock_error,
             eager=self.eager,
+            eager_first=self.eager_first,
         )
 
 

@@ -151,7 +151,7 @@ class PaxosPeer:
             # The lease holder before the restart is unknown, so promise nothing for one lease period.
             self.acceptor.bound_until = now + settings.lease
         self._reset_election_timer(now)
-        if settings.eager:
+        if self._starts_eagerly():
             # A group with a single member does not need to wait.
             self._schedule_early_probe()
 
@@ -326,7 +326,7 @@ class PaxosPeer:
         leader = self.leader
         if leader is not None and (sid in self.acceptor.log.sids or sid in self.learners or sid in leader.prepared):
             leader.prepare(sid)
-        elif leader is None and self.settings.eager and proposer_of(self.following) not in self._reachable:
+        elif leader is None and self._starts_eagerly() and proposer_of(self.following) not in self._reachable:
             self._schedule_early_probe()
 
     def disconnected(self, sid: int) -> None:
@@ -344,6 +344,9 @@ class PaxosPeer:
                 self._schedule_early_probe()
 
     # ---- elections
+
+    def _starts_eagerly(self) -> bool:
+        return self.settings.eager or (self.settings.eager_first and not self.acceptor.promised)
 
     def _reset_election_timer(self, since: int) -> None:
         timeout = self._election_timeout

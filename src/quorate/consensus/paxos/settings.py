@@ -22,7 +22,17 @@ def default_heartbeat(election_timeout: int, lease: int) -> int:
 class PaxosSettings:
     """The settings of one member of a group. Times are in nanoseconds."""
 
-    __slots__ = ("accept_quorum", "clock_error", "eager", "election_timeout", "heartbeat", "lease", "members", "sid")
+    __slots__ = (
+        "accept_quorum",
+        "clock_error",
+        "eager",
+        "eager_first",
+        "election_timeout",
+        "heartbeat",
+        "lease",
+        "members",
+        "sid",
+    )
 
     def __init__(
         self,
@@ -35,6 +45,7 @@ class PaxosSettings:
         lease: int = 0,
         clock_error: int = 1000,
         eager: bool = False,
+        eager_first: bool = False,
     ) -> None:
         """Validate and store the settings.
 
@@ -49,6 +60,7 @@ class PaxosSettings:
             clock_error: The maximum drift of a clock, in parts per million.
             eager: If true, connection events also start elections: when the group starts, and when the leader's process
                 dies and so closes its connections.
+            eager_first: If true, they start at least the first election, in which no earlier leader must be waited for.
 
         Raises:
             UsageError: A sid or the quorum size is invalid, or the lease is longer than the election timeout.
@@ -62,6 +74,7 @@ class PaxosSettings:
         self.lease = lease
         self.clock_error = clock_error
         self.eager = eager
+        self.eager_first = eager_first
         if len(set(members)) != size or not all(0 < member <= SID_MAX for member in (sid, *members)):
             raise UsageError(f"member {sid} of {members}: expected different numbers from 1 to {SID_MAX}")
         if accept_quorum and not 0 < accept_quorum <= size:
