@@ -579,12 +579,15 @@ class LogFiles:
 
         Batches that the disk has not confirmed stay recent, because they cannot be looked up in the file yet.
         """
+        last_offsets = self.active_segment.last_offsets
+        self._index_oldest(min(len(last_offsets) // 2, bisect_left(last_offsets, self.written_offset)))
+
+    def _index_oldest(self, count: int) -> None:
+        """Index the active segment's oldest ``count`` recent batches. A full index makes the next append roll it."""
         segment = self.active_segment
-        last_offsets = segment.last_offsets
-        segment.index_oldest(min(len(last_offsets) // 2, bisect_left(last_offsets, self.written_offset)))
-        if (
-            segment.saved_entries + len(segment.index_offsets)
-        ) * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
+        segment.index_oldest(count)
+        entries = segment.saved_entries + len(segment.index_offsets)
+        if entries * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
             segment.roll_time = FULL
         if len(segment.index_offsets) >= UNSAVED:
             self.volume.disk.submit(segment.save(), self.volume.check)
@@ -595,11 +598,9 @@ class LogFiles:
         The directory calls this every few seconds.
         """
         self.producers.last_stable_offset(self.high_watermark)  # a follower drops its completed transactions here
-        segment = self.active_segment
-        if segment.last_offsets:
-            segment.index_oldest(bisect_left(segment.last_offsets, min(self._aged_to, self.written_offset)))
-            if len(segment.index_offsets) >= UNSAVED:
-                self.volume.disk.submit(segment.save(), self.volume.check)
+        last_offsets = self.active_segment.last_offsets
+        if last_offsets:
+            self._index_oldest(bisect_left(last_offsets, min(self._aged_to, self.written_offset)))
         self._aged_to = self.written_offset
 
     # ---- truncation

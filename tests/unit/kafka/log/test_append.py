@@ -324,6 +324,16 @@ def test_segments_roll_by_time_and_size() -> None:
     assert [segment.base_offset for segment in log.segments] == [0, 2, 4, 6]
 
 
+def test_index_size_limit_applies_to_a_log_with_few_appends() -> None:
+    bench = LogBench(segment_index_bytes=24, index_interval_bytes=1)
+    log = bench.log()
+    for _ in range(10):
+        append(log, batch())
+        bench.settle()
+        log.age()
+    assert len(log.segments) > 1
+
+
 def test_flush_setting_applies_to_an_open_log() -> None:
     """A broker may learn the topic's setting only after it has opened the log."""
     for seed in range(20):
