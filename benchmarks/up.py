@@ -54,15 +54,17 @@ def _measure(checkout: Path, idle_seconds: float) -> dict[str, float]:
                     raise SystemExit(f"{checkout}: `quorate up` did not become ready: {errors.read()}")
                 ready = time.perf_counter() - started
                 supervisor = psutil.Process(up.pid)
-                tree = [supervisor, *supervisor.children(recursive=True)]
+                # Redis still has short-lived children of its own.
+                tree = [supervisor, *supervisor.children()]
                 figures = {"time until ready (s)": ready, "CPU time until ready (s)": _usage(tree)[0]}
-                return figures | _idle(tree, idle_seconds)
+                return figures | _idle(supervisor, idle_seconds)
             finally:
                 up.terminate()
 
 
-def _idle(tree: list[psutil.Process], seconds: float) -> dict[str, float]:
+def _idle(supervisor: psutil.Process, seconds: float) -> dict[str, float]:
     time.sleep(_SETTLE_SECONDS)
+    tree = [supervisor, *supervisor.children(recursive=True)]
     started, before = time.perf_counter(), _usage(tree)
     time.sleep(seconds)
     elapsed, after = time.perf_counter() - started, _usage(tree)
