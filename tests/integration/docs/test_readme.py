@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support import snippets
 from tests.support.processes import ROOT, free_ports
 
 from quorate.testing import Cluster
@@ -21,13 +22,15 @@ ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
 
 
 class Up:
-    """``quorate up`` with only ZooKeeper."""
+    """``quorate up`` with only ZooKeeper and one Kafka node."""
 
     def __init__(self, folder: Path) -> None:
+        self.folder = folder
         self._log = folder / "stderr"
+        services = "zookeeper,kafka=1"
         with self._log.open("wb") as output:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "quorate", "up", "--services", "zookeeper", "--data-dir", str(folder / "data")],
+                [sys.executable, "-m", "quorate", "up", "--services", services, "--data-dir", str(folder / "data")],
                 stdout=subprocess.PIPE,
                 stderr=output,
                 text=True,
@@ -61,8 +64,20 @@ def test_kazoo_example_output(up: Up) -> None:
     program = re.search(r"```python\n(from kazoo.*?)```", text, re.DOTALL)
     assert program is not None
     code = program[1].replace(ADDRESSES, up.addresses)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert done.stdout == indented_after(text, "It prints\n"), done.stderr
+    for _ in range(2):
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
+        assert done.stdout == indented_after(text, "It prints\n"), done.stderr
+
+
+def test_the_commands_run_twice(up: Up) -> None:
+    example = README.read_text().partition("```sh\n")[2].partition("```")[0]
+    (up.folder / ".venv").symlink_to(sys.prefix)
+    for _ in range(2):
+        done = subprocess.run(
+            ["sh", "-e", "-c", example], cwd=up.folder, capture_output=True, text=True, timeout=4 * TIMEOUT_S
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.stdout.splitlines()[-1] == "apples"
 
 
 def test_fenced_lock_example_output(up: Up) -> None:
@@ -76,25 +91,31 @@ def test_failover_transcript_matches_real_run(up: Up) -> None:
     shown = indented_after(README.read_text(), "with `pip install kazoo`:\n").splitlines()
     command, *lines = shown
     words = command.removeprefix("$ python ").replace(ADDRESSES, up.addresses).split()
-    with subprocess.Popen(
-        [sys.executable, *words], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
-    ) as writer:
-        assert writer.stdout is not None
-        assert writer.stdout.readline() == f"{lines[0]}\n"
-        # The client may be connected to any member, and notices only the failure of that member or of the leader.
-        subprocess.run(["kill", f"-{signal.SIGKILL:d}", str(up.leader())], check=True)
-        line = writer.stdout.readline()
-        writer.kill()
+    for kill_leader in (False, True):  # The second run finds the znodes of the first.
+        with subprocess.Popen(
+            [sys.executable, *words], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+        ) as writer:
+            assert writer.stdout is not None
+            assert writer.stdout.readline() == f"{lines[0]}\n"
+            if kill_leader:
+                # The client may be connected to any member, and notices only the failure of that one or of the leader.
+                subprocess.run(["kill", f"-{signal.SIGKILL:d}", str(up.leader())], check=True)
+                line = writer.stdout.readline()
+            writer.kill()
     assert re.sub(r"\d+", "N", line) == re.sub(r"\d+", "N", lines[1]) + "\n"
 
 
-def test_pytest_example_matches_the_docs() -> None:
-    """tests/integration/testing/test_cluster.py runs that example."""
-    found = [
-        re.sub(r"  # .*", "", path.read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0])
-        for path in (README, ROOT / "docs/testing.md")
-    ]
-    assert found[0] == found[1] != ""
+def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
+    (tmp_path / "test_orders.py").write_text(snippets.snippet("../README.md", "# test_orders.py"))
+    for _ in range(2):
+        done = subprocess.run(
+            [sys.executable, "-m", "pytest", "test_orders.py"],
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            timeout=4 * TIMEOUT_S,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
@@ -146,5 +167,7 @@ def names_of(path: Path) -> list[list[str]]:
 def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
     assert code_of(CHINESE) == code_of(README)
     assert names_of(CHINESE) == names_of(README)
+    figures = [re.findall(r"\| [\d.,]+ (?:m?s|MiB) ", path.read_text()) for path in (README, CHINESE)]
+    assert figures[0] == figures[1] != []
     links = [re.findall(r"\((docs/[^)]*|(?!README)[A-Z]+\.md)\)", path.read_text()) for path in (README, CHINESE)]
     assert links[0] == links[1]

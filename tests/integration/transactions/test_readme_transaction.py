@@ -1,4 +1,4 @@
-"""Runs the README's transaction example as a separate program, with only its addresses and timeout replaced."""
+"""Runs the README's transaction example twice as a separate program, with only its addresses and timeout replaced."""
 
 import subprocess
 import sys
@@ -23,9 +23,10 @@ def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> N
             .replace("127.0.0.1:31141,127.0.0.1:31142,127.0.0.1:31143", cluster.kv.hosts)
             .replace("timeout=5", "timeout=60")
         )
-        done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
-        assert (done.returncode, done.stdout) == (0, "committed\n"), done.stderr
+        for _ in range(2):
+            done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+            assert (done.returncode, done.stdout) == (0, "committed\n"), done.stderr
         with Client(cluster.kv.hosts) as store:
             assert [(item.key, item.value) for item in store.list("orders/")] == [("orders/last", b"apples")]
-    assert bank.pg_run("select * from orders") == [("apples", 3)]
-    assert bank.my_run("select amount from stock") == [(7,)]
+    assert bank.pg_run("select * from orders") == [("apples", 3)] * 2
+    assert bank.my_run("select amount from stock") == [(4,)]
