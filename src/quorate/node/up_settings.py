@@ -47,9 +47,9 @@ def _kafka(path: str) -> None:
 
 
 def _zookeeper(path: str) -> None:
-    from quorate.zookeeper.config.parser import load
+    from quorate.zookeeper.config.parser import parse, read_file
 
-    load(path, strict=True)
+    parse(read_file(path), path, read_file, os.path.exists, strict=True)
 
 
 def _sentinel(path: str) -> None:
