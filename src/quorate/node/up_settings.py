@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from quorate.cluster.services import HOST, MemberLayout, Service
 from quorate.common import properties
-from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, from_properties
 from quorate.errors import ConfigError, UsageError
 
 _END = "end-of-the-trial-configuration"
@@ -43,7 +43,9 @@ def check(service: Service, layout: MemberLayout) -> None:
 def _kafka(path: str) -> None:
     from quorate.kafka.config.parser import build
 
-    build(from_properties(properties.read(path), path), path, HOST, os.environ, IgnoredSettings(strict=True))
+    # The supervisor does not pass the caller's Java options to the members.
+    environ = {name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS}
+    build(from_properties(properties.read(path), path), path, HOST, environ, IgnoredSettings(strict=True))
 
 
 def _zookeeper(path: str) -> None:
