@@ -54,6 +54,10 @@ def _atom(token: re.Match[str]) -> tuple[str, int]:
     return f"[{token['negated']}{''.join(items)}]", size
 
 
+def _has_wide_range(members: str) -> bool:
+    return not all(high.isascii() for _, _, high in _CLASS_ITEM.findall(members))
+
+
 def translate(pattern: str) -> tuple[str, int]:
     """Return ``pattern`` in the crate's syntax, and its approximate size in instructions.
 
@@ -83,6 +87,9 @@ def translate(pattern: str) -> tuple[str, int]:
             text, operand = _ASSERTIONS.get(text, text), 0
             size += 1
         else:
+            if token["set"] and "(?i" in pattern and _has_wide_range(token["set"]):
+                # The crate folds each character of a range, which takes milliseconds.
+                raise UnsupportedPatternError("ignores case in a range beyond ASCII")
             text, operand = _atom(token)
             size += operand
         if size > INSTRUCTIONS_MAX:

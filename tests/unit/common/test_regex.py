@@ -68,6 +68,13 @@ def test_the_fallback_names_the_extra_for_other_patterns(fallback: Compile, patt
         fallback(pattern)
 
 
+def test_the_fallback_does_not_fold_wide_ranges(fallback: Compile) -> None:
+    assert fallback("[à-ÿ]").search("é")
+    assert fallback("(?i)[a-zé]").search("É")
+    with pytest.raises(RegexLimitError, match="ignores case in a range beyond ASCII"):
+        fallback("(?i)[à-ÿ]")
+
+
 def test_capturing_needs_the_extra(fallback: Compile) -> None:
     with pytest.raises(RegexLimitError, match="has to capture groups, and the server lacks the extra 'regex'"):
         fallback("(a)", max_groups=1)
