@@ -13,6 +13,7 @@ The table ``sentinel`` applies to the Redis servers too.
 
 import re
 from collections.abc import Collection, Mapping
+from ipaddress import IPv4Address
 
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
@@ -51,6 +52,19 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
         found["redis"] = found["sentinel"]
     if "kv" in started and found.get("zookeeper", Security()).tls:
         raise ConfigError("zookeeper: tls cannot be used beside kv, whose registry connects without TLS", file)
+    kv, kafka = found.get("kv", Security()), found.get("kafka", Security())
+    if kv.users and not kv.mutual and not IPv4Address(options.bind).is_loopback:
+        raise ConfigError(
+            f"kv: the password protects only the HTTP port, and the store's own port would be open on {options.bind}; "
+            "add mutual = true, or leave out --bind",
+            file,
+        )
+    if kafka.tls and not (kafka.users or kafka.mutual) and "authorizer.class.name" in options.settings.get("kafka", {}):
+        raise ConfigError(
+            "kafka: an authorizer needs a password or mutual = true; otherwise every client is the same anonymous "
+            "super user as the brokers",
+            file,
+        )
     if not any(security.tls for security in found.values()):
         return options._replace(security=found)
     with importing("tls", "generating certificates"):

@@ -13,6 +13,7 @@ file::
     cluster_key = "cluster.key"     # authenticates members to each other (``quorate member key``)
     shards = ["", "m"]              # the first key of each range; each range has its own Paxos group
     join = false                    # true for a member that will be added to a running cluster
+    override_addresses = false      # true if the addresses in [[kv.members]] replace the stored ones
 
     [[kv.members]]                  # the initial members of the cluster, including this one
     id = 1
@@ -99,6 +100,7 @@ class KvConfig(NamedTuple):
     """The path of the key file, or empty if the cluster has no key."""
     shards: tuple[bytes, ...]
     join: bool
+    override_addresses: bool
     accept_quorum: int
     heartbeat_ms: int
     election_timeout_ms: int
@@ -231,6 +233,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
         shards=shards,
         join=table.boolean("join", False),
+        override_addresses=table.boolean("override_addresses", False),
         accept_quorum=accept_quorum,
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,

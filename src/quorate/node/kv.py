@@ -177,7 +177,7 @@ class KvProcess:
         """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
         assert self.host is not None
         configured = {(member.sid, member.addresses[PEER]): member for member in self._config.members}
-        members = self.host.groups[1].peer.members
+        members = map(self.host.settings.resolve, self.host.groups[1].peer.members)
         return [configured.get((member.sid, member.addresses.get(PEER, "")), member) for member in members]
 
     def _describe(self) -> dict[str, Any]:
@@ -250,4 +250,5 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         preallocate=config.journal_segment_mib << 18,
         folder=config.data_dir,
         keys=keys,
+        override_addresses=config.override_addresses,
     )

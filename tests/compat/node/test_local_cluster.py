@@ -42,6 +42,7 @@ SETTINGS = (
     "redis.maxmemory=10mb",
     "consul.session_ttl_min=2s",
 )
+AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 WAIT = ("--timeout", "60")
 
 
@@ -312,6 +313,33 @@ def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
     second = shell.up(folder, "--services", "kv", "--bind", BIND)
     for address in second["consul"].split(","):
         assert http(address, "/v1/kv/small", b"1") is True
+    shell.output("down")
+
+    # Without its record, every member gets other ports, as if the old ones were taken.
+    marker = json.loads((folder / MARKER).read_text())
+    marker["ports"]["kv"] = [{}, {}]
+    (folder / MARKER).write_text(json.dumps(marker))
+    third = shell.up(folder, "--services", "kv", *WAIT)
+    for address in third["consul"].split(","):
+        assert http(address, "/v1/kv/moved", b"1") is True
+    with Client(third["kv"], timeout=TIMEOUT_S) as store:
+        large = store.get("large")
+    assert large is not None
+    assert large.value == bytes(1 << 18)
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "message"),
+    [
+        ('[kv]\npassword = "secret"', ("--bind", "0.0.0.0"), "kv: the password protects only the HTTP port"),
+        ("[kafka]\ntls = true", (f"--set=kafka.authorizer.class.name={AUTHORIZER}",), "kafka: an authorizer needs"),
+    ],
+)
+def test_security_that_would_not_hold_is_refused(shell: Shell, text: str, words: tuple[str, ...], message: str) -> None:
+    (shell.cwd / "security.toml").write_text(text)
+    done = shell.try_up(shell.root / "data", "--services", "kv=1,kafka=1", "--security", "security.toml", *words)
+    assert done.returncode == 2
+    assert message in done.stderr
 
 
 def test_all_addresses_get_a_warning_and_the_advertised_name(shell: Shell) -> None:

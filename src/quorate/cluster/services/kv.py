@@ -40,6 +40,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "node.data_dir": "data",
         "kv.cluster": "up",
         "kv.cluster_key": os.path.relpath(layout.key, layout.folder),
+        # Snapshots have the ports of an earlier start.
+        "kv.override_addresses": True,
     }
     if options.bind != options.host:
         values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
@@ -149,7 +151,8 @@ SERVICE = Service(
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
-    managed=r"node\.(id|data_dir)|cluster(_key)?|join|(members|listen)(\..*)?|registry\.(ensemble|http|(eureka\.)?listen)",
+    managed=r"node\.(id|data_dir)|cluster(_key)?|join|override_addresses|(members|listen)(\..*)?"
+    r"|registry\.(ensemble|http|(eureka\.)?listen)",
     credentials=lambda layout: layout.credentials("kv", token=layout.security("kv").password),
     measure=LagMeasure("entries", _progress),
 )

@@ -40,6 +40,7 @@ class HostSettings:
     """The settings of a host. Times are in nanoseconds. See ``PaxosSettings`` for the quorum and timing arguments."""
 
     __slots__ = (
+        "_overrides",
         "accept_quorum",
         "clock_error",
         "cluster",
@@ -79,6 +80,7 @@ class HostSettings:
         preallocate: int = 16 << 20,
         folder: str = "",
         keys: Keys = no_key,
+        override_addresses: bool = False,
     ) -> None:
         """Create the settings.
 
@@ -101,9 +103,11 @@ class HostSettings:
             preallocate: The step in bytes by which journal files grow; 0 disables preallocation.
             folder: The prefix of file names in messages.
             keys: The cluster keys with which members authenticate each other.
+            override_addresses: If true, the addresses in ``members`` replace those in snapshots and in the log.
         """
         self.sid = sid
         self.members = tuple(members)
+        self._overrides = {member.sid: member for member in members if override_addresses}
         self.listen = listen
         self.cluster = int.from_bytes(blake2b(cluster.encode(), digest_size=8).digest())
         self.groups = tuple(groups)
@@ -119,6 +123,10 @@ class HostSettings:
         self.segment = segment
         self.preallocate = preallocate
         self.folder = folder and folder.rstrip("/") + "/"
+
+    def resolve(self, member: PaxosMember) -> PaxosMember:
+        """Return a stored member with the addresses at which it is reached now."""
+        return self._overrides.get(member.sid, member)
 
     def core_settings(self) -> PaxosSettings:
         sids = tuple(member.sid for member in self.members)
@@ -423,7 +431,7 @@ class Host(Driver):
                 known[learner.sid] = learner
         addresses: dict[int, tuple[str, int]] = {}
         for sid, member in known.items():
-            address = member.addresses.get(PEER, "")
+            address = self.settings.resolve(member).addresses.get(PEER, "")
             if is_host_port(address):
                 addresses[sid] = split_host_port(address)
         if addresses != self._addresses:

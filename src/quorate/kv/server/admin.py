@@ -95,7 +95,9 @@ class AdminApi:
                     "applied": group.applied,
                     "last": log.last,
                     "ballot": group.peer.acceptor.promised,
-                    "members": [{"id": member.sid, **member.addresses} for member in log.members],
+                    "members": [
+                        {"id": member.sid, **host.settings.resolve(member).addresses} for member in log.members
+                    ],
                 }
             )
         return {"id": host.settings.sid, "groups": groups, "internal_errors": internal_errors.repeated()}
