@@ -54,6 +54,7 @@ class Shell:
         self.cwd = root / "cwd"
         self.cwd.mkdir()
         self.env = {**os.environ, "XDG_STATE_HOME": str(root / "state")}
+        self.env["JAVA_TOOL_OPTIONS"] = "-Dhttps.proxyHost=proxy"  # meant for the user's own programs
         self._folders: list[Path] = []
 
     def run(self, *words: object) -> "subprocess.CompletedProcess[str]":

@@ -38,6 +38,8 @@ _ALIASES = {
     "KAFKA_SEGMENT_BYTES": "KAFKA_CFG_LOG_SEGMENT_BYTES",
 }
 _OTHERS_FROM_FILES = (
+    "JAVA_TOOL_OPTIONS",
+    "KAFKA_HEAP_OPTS",
     "KAFKA_OPTS",
     "KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
     "KAFKA_CFG_SASL_ENABLED_MECHANISMS",
@@ -104,7 +106,9 @@ class Variables:
     def apply(self, found: dict[str, Setting], ignored: IgnoredSettings) -> list[ScramUser]:
         """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create."""
         protocols = _protocols(found)
-        implied = list(self._quorum(found))
+        implied = list(self.initial_controllers(found))
+        if VOTERS not in found:
+            implied.append(Setting(BOOTSTRAP_SERVERS, "localhost:9093", _SOURCE))
         for marker, variables in (
             ("SSL", ("KAFKA_CERTIFICATE_PASSWORD", "KAFKA_TLS_CLIENT_AUTH", "KAFKA_TLS_TYPE")),
             ("SASL", ("KAFKA_CLIENT_USERS", "KAFKA_CONTROLLER_PASSWORD", "KAFKA_INTER_BROKER_PASSWORD")),
@@ -128,14 +132,13 @@ class Variables:
             found.setdefault(setting.key, setting)
         return self.scram_users(found)
 
-    def _quorum(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
+    def initial_controllers(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
+        """Yield a controller's voters, if the variables name them. They apply even with ``mounted_file``."""
         variable = "KAFKA_INITIAL_CONTROLLERS"
         if self._get(variable) and "controller" in _text(found, "process.roles"):
             # Each entry is ID@HOST:PORT:DIRECTORY-ID. Quorate identifies a controller by its node id alone.
             voters = [entry.rpartition(":")[0] for entry in _split(self._get(variable))]
             yield Setting(VOTERS, ",".join(voters), variable)
-        if VOTERS not in found:
-            yield Setting(BOOTSTRAP_SERVERS, "localhost:9093", _SOURCE)
 
     # ---- TLS
 

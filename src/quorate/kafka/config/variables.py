@@ -7,6 +7,7 @@ dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` has the vari
 import os
 import re
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -87,11 +88,13 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     given = _from_variables(environ if image is None else image.others)
     environ = environ if image is None else {**environ, **image.others}
     if image is not None and image.mounted_file:
-        for setting in (*given.values(), *(Setting("security", "", name) for name in image.access_variables())):
+        found = {each.key: each for each in (*_from_file(image.mounted_file), *overrides)}
+        replaced = [each for key, each in given.items() if key not in found or found[key].value != each.value]
+        for setting in (*replaced, *(Setting("security", "", name) for name in image.access_variables())):
             ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
-        settings = [*_from_file(image.mounted_file), *overrides]
-        users = image.scram_users({each.key: each for each in settings}) if image.creates_users else []
-        ignored.warnings += _missed_volumes({each.key: each for each in settings})
+        users = image.scram_users(found) if image.creates_users else []
+        ignored.warnings += _missed_volumes(found)
+        settings = [*image.initial_controllers(found), *found.values()]
         return ImageSettings(settings, image.mounted_file, cluster_id, users, environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
@@ -103,7 +106,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     )
     for path in filter(os.path.isfile, UNREAD_FILES if file == SOURCE else ()):
         message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
-        if is_single and mounts.is_on_volume(path, _read_bytes, os.path.exists):
+        if is_single and _is_mounted(path):
             raise ConfigError(message, path)
         ignored.warnings.append(f"{path} {message}")
     if is_single:
@@ -122,6 +125,13 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
 
 def _read_bytes(path: str) -> bytes:
     return Path(path).read_bytes()
+
+
+def _is_mounted(path: str) -> bool:
+    """Return whether a file is mounted into a container. A host's partition for ``/opt`` or ``/etc`` does not count."""
+    top = os.path.join(*Path(path).parts[:2])
+    on_volume = partial(mounts.is_on_volume, read=_read_bytes, exists=os.path.exists)
+    return on_volume(path) and not on_volume(top)
 
 
 def _missed_volumes(found: Mapping[str, Setting]) -> list[str]:

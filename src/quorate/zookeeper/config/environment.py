@@ -25,6 +25,8 @@ _SCRIPTS = ("java.env", "zookeeper-env.sh")
 """The files in the configuration folder that Apache's start script runs. They often turn on authentication."""
 _NOT_RUN = "scripts are not run; move its -D properties to the variable JVMFLAGS"
 _UNPREFIXED_PROPERTIES = (sasl.FILE, "jute.maxbuffer", "readonlymode.enabled")
+_LOGGING = ("zookeeper.log.", "zookeeper.root.")
+"""The prefixes of the properties for Java's logging library."""
 _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT)(_\w+)?|PORT_\d+_TCP\w*)=.*|.*=tcp://.*")
 """Matches ``NAME=value`` of the variables that Kubernetes sets for a service, which may be named zookeeper."""
 _UNSAFE_TO_IGNORE = re.compile(
@@ -367,7 +369,7 @@ def _java_properties(variables: _Variables) -> Iterator[Setting]:
     for name in JAVA_OPTIONS:
         for word in variables.get(name).split():
             key, _, value = word.strip("\"'").removeprefix("-D").partition("=")
-            if key.startswith(parser.PREFIX) or key in _UNPREFIXED_PROPERTIES:
+            if (key.startswith(parser.PREFIX) and not key.startswith(_LOGGING)) or key in _UNPREFIXED_PROPERTIES:
                 yield Setting(key, value, name)
 
 

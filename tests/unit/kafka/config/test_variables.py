@@ -215,3 +215,30 @@ def test_a_log_directory_that_misses_the_users_volume_is_reported(root: Path) ->
     assert read({"KAFKA_LOG_DIRS": f"{root}/volume/logs"}).warnings == []
     (warning,) = read({"KAFKA_LOG_DIRS": "/elsewhere"}).warnings
     assert warning.startswith(f"/elsewhere is not on the volume at {root}/volume")
+
+
+def test_an_installation_on_a_partition_of_its_own_is_not_a_mounted_file(root: Path) -> None:
+    (root / "other.properties").touch()
+    (root / "mountinfo").write_text(f"2 1 8:2 / /{root.parts[1]} rw\n")
+    (warning,) = read({}).warnings
+    assert warning.startswith(f"{root}/other.properties is not read")
+
+
+def test_bitnamis_initial_controllers_apply_next_to_a_mounted_file(root: Path) -> None:
+    found = {**values(APACHE), "controller.quorum.bootstrap.servers": "a:9093"}
+    del found["controller.quorum.voters"]
+    (root / "server.properties").write_text("\n".join(f"{key}={value}" for key, value in found.items()))
+    environ = {
+        "KAFKA_MOUNTED_CONF_DIR": str(root),
+        "KAFKA_CFG_PROCESS_ROLES": NODE["PROCESS_ROLES"],
+        "KAFKA_INITIAL_CONTROLLERS": "1@a:9093:first,2@b:9093:second",
+    }
+    config = read(environ)
+    assert (config.voters, config.warnings) == ({1: ("a", 9093), 2: ("b", 9093)}, [])
+
+
+@pytest.mark.parametrize("name", ["KAFKA_OPTS", "KAFKA_HEAP_OPTS", "JAVA_TOOL_OPTIONS"])
+def test_bitnami_reads_java_options_from_a_file(root: Path, name: str) -> None:
+    (root / "options").write_text("-Djavax.net.ssl.trustStore=/ours.jks\n")
+    config = read({**BITNAMI, f"{name}_FILE": f"{root}/options"})
+    assert (config.security.system_properties, config.warnings) == ({"javax.net.ssl.trustStore": "/ours.jks"}, [])

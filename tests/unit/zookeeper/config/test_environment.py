@@ -43,6 +43,7 @@ def test_the_official_images_variables() -> None:
             "ZOO_MAX_CLIENT_CNXNS": "5",
             "ZOO_CFG_EXTRA": "maxClientCnxns=9 snapCount=500",
             "JVMFLAGS": "-Xmx1g -Djute.maxbuffer=0x400000 -Dzookeeper.snapCount=7 -Dfile.encoding=UTF-8",
+            "SERVER_JVMFLAGS": "-Dzookeeper.log.dir=/logs -Dzookeeper.root.logger=INFO",
         }
     )
     assert (config.my_id, len(config.servers), config.client_address) == (2, 3, Address("0.0.0.0", 2181))
