@@ -299,6 +299,30 @@ def test_sentinel_follows_new_settings_and_addresses(shell: Shell) -> None:
     assert [found[key] for key in ("parallel-syncs", "quorum", "ip", "port")] == ["1", "2", BIND, str(port)]
 
 
+def forget_ports(folder: Path, service: str) -> None:
+    """Give all members of a service other ports at the next start, as if the old ones were taken."""
+    marker = json.loads((folder / MARKER).read_text())
+    marker["ports"][service] = [{} for _ in marker["ports"][service]]
+    (folder / MARKER).write_text(json.dumps(marker))
+
+
+def test_controllers_follow_new_ports_after_a_snapshot(shell: Shell) -> None:
+    folder = shell.root / "data"
+    shell.up(folder, "--services", "kafka=2", "--set", "kafka.metadata.log.max.record.bytes.between.snapshots=1")
+    shell.output("topic", "create", "orders")
+    shell.output("topic", "produce", "orders", "kept")
+
+    def snapshots() -> bool:
+        found = [list(folder.glob(f"kafka/{number}/data/*/quorate/groups/1/snapshot-*")) for number in (1, 2)]
+        return all(found)
+
+    wait_until(snapshots, TIMEOUT_S, "both controllers have a snapshot")
+    shell.output("down")
+    forget_ports(folder, "kafka")
+    shell.up(folder, "--services", "kafka", *WAIT)
+    wait_until(lambda: shell.run("topic", "consume", "orders").stdout == "kept\n", TIMEOUT_S, "the record is read")
+
+
 def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
     """A snapshot has the members' addresses. Followers forward Consul's writes to the leader's client address."""
     folder = shell.root / "data"
@@ -316,10 +340,7 @@ def test_store_follows_new_addresses_after_a_snapshot(shell: Shell) -> None:
         assert http(address, "/v1/kv/small", b"1") is True
     shell.output("down")
 
-    # Without its record, every member gets other ports, as if the old ones were taken.
-    marker = json.loads((folder / MARKER).read_text())
-    marker["ports"]["kv"] = [{}, {}]
-    (folder / MARKER).write_text(json.dumps(marker))
+    forget_ports(folder, "kv")
     third = shell.up(folder, "--services", "kv", *WAIT)
     for address in third["consul"].split(","):
         assert http(address, "/v1/kv/moved", b"1") is True

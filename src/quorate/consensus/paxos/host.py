@@ -125,8 +125,12 @@ class HostSettings:
         self.folder = folder and folder.rstrip("/") + "/"
 
     def resolve(self, member: PaxosMember) -> PaxosMember:
-        """Return a stored member with the addresses at which it is reached now."""
-        return self._overrides.get(member.sid, member)
+        """Return a stored member with the addresses at which it is reached now.
+
+        A member that was added with more details than ``members`` has, such as Kafka's directory id, is not replaced.
+        """
+        listed = self._overrides.get(member.sid)
+        return listed if listed is not None and member.addresses.keys() <= listed.addresses.keys() else member
 
     def core_settings(self) -> PaxosSettings:
         sids = tuple(member.sid for member in self.members)

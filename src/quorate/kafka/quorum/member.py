@@ -243,6 +243,8 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
         segment=segment,
         preallocate=min(segment, _PREALLOCATE),
         folder=f"{config.metadata_dir}/{FOLDER}",
+        # As in Kafka, a static quorum's addresses come from the configuration.
+        override_addresses=bool(get("controller.quorum.voters")),
     )
 
 

@@ -30,7 +30,7 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
     """Return the addresses of all controllers, by node id."""
     found = {}
     for member in host.groups[GROUP].peer.members:
-        found[node_of(member.sid)] = split_host_port(member.addresses[PEER])
+        found[node_of(member.sid)] = split_host_port(host.settings.resolve(member).addresses[PEER])
     return found
 
 
