@@ -1,26 +1,43 @@
 """A registry node's own catalog, as the console's source of services."""
 
+import asyncio
 from collections.abc import Sequence
+from typing import Final
 
+from quorate.common.environment import MILLISECOND
+from quorate.inspection.errors import UnreachableError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import Instance
+from quorate.registry.registry import Registry
+
+_STALENESS: Final = 1000 * MILLISECOND
 
 
 class LocalCatalog:
-    """A ``ServiceSource`` that reads from memory. It applies no ACL, so the caller must check the client's token."""
+    """A ``ServiceSource`` that reads from memory. It applies no ACL, so the caller must check the client's token.
 
-    def __init__(self, catalog: Catalog) -> None:
-        self._catalog = catalog
+    Each call raises ``UnreachableError`` if the ensemble cannot confirm that the catalog is current.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+
+    async def _current(self) -> Catalog:
+        synced: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._registry.sync_read(lambda fresh: None if synced.done() else synced.set_result(fresh), _STALENESS)
+        if not await synced:
+            raise UnreachableError("this node cannot reach its ZooKeeper ensemble, or has not loaded the catalog yet")
+        return self._registry.catalog
 
     async def services(self) -> Sequence[str]:
-        return sorted(self._catalog.services())
+        return sorted((await self._current()).services())
 
     async def instances(self, service: str) -> Sequence[InstanceInfo]:
-        return [_instance(instance) for instance in self._catalog.instances(service)]
+        return [_instance(instance) for instance in (await self._current()).instances(service)]
 
     async def checks(self) -> Sequence[CheckInfo]:
-        services = self._catalog.services().values()
+        services = (await self._current()).services().values()
         return [check for service in services for instance in service.instances for check in _checks(instance)]
 
 

@@ -75,7 +75,7 @@ class RegistryPart:
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and config.credentials:
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
-        self._console = Console(Sources(env, config.page, LocalCatalog(backend.catalog), on_node=True))
+        self._console = Console(Sources(env, config.page, LocalCatalog(self.registry), on_node=True))
         self._console_router = access.protect(self._show_console, _sees_all)
         self._eureka_router = access.protect(self._eureka)
         self._peer_router = access.protect(

@@ -1,10 +1,13 @@
 """The console on a registry node's port, in a real browser: registered services, live changes and member health."""
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support.browser import CHROMIUM, Page
+from tests.support.console import PAGES, get, shown
+from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
@@ -74,3 +77,15 @@ def test_a_node_shows_only_its_registry(node: RegistryNode, page: Page, path: st
     """The node checks only the permissions for services and nodes."""
     page.open(f"http://{node.address}/ui/{path}")
     assert "Not found" in page.run("byId('view').innerText")
+
+
+def test_a_node_without_its_ensemble_does_not_show_an_old_catalog_as_current(tmp_path: Path) -> None:
+    with RegistryNodes(tmp_path) as nodes:
+        base = f"http://{nodes.http[0]}"
+        register(nodes.nodes[0], 1)
+        assert "1 of 1 passing" in shown(base + PAGES["services"])
+        nodes.ensemble.members[0].kill()
+        wait_until(lambda: get(base + PAGES["services"]).status == 502, 60, "the node reports the outage")
+        for name in ("services", "service", "checks"):
+            assert "cannot reach its ZooKeeper ensemble" in shown(base + PAGES[name], 502)
+        wait_until(lambda: ">unavailable<" in shown(base), 60, "the overview reports the outage")
