@@ -139,7 +139,7 @@ def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
         login = Login(arguments.mechanism or "PLAIN", arguments.user, password)
     elif login is None and "user" in found:
         login = Login(found["mechanism"], found["user"], found["password"])
-    context = file.tls if file.tls is not None and not arguments.cacert else _tls(arguments, found)
+    context = _tls(arguments, found) if file.tls is None or arguments.cacert or arguments.cert else file.tls
     return KafkaClient(target.address, tls=context, login=login, timeout=_timeout(arguments))
 
 

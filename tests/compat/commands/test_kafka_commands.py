@@ -112,7 +112,7 @@ def test_topic_is_created_described_listed_and_deleted(broker: Broker, quorate: 
     assert quorate.output("topic", "create", "life", "-p", "2", "-c", "retention.ms=60000") == b"created topic life\n"
     admin = AdminClient({"bootstrap.servers": broker.address})
     assert sorted(admin.list_topics(timeout=TIMEOUT_S).topics["life"].partitions) == [0, 1]
-    quorate.output("topic", "produce", "life", "a", "b", "-p", "1")
+    quorate.output("topic", "produce", "life", "-p", "1", "a", "b")
     (found,) = quorate.json("topic", "describe", "life")
     assert (found["config"], found["records"]) == ({"retention.ms": "60000"}, 2)
     assert found["partitions"][1] == {
@@ -309,6 +309,7 @@ def test_tls_and_scram_from_a_java_properties_file(broker: Broker, tmp_path: Pat
     secure.output("topic", "create", "secure")
     secure.output("topic", "produce", "secure", "hello")
     assert secure.output("topic", "consume", "secure") == b"hello\n"
+    assert "--cert requires --cacert" in secure.error("topic", "list", "--cert", str(broker.client.pem), status=2)
 
 
 def test_stored_data_does_not_control_a_terminal(quorate: Commands) -> None:

@@ -33,7 +33,7 @@ def quorate(address: str) -> Commands:
 
 def test_znodes_are_created_changed_listed_and_deleted(kazoo: KazooClient, quorate: Commands) -> None:
     assert quorate.error("znode", "create", "/app/a/b") == "cannot create znode /app/a/b: its parent does not exist"
-    assert quorate.output("znode", "create", "/app/a/b", "one", "--parents") == b"/app/a/b\n"
+    assert quorate.output("znode", "create", "/app/a/b", "--parents", "one") == b"/app/a/b\n"
     assert quorate.output("znode", "set", "/app/a/b", "two", "--version", "0") == b"1\n"
     assert "another version" in quorate.error("znode", "set", "/app/a/b", "three", "--version", "0")
     data, stat = kazoo.get("/app/a/b")

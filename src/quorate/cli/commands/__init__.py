@@ -48,6 +48,17 @@ class _OneSentenceParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see {self.prog} --help)")
 
+    def _match_arguments_partial(self, actions: Sequence[argparse.Action], arg_strings_pattern: str) -> list[int]:
+        """Let an optional positional argument follow an option, as in ``topic produce orders --key k VALUE``.
+
+        Early releases of Python 3.12, and 3.11, match it with nothing as soon as they reach the option.
+        """
+        counts = super()._match_arguments_partial(actions, arg_strings_pattern)
+        if arg_strings_pattern.startswith("O", sum(counts)):
+            while counts and not counts[-1]:
+                counts.pop()
+        return counts
+
 
 def run(words: Sequence[str]) -> int:
     """Parse the arguments, run the subcommand, and return its exit status."""
