@@ -14,6 +14,8 @@ import pymysql
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.bank import INNODB_SECONDS, Bank, until
+from tests.support.console import PAGES, Ui, get
+from tests.support.console import shown as console_page
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT, free_ports
 
@@ -177,6 +179,17 @@ def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
     status, resolved = cli.json("resolve", gtid, "--abort", "--reason", "again")
     assert (status, resolved["reason"], resolved["waiting"]) == (0, "its host is gone", {})
     assert "is decided: it was aborted by operator" in cli.error_of("resolve", gtid, "--commit", "--reason", "x")
+
+
+def test_the_console_shows_a_transaction_in_doubt_and_leaves_it(cli: TxnCli) -> None:
+    gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
+    with Ui("--txn", str(cli.file), "--kv", "127.0.0.1:1") as ui:
+        cookie = {"Cookie": get(ui.printed).headers["Set-Cookie"].partition(";")[0]}
+        html = console_page(ui.url + PAGES["transactions"], 200, cookie)
+    assert gtid in html
+    assert "to be committed" in html
+    assert cli.json("resolve", gtid, "--commit")[1]["ended"] == {"orders": "committed", "stock": "committed"}
+    cli.bank.check(moved=AMOUNT)
 
 
 def test_resolve_only_applies_the_recorded_decision(cli: TxnCli) -> None:

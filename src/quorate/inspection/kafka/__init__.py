@@ -1,4 +1,6 @@
-"""A Kafka client for topics, records and groups. It works with brokers from Apache Kafka 2.5 on.
+"""A Kafka client for topics, records and groups.
+
+It negotiates the version of each request, but is tested only with Quorate and Apache Kafka 4.4.
 
 ``client`` is the entry point, and ``model`` has its results. ``security`` reads client properties files.
 ``connections`` sends and retries requests, for ``topics``, ``producer``, ``consumer`` and ``groups``.
