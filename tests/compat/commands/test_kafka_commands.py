@@ -219,6 +219,20 @@ def test_only_committed_transactions_are_read(broker: Broker, quorate: Commands)
     producer.abort_transaction(TIMEOUT_S)
 
 
+def test_a_transaction_marker_does_not_move_the_start_time(broker: Broker, quorate: Commands) -> None:
+    """A marker has the broker's time, so ListOffsets finds it for any earlier time."""
+    quorate.output("topic", "create", "events")
+    producer = producer_of(broker, transactional_id="historian")
+    producer.init_transactions(TIMEOUT_S)
+    for timestamp in (1000, 2000, 4000, 2500):
+        producer.begin_transaction()
+        producer.produce("events", b"%d" % timestamp, timestamp=timestamp)
+        producer.commit_transaction(TIMEOUT_S)
+    wait_until(lambda: len(quorate.rows("topic", "consume", "events")) == 4, TIMEOUT_S, "all markers are written")
+    assert quorate.output("topic", "consume", "events", "--since", "3000") == b"4000\n2500\n"
+    assert quorate.output("topic", "consume", "events", "--since", "5000") == b""
+
+
 def test_gaps_of_compaction_are_skipped(broker: Broker, quorate: Commands) -> None:
     config = ("cleanup.policy=compact", "segment.ms=1000", "min.cleanable.dirty.ratio=0")
     quorate.output("topic", "create", "compacted", *(f"--config={each}" for each in config))

@@ -31,10 +31,12 @@ _ABORT_KEY: Final = b"\0\0"
 class _Cursor:
     """A position in one partition. Only the records from ``first`` to before ``end`` (None: no end) are returned."""
 
-    def __init__(self, partition: int, first: int, end: int | None) -> None:
+    def __init__(self, partition: int, first: int, end: int | None, since: int | None = None) -> None:
         self.partition = partition
         self.first = first
         self.end = end
+        self.since = since
+        """Records are skipped until one has this timestamp or a later one. ListOffsets may have found a marker."""
         self.position = first if end is None else min(first, end)
         """The offset of the next Fetch."""
         self.fetched: Iterator[Record] = iter(())
@@ -69,7 +71,7 @@ class Consumer:
         for partition, start in sorted(starts.items()):
             wanted = offset.get(partition, 0) if isinstance(offset, Mapping) else offset or 0
             first = ends[partition] if start < 0 else max(start, wanted)
-            self._cursors.append(_Cursor(partition, first, ends[partition]))
+            self._cursors.append(_Cursor(partition, first, ends[partition], timestamp))
 
     async def existing(self) -> AsyncGenerator[list[Record], None]:
         """Yield the records up to the noted ends. Each partition is in order, and they are merged by timestamp."""
@@ -122,7 +124,7 @@ class Consumer:
         """Yield the records after the noted ends as they arrive, also those of new partitions. It never ends."""
         loop = asyncio.get_running_loop()
         for cursor in self._cursors:
-            cursor.position, cursor.end = cursor.end or 0, None
+            cursor.position, cursor.end, cursor.since = cursor.end or 0, None, None
         refreshed = loop.time()
         while True:
             stale = loop.time() - refreshed > _REFRESH_S
@@ -234,7 +236,8 @@ class Consumer:
                     for each in records:
                         if cursor.end is not None and each.offset >= cursor.end:
                             return
-                        if each.offset >= first:
+                        if each.offset >= first and (cursor.since is None or each.timestamp >= cursor.since):
+                            cursor.since = None
                             position = self._topic.name, cursor.partition, each.offset
                             yield Record(*position, each.timestamp, each.key, each.value, list(each.headers))
         except KafkaError as error:
