@@ -108,6 +108,9 @@ class ZooKeeperService(HostsService):
         async def work(client: ZooKeeperClient) -> object:
             # Below /zookeeper are the quotas and the dynamic configuration.
             paths = ["/", "/zookeeper", *await client.descendants("/zookeeper")]
+            if "kv" not in self._parts.specs:
+                # Without a registry, its znode can only be a client's.
+                paths += [f"/{name}" for name in await client.children("/") if name != "zookeeper"]
             return [(path, (await client.get(path)).data, await client.acl(path)) for path in paths]
 
         return self._run(work)

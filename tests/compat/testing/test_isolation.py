@@ -128,6 +128,12 @@ def zookeeper_root_data(cluster: Cluster, stack: ExitStack) -> None:
 
 
 @leftover(ZooKeeper())
+def zookeeper_znode_that_reset_keeps(cluster: Cluster, stack: ExitStack) -> None:
+    with ExitStack() as own:
+        kazoo_of(cluster, own).ensure_path("/quorate/lock")
+
+
+@leftover(ZooKeeper())
 def paused_member(cluster: Cluster, stack: ExitStack) -> None:
     cluster.zookeeper[1].pause()
 
