@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, Setting
@@ -30,6 +30,8 @@ _OWN = re.compile(
     r"|KRAFT_BOOTSTRAP_SCRAM_USERS|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
 )
 """The variables that only Bitnami's image reads. With ``_FILE``, the value is in the file that the variable names."""
+_HARMLESS = ("KAFKA_CLIENT_LISTENER_NAME", "KAFKA_CLIENT_SASL_MECHANISM", "KAFKA_ENABLE_KRAFT")
+"""The variables that are skipped without a warning. The first two configure the image's command-line clients."""
 _ALIASES = {
     "KAFKA_BROKER_PASSWORD": "KAFKA_CLIENT_PASSWORDS",
     "KAFKA_BROKER_USER": "KAFKA_CLIENT_USERS",
@@ -56,32 +58,41 @@ _SOURCE = "the defaults of Bitnami's image"
 def is_used(environ: Mapping[str, str]) -> bool:
     """Return whether the variables or a mounted ``server.properties`` were written for Bitnami's image."""
     has_variables = any(name.startswith(PREFIX) or _OWN.fullmatch(name) for name in environ)
-    return has_variables or bool(Variables({}).mounted_file)
+    return has_variables or bool(Variables({}, IgnoredSettings()).mounted_file)
 
 
 class Variables:
     """The environment of Bitnami's image. The constructor and all methods raise ConfigError.
 
+    Reading a variable with ``_get`` marks it as handled, so code that reads one must carry it out or report it.
+    ``report_unused`` reports the rest.
+
     Attributes:
         others: The variables that are not handled here.
         mounted_file: The path of a ``server.properties`` that replaces the variables, or an empty string.
-        creates_users: Whether the variables name SCRAM users even with that file, as they do in Bitnami's Helm chart.
     """
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
-        self.others: dict[str, str] = {}
-        self._own: dict[str, str] = {}
-        values = {_ALIASES.get(name, name): value for name, value in environ.items()}
-        for name, value in sorted(values.items()):
+    def __init__(self, environ: Mapping[str, str], ignored: IgnoredSettings) -> None:
+        self._ignored = ignored
+        self._handled = set(_HARMLESS)
+        values = dict(environ)
+        for name, value in sorted(environ.items()):
             if name.startswith("KAFKA_") and name.endswith("_COMMAND") and value:
                 raise ConfigError("commands are not run, expected the value in a variable of its own", name)
             plain = name.removesuffix("_FILE")
-            if plain != name and value and (_OWN.fullmatch(plain) or plain in (_CLUSTER_ID, *_OTHERS_FROM_FILES)):
-                name, value = plain, _read(value, name).rstrip("\n")
-            (self._own if _OWN.fullmatch(name) or name == _CLUSTER_ID else self.others)[name] = value
+            is_file = plain != name and (_OWN.fullmatch(plain) or plain in (_CLUSTER_ID, *_OTHERS_FROM_FILES))
+            if is_file or name in _ALIASES:
+                del values[name]
+                if value:
+                    target, text = (plain, _read(value, name).rstrip("\n")) if is_file else (_ALIASES[name], value)
+                    if values.get(target) and values[target] != text:
+                        self._report(target, f"{name} has priority")
+                    values[target] = text
+        self._own = {name: value for name, value in values.items() if _OWN.fullmatch(name) or name == _CLUSTER_ID}
+        self.others = {name: value for name, value in values.items() if name not in self._own}
         self._mounted_dir = self._get("KAFKA_MOUNTED_CONF_DIR", f"{VOLUME_DIR}/kafka/config")
         self.mounted_file = self._find("server.properties")
-        self.creates_users = self._get(_CREATE_USERS).lower() in ("yes", "true", "1")
+        self._creates_users = self._get(_CREATE_USERS).lower() in ("yes", "true", "1")
         self._jaas_file = self._find("kafka_jaas.conf")
         if self._jaas_file:
             options = f"{self.others.get('KAFKA_OPTS', '')} -D{_JAAS_PROPERTY}={self._jaas_file}"
@@ -92,50 +103,71 @@ class Variables:
         return next(filter(os.path.isfile, (f"{folder}/{name}" for folder in (self._mounted_dir, CONFIG_DIR))), "")
 
     def _get(self, variable: str, default: str = "") -> str:
+        self._handled.add(variable)
         return self._own.get(variable) or default
+
+    def _report(self, variable: str, reason: str) -> None:
+        self._ignored.add(Setting(variable, "", "the environment"), f"has no effect, because {reason}")
+
+    def report_unused(self) -> None:
+        """Report every variable that is set, but that no method has read. Call this last."""
+        reason = f"{self.mounted_file} replaces the variables" if self.mounted_file else "this node does not use it"
+        for variable, value in sorted(self._own.items()):
+            if value and variable not in self._handled:
+                self._report(variable, reason)
 
     def cluster_id(self) -> str:
         """Return the cluster id, or an empty string if none is given."""
-        return self._get(_CLUSTER_ID, self._get("KAFKA_KRAFT_CLUSTER_ID"))
+        ids = {name: self._get(name) for name in (_CLUSTER_ID, "KAFKA_KRAFT_CLUSTER_ID")}
+        ids = {"CLUSTER_ID": self.others.get("CLUSTER_ID", ""), **ids}
+        first = max(ids, key=lambda name: bool(ids[name]))
+        for name, value in ids.items():
+            if value and value != ids[first]:
+                self._report(name, f"{first} has priority")
+        return ids[first]
 
-    def access_variables(self) -> list[str]:
-        """Return the names of the variables that decide who may connect, but that ``mounted_file`` replaces."""
-        endings = ("_AUTH",) if self.creates_users else ("_AUTH", "_CLIENT_USERS", "_PASSWORD")
-        return [name for name in self._own if self._get(name) and name.endswith(endings)]
+    def apply(self, found: dict[str, Setting]) -> list[ScramUser]:
+        """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create.
 
-    def apply(self, found: dict[str, Setting], ignored: IgnoredSettings) -> list[ScramUser]:
-        """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create."""
+        With ``mounted_file``, only the initial controllers apply, and the users if asked for, as by the Helm chart.
+        """
+        self._add(found, self._initial_controllers(found))
+        if self.mounted_file:
+            return self._scram_users(found) if self._creates_users else []
         protocols = _protocols(found)
-        implied = list(self.initial_controllers(found))
-        if VOTERS not in found:
-            implied.append(Setting(BOOTSTRAP_SERVERS, "localhost:9093", _SOURCE))
+        implied: list[Setting] = []
         for marker, variables in (
             ("SSL", ("KAFKA_CERTIFICATE_PASSWORD", "KAFKA_TLS_CLIENT_AUTH", "KAFKA_TLS_TYPE")),
             ("SASL", ("KAFKA_CLIENT_USERS", "KAFKA_CONTROLLER_PASSWORD", "KAFKA_INTER_BROKER_PASSWORD")),
         ):
             if not any(marker in protocol for protocol in protocols.values()):
                 for variable in filter(self._get, variables):
-                    ignored.add(
+                    self._ignored.add(
                         Setting(PROTOCOL_MAP, "", variable), f"no listener uses {marker}, so this has no effect"
                     )
             elif marker == "SSL":
                 implied += self._tls(found, protocols)
-        for variable in filter(self._get, self._own):
-            named = _CLIENT_AUTH.fullmatch(variable)
-            if named and "SSL" not in protocols.get(named[1], "") and self._get(variable).lower() != "none":
-                ignored.add(Setting("ssl.client.auth", "", variable), f"there is no listener {named[1]} that uses TLS")
+        for named in filter(None, map(_CLIENT_AUTH.fullmatch, self._own)):
+            if "SSL" not in protocols.get(named[1], "") and self._get(named[0], "none").lower() != "none":
+                self._report(named[0], f"there is no listener {named[1]} that uses TLS")
         found.setdefault(_MECHANISMS, Setting(_MECHANISMS, "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512", _SOURCE))
         for listener, protocol in protocols.items():
             if protocol.startswith("SASL"):
                 implied += self._sasl(found, listener)
-        for setting in implied:
-            found.setdefault(setting.key, setting)
-        return self.scram_users(found)
+        self._add(found, implied)
+        return self._scram_users(found)
 
-    def initial_controllers(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
-        """Yield a controller's voters, if the variables name them. They apply even with ``mounted_file``."""
+    def _add(self, found: dict[str, Setting], implied: Iterable[Setting]) -> None:
+        for setting in implied:
+            other = found.setdefault(setting.key, setting)
+            if other.value != setting.value and self._own.get(setting.source):
+                self._ignored.add(setting, f"has no effect, because {other.source} has priority")
+
+    def _initial_controllers(self, found: Mapping[str, Setting]) -> Iterator[Setting]:
+        if VOTERS not in found and not self.mounted_file:
+            yield Setting(BOOTSTRAP_SERVERS, "localhost:9093", _SOURCE)
         variable = "KAFKA_INITIAL_CONTROLLERS"
-        if self._get(variable) and "controller" in _text(found, "process.roles"):
+        if "controller" in _text(found, "process.roles") and self._get(variable):
             # Each entry is ID@HOST:PORT:DIRECTORY-ID. Quorate identifies a controller by its node id alone.
             voters = [entry.rpartition(":")[0] for entry in _split(self._get(variable))]
             yield Setting(VOTERS, ",".join(voters), variable)
@@ -223,16 +255,18 @@ class Variables:
             raise ConfigError(message, "KAFKA_CLIENT_PASSWORDS")
         return dict(zip(users, passwords, strict=True))
 
-    def scram_users(self, found: Mapping[str, Setting]) -> list[ScramUser]:
+    def _scram_users(self, found: Mapping[str, Setting]) -> list[ScramUser]:
         """Return the users to create in a new cluster, for the SCRAM mechanisms that ``found`` enables."""
         passwords = {
             (mechanism, user): password
             for mechanism in _split(_text(found, _MECHANISMS))
+            if mechanism in SCRAM_HASHES
             for user, password in self._clients().items()
         }
-        if password := self._get("KAFKA_INTER_BROKER_PASSWORD"):
-            passwords[_text(found, "sasl.mechanism.inter.broker.protocol"), self._user("INTER_BROKER")] = password
-        return [ScramUser(*key, password) for key, password in passwords.items() if key[0] in SCRAM_HASHES]
+        between_brokers = _text(found, "sasl.mechanism.inter.broker.protocol")
+        if between_brokers in SCRAM_HASHES and (password := self._get("KAFKA_INTER_BROKER_PASSWORD")):
+            passwords[between_brokers, self._user("INTER_BROKER")] = password
+        return [ScramUser(*key, password) for key, password in passwords.items()]
 
 
 def _protocols(found: Mapping[str, Setting]) -> dict[str, str]:

@@ -40,7 +40,7 @@ LOG_DIRS = ("/var/lib/kafka/data", "/tmp/kraft-combined-logs", "/tmp/kafka-logs"
 
 _PREFIX = "KAFKA_"
 _NOT_SETTINGS = re.compile(
-    r"KAFKA_(VERSION|HOME|DATA_DIRS|(\w+_)?OPTS|JMX_HOSTNAME|(TOOLS_)?LOG4J_\w+"
+    r"KAFKA_(VERSION|HOME|DATA_DIRS|((HEAP|JVM_PERFORMANCE|JMX|GC_LOG)_)?OPTS|JMX_HOSTNAME|(TOOLS_)?LOG4J_\w+"
     r"|(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?))"
 )
 """The variables for the JVM and the images' scripts, and those that Kubernetes sets for a service named kafka*."""
@@ -83,19 +83,19 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
 
     If they say nothing about roles and controllers, the node is a cluster of its own. Raises ConfigError.
     """
-    image = bitnami.Variables(environ) if bitnami.is_used(environ) else None
+    image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
     cluster_id = "" if image is None else image.cluster_id()
-    given = _from_variables(environ if image is None else image.others)
+    given = _from_variables(environ if image is None else image.others, ignored)
     environ = environ if image is None else {**environ, **image.others}
     if image is not None and image.mounted_file:
         found = {each.key: each for each in (*_from_file(image.mounted_file), *overrides)}
-        replaced = [each for key, each in given.items() if key not in found or found[key].value != each.value]
-        for setting in (*replaced, *(Setting("security", "", name) for name in image.access_variables())):
-            ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
-        users = image.scram_users(found) if image.creates_users else []
+        for key, setting in given.items():
+            if key not in found or found[key].value != setting.value:
+                ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
+        users = image.apply(found)
+        image.report_unused()
         ignored.warnings += _missed_volumes(found)
-        settings = [*image.initial_controllers(found), *found.values()]
-        return ImageSettings(settings, image.mounted_file, cluster_id, users, environ)
+        return ImageSettings(list(found.values()), image.mounted_file, cluster_id, users, environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)
@@ -116,7 +116,8 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
         if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
             _add_defaults(found, _ONE_REPLICA)
-        users = image.apply(found, ignored)
+        users = image.apply(found)
+        image.report_unused()
     if "log.dir" not in found:
         _add_defaults(found, {"log.dirs": _log_dir()})
     ignored.warnings += _missed_volumes(found)
@@ -145,7 +146,7 @@ def _from_file(path: str) -> list[Setting]:
     return from_properties(properties.read(path), path)
 
 
-def _from_variables(environ: Mapping[str, str]) -> dict[str, Setting]:
+def _from_variables(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, Setting]:
     found: dict[str, Setting] = {}
     for variable, value in sorted(environ.items()):
         is_service = variable.endswith("_PORT") and value.startswith(_SERVICE_ADDRESS)
@@ -163,6 +164,8 @@ def _from_variables(environ: Mapping[str, str]) -> dict[str, Setting]:
             if not os.path.isfile(path):
                 raise ConfigError(f"there is no such file in {SECRETS_DIR}", variable)
             value = path if key.endswith(".location") else properties.unescape(properties.read(path), variable)
+            if key in found and found[key].value != value:
+                ignored.add(found[key], f"has no effect, because {variable} has priority")
             found[key] = Setting(key, value, variable)
     return found
 

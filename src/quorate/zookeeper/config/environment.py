@@ -27,6 +27,7 @@ _NOT_RUN = "scripts are not run; move its -D properties to the variable JVMFLAGS
 _UNPREFIXED_PROPERTIES = (sasl.FILE, "jute.maxbuffer", "readonlymode.enabled")
 _LOGGING = ("zookeeper.log.", "zookeeper.root.")
 """The prefixes of the properties for Java's logging library."""
+_LOGGING_VARIABLE = re.compile(r"ZOO(KEEPER)?_(LOG_(DIR|FILE|LEVEL)|(TOOLS_)?LOG4J_\w+)")
 _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT)(_\w+)?|PORT_\d+_TCP\w*)=.*|.*=tcp://.*")
 """Matches ``NAME=value`` of the variables that Kubernetes sets for a service, which may be named zookeeper."""
 _UNSAFE_TO_IGNORE = re.compile(
@@ -234,6 +235,7 @@ def parse(
     my_id = Setting("myid", variables.get(image.my_id), image.my_id)
     if path := variables.get("JVMFLAGS_FILE"):
         variables.values["JVMFLAGS"] = read(path).decode("latin-1")
+    ignored = IgnoredSettings(strict)
     mounted = _mounted_file(image, variables, read, exists)
     if mounted:
         file = mounted
@@ -241,14 +243,18 @@ def parse(
     else:
         file = _SOURCE
         if image is _BITNAMI and mounts.is_on_volume(image.folders[0], read, exists):
-            variables.values.pop("ZOO_DATA_DIR", None)  # Bitnami's image overwrites it
+            folder = variables.values.pop("ZOO_DATA_DIR", image.folders[0])  # Bitnami's image overwrites it
+            if os.path.normpath(folder) != image.folders[0]:
+                reason = f"has no effect: the volume at {image.folders[0]} is used"
+                ignored.add(Setting("ZOO_DATA_DIR", folder, _SOURCE), reason)
         settings = _last(_generated(image, variables, _folders(image, variables, read, exists)))
-    ignored = IgnoredSettings(strict)
     has_servers = any(setting.key.startswith(("server.", "dynamicConfigFile")) for setting in settings)
     for name, value in variables.values.items():
         if name.startswith(("ZOO_", "ZOOKEEPER_")) and name not in variables.known:
             reason = f"{file} is used instead" if mounted else f"Quorate does not read it for the {image.name} image"
             reason += "" if mounted else did_you_mean(name, variables.known)
+            if _LOGGING_VARIABLE.fullmatch(name):
+                reason = "Quorate logs to standard error; see --log-level"
             unsafe = _UNSAFE_TO_IGNORE.search(value if name == "ZOO_CFG_EXTRA" else name) and value.lower() not in OFF
             if unsafe and not (name == "ZOO_SERVERS" and has_servers):
                 raise ConfigError(f"is refused, because ignoring it would be unsafe: {reason}", name)

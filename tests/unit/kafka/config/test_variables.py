@@ -147,7 +147,7 @@ def test_bitnami_warns_of_client_authentication_that_is_not_applied(root: Path) 
     assert warning.endswith("there is no listener EXTRENAL that uses TLS")
     (root / "server.properties").write_text("\n".join(f"{key}={value}" for key, value in values(APACHE).items()))
     [warning] = read({"KAFKA_MOUNTED_CONF_DIR": str(root), "KAFKA_TLS_CLIENT_AUTH": "required"}).warnings
-    assert warning.startswith("KAFKA_TLS_CLIENT_AUTH: security: has no effect")
+    assert warning.startswith("the environment: KAFKA_TLS_CLIENT_AUTH: has no effect")
 
 
 @pytest.mark.parametrize("folder", ["opt", "bitnami/kafka/config"])
@@ -242,3 +242,71 @@ def test_bitnami_reads_java_options_from_a_file(root: Path, name: str) -> None:
     (root / "options").write_text("-Djavax.net.ssl.trustStore=/ours.jks\n")
     config = read({**BITNAMI, f"{name}_FILE": f"{root}/options"})
     assert (config.security.system_properties, config.warnings) == ({"javax.net.ssl.trustStore": "/ours.jks"}, [])
+
+
+BITNAMIS_OWN = {
+    "CERTIFICATE_PASSWORD": "hidden",
+    "CLIENT_PASSWORDS": "hidden",
+    "CLIENT_USERS": "bob",
+    "CLUSTER_ID": "id",
+    "CONTROLLER_PASSWORD": "hidden",
+    "CONTROLLER_USER": "bob",
+    "INITIAL_CONTROLLERS": "1@b:9093:first",
+    "INTER_BROKER_PASSWORD": "hidden",
+    "INTER_BROKER_USER": "bob",
+    "KRAFT_CLUSTER_ID": "id",
+    "KRAFT_VERSION": "1",
+    "SKIP_KRAFT_STORAGE_INIT": "true",
+    "TLS_CLIENT_AUTH": "requested",
+    "TLS_OTHER_CLIENT_AUTH": "required",
+    "TLS_TRUSTSTORE_FILE": "/ours.jks",
+    "TLS_TYPE": "PEM",
+}
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+@pytest.mark.parametrize("suffix", ["", "_FILE"])
+def test_every_variable_has_an_effect_or_is_reported(root: Path, is_mounted: bool, suffix: str) -> None:
+    def outcome(environ: dict[str, str]) -> object:
+        ignored = IgnoredSettings()
+        try:
+            image = variables.read(environ, [], ignored)
+        except ConfigError as error:
+            return str(error)
+        assert "hidden" not in str(ignored.warnings)
+        return {each.key: each.value for each in image.settings}, image.cluster_id, image.scram_users, ignored.warnings
+
+    users = {"KAFKA_CLIENT_USERS": "ann", "KAFKA_CLIENT_PASSWORDS": "a"}
+    stores = {f"KAFKA_CFG_SSL_{name}_LOCATION": "/store" for name in ("KEYSTORE", "TRUSTSTORE")}
+    silent = []
+    for number, base in enumerate((BITNAMI, {**SASL, **users}, {**TLS, **stores, "CLUSTER_ID": "other"})):
+        (root / "server.properties").unlink(missing_ok=True)
+        if is_mounted:
+            (root / "server.properties").write_text("\n".join(map("=".join, values(base).items())))
+        environ = {**base, "KAFKA_MOUNTED_CONF_DIR": str(root)}
+        before = outcome(environ)
+        assert isinstance(before, tuple)
+        for name, value in {**BITNAMIS_OWN, "BROKER_USER": "bob", "JAAS_OPTS": "-Da=b", "CFG_UNKNOWN": "1"}.items():
+            (root / "value").write_text(value)
+            after = outcome({**environ, f"KAFKA_{name}{suffix}": f"{root}/value" if suffix else value})
+            if after == before and f"KAFKA_{name}: has no effect" not in str(before[-1]):
+                silent.append((number, name))
+    assert silent == []
+
+
+@pytest.mark.parametrize(
+    ("loser", "winner"),
+    [
+        ("KAFKA_CFG_LOG_DIRS", "KAFKA_LOGS_DIRS"),
+        ("KAFKA_OPTS", "KAFKA_OPTS_FILE"),
+        ("KAFKA_KRAFT_CLUSTER_ID", "KAFKA_CLUSTER_ID"),
+        ("KAFKA_SSL_KEY_PASSWORD", "KAFKA_SSL_KEY_CREDENTIALS"),
+    ],
+)
+def test_a_variable_that_another_overrides_is_reported(root: Path, loser: str, winner: str) -> None:
+    (root / "value").write_text("first")
+    ignored = IgnoredSettings()
+    variables.read({**BITNAMI, winner: f"{root}/value", loser: "second"}, [], ignored)
+    (warning,) = ignored.warnings
+    assert loser in warning
+    assert warning.endswith(f"{winner} has priority")

@@ -266,3 +266,15 @@ def test_backups_load_a_file_with_the_java_options(tmp_path: Path, monkeypatch: 
         "SERVER_JVMFLAGS", "-Dzookeeper.enforce.auth.enabled=true -Dzookeeper.enforce.auth.schemes=digest"
     )
     assert list(environment.load(f"{tmp_path}/zoo.cfg").logins.required) == ["digest"]
+
+
+@pytest.mark.parametrize("name", ["ZOO_LOG_DIR", "ZOO_LOG4J_PROP", "ZOOKEEPER_LOG4J_ROOT_LOGLEVEL"])
+def test_a_variable_for_logging_is_not_mistaken_for_the_transaction_logs_folder(name: str) -> None:
+    (warning,) = in_image({name: "/logs"}).warnings
+    assert warning.endswith(f"{name}: has no effect: Quorate logs to standard error; see --log-level")
+
+
+def test_a_data_folder_that_bitnamis_volume_overrides_is_reported() -> None:
+    config = in_image({**BITNAMI, "ZOO_DATA_DIR": "/mine"}, {mounts.TABLE: "2 1 8:1 /a /bitnami rw\n"})
+    assert config.data_dir == "/bitnami/zookeeper/data"
+    assert config.warnings == [f"the environment: ZOO_DATA_DIR: has no effect: the volume at {config.data_dir} is used"]
