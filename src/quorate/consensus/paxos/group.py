@@ -74,6 +74,9 @@ class GroupHost(Protocol):
     @property
     def snapshot_disk(self) -> Disk: ...
 
+    def resolve(self, member: PaxosMember) -> PaxosMember:
+        """Return a stored member with the addresses at which it is reached now."""
+
     def touch(self, group: "Group") -> None:
         """Mark the group as having output, and schedule a drain."""
 
@@ -481,7 +484,8 @@ class Group:
         else:
             after = tuple(member for member in peer.members if member.sid != sid)
         try:
-            peer.change_members(after)
+            # A member that joins knows only the addresses in the log.
+            peer.change_members(tuple(map(self._owner.resolve, after)))
         except QuorateError as error:
             self._end_reconfiguration(error)
             return

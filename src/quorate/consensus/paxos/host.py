@@ -421,6 +421,9 @@ class Host(Driver):
 
     # ---- membership
 
+    def resolve(self, member: PaxosMember) -> PaxosMember:
+        return self.settings.resolve(member)
+
     def _refresh_addresses(self) -> None:
         known: dict[int, PaxosMember] = {}
         if self.settings.sid not in [member.sid for member in self.settings.members]:

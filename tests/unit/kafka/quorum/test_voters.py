@@ -130,3 +130,48 @@ def test_active_controller_can_be_removed() -> None:
     assert set(voters(nodes, 5)) == {1, 2, 3, 4} - {leader}
     nodes.kill(leader)
     nodes.until(lambda: nodes.nodes[5].metadata.leader not in (-1, leader))
+
+
+class MovingCluster(GrowingCluster):
+    """Nodes 1 to 3 are a static quorum on ``port``, and take frequent snapshots. The others start only on ``grow``."""
+
+    port = CONTROLLER_PORT
+    grow = False
+
+    def config(self, node: int) -> ServerConfig:
+        config = super().config(node)
+        host = self.address(node)
+        config.voters = {number: (address, self.port) for number, (address, _) in config.voters.items()}
+        values = {**config.values, "metadata.log.max.record.bytes.between.snapshots": 1}
+        if node <= 3:
+            values["controller.quorum.voters"] = [f"{n}@{at}:{port}" for n, (at, port) in config.voters.items()]
+        return ServerConfig(
+            node,
+            listeners=config.listeners,
+            controller_listeners=[Listener("CONTROLLER", host, self.port)],
+            voters=config.voters,
+            log_dirs=["data"],
+            values=values,
+        )
+
+    def start(self, node: int) -> None:
+        if node <= 3 or self.grow:
+            super().start(node)
+
+
+def test_controller_joins_after_the_ports_have_changed() -> None:
+    nodes = MovingCluster()
+    nodes.serve()
+    nodes.advance(5)
+    for node in (1, 2, 3):
+        nodes.kill(node)
+    nodes.port += 1
+    nodes.grow = True
+    for node in (1, 2, 3, 4, 5):
+        nodes.start(node)
+    nodes.serve()
+    # A new member has only the stored addresses.
+    nodes.kill(4)
+    nodes.start(4)
+    nodes.serve()
+    assert set(voters(nodes, 4)) == {1, 2, 3, 4, 5}
