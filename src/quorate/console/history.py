@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Hashable, Mapping
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
-Points = tuple[list[float], list[float]]
+Points = tuple[list[float], list[float | None]]
 """The times in seconds since the Unix epoch, and the value at each."""
 
 _SPAN_S: Final = 300.0
@@ -20,7 +20,7 @@ _STALE_S: Final = 10.0
 
 class _Series:
     def __init__(self) -> None:
-        self.samples: deque[tuple[float, float]] = deque()
+        self.samples: deque[tuple[float, float | None]] = deque()
         self.sampled_at = 0.0
         self.counters: Mapping[Any, int] = {}
 
@@ -28,6 +28,8 @@ class _Series:
         self.sampled_at = now
         if value is not None:
             self.samples.append((round(now, 2), round(value, 2)))
+        elif self.samples and self.samples[-1][1] is not None:
+            self.samples.append((round(now, 2), None))
         while self.samples and self.samples[0][0] < now - _SPAN_S:
             self.samples.popleft()
 
@@ -52,7 +54,7 @@ class Plots:
         return self._get(name).points()
 
     def gauge(self, name: Hashable, value: float | None) -> Points:
-        """Add a value, unless it is None, and return the plot."""
+        """Add a value, and return the plot. None is an unknown value, and leaves a gap."""
         series, now = self._get(name), self._clock()
         if now - series.sampled_at >= _STEP_S:
             series.add(now, value)

@@ -7,7 +7,9 @@ import pytest
 from quorate.console.history import Plots
 from quorate.console.query import Query, url
 from quorate.console.values import display_of, visible
+from quorate.console.views.kafka import total_lag
 from quorate.errors import UsageError
+from quorate.inspection.kafka import Group, GroupOffset
 
 
 def text_of(data: bytes, limit: int = 1000) -> str:
@@ -67,3 +69,15 @@ def test_a_rate_ignores_counters_that_appear_vanish_or_restart() -> None:
     for counters in ({"a": 100}, {"a": 110, "b": 9000}, {"b": 9004}, {"a": 500, "b": 0}):
         points = plots.rate("records", counters)
     assert points == ([1002, 1004, 1006], [5, 2, 0])
+
+
+def test_unknown_lag_is_not_zero() -> None:
+    def group(committed: int | None, lag: int | None) -> Group:
+        return Group("shop", "classic", "Empty", "", 1, [], [GroupOffset("orders", 0, committed, None, lag, None)])
+
+    known, uncommitted, offline = group(1, 4), group(None, None), group(1, None)
+    assert [total_lag(groups) for groups in ([], [known, known, uncommitted], [known, offline])] == [0, 8, None]
+    plots = Plots(iter((10.0, 20.0, 30.0, 40.0)).__next__)
+    for lag in (4, None, None):
+        plots.gauge("lag", lag)
+    assert plots.gauge("lag", 5) == ([10, 20, 40], [4, None, 5])

@@ -12,7 +12,7 @@ from quorate.console.sources import Sources, given
 from quorate.console.views import Context, Summary, counted, health
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError
-from quorate.inspection.kafka import KafkaClient, Record, Topic
+from quorate.inspection.kafka import Group, KafkaClient, Record, Topic
 
 _BYTES_MAX: Final = 4 << 20
 """The size of the records on one page, unless a single record is larger."""
@@ -31,14 +31,22 @@ def _health(topics: Sequence[Topic]) -> tuple[str, str]:
     return health(sum(len(partition.isr) < len(partition.replicas) for partition in found), "under-replicated", "warn")
 
 
+def total_lag(groups: Iterable[Group]) -> int | None:
+    """Return the lag of the groups that have committed offsets, or None if that of one is unknown."""
+    lags = [group.lag for group in groups if any(offset.committed is not None for offset in group.offsets)]
+    return None if None in lags else sum(lag or 0 for lag in lags)
+
+
 async def summary(sources: Sources) -> Summary:
     kafka = given(sources.kafka)
     everything = await kafka.topics(internal=True)
     found = [topic for topic in everything if not topic.internal]
     sources.plots.rate("throughput", _end_offsets(found))
     # The topics may be readable although the groups are not, or a coordinator is down.
+    lag = None
     with suppress(InspectionError):
-        sources.plots.gauge("lag", sum(one.lag or 0 for one in await kafka.groups(limit=_GROUPS_MAX)))
+        lag = total_lag(await kafka.groups(limit=_GROUPS_MAX))
+    sources.plots.gauge("lag", lag)
     detail = counted(sum(len(topic.partitions) for topic in found), "partition")
     return Summary(*_health(everything), len(found), "topic", detail)
 
