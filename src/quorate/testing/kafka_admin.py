@@ -15,7 +15,7 @@ from quorate.kafka.security.login import SCRAM_HASHES
 _SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SCRAM_ITERATIONS: Final = 4096
 _OPEN_STATES: Final = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"]
-_BROKER, _CLIENT_METRICS, _GROUP = 4, 16, 32
+_BROKER, _BROKER_LOGGER, _CLIENT_METRICS, _GROUP = 4, 8, 16, 32
 """Types of configuration resources."""
 _LEAVE_EPOCH: Final = -1
 _ANY: Final = 1
@@ -141,12 +141,18 @@ async def _remove_members(client: KafkaClient, address: str, name: str) -> None:
 
 
 async def dynamic_settings(client: KafkaClient) -> list[object]:
-    """Return each broker's view of the settings, ACLs, quotas and users, for comparison."""
+    """Return each broker's view of the settings, log levels, features, ACLs, quotas and users, for comparison."""
     found: list[object] = []
     for broker in (await client.cluster()).brokers:
         names = ("", str(broker.id))
         resources = [{"resource_type": _BROKER, "resource_name": name, "configuration_keys": None} for name in names]
         found.append(await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": resources}))
+        loggers = [{**resources[1], "resource_type": _BROKER_LOGGER}]
+        (result,) = (await client.request(broker.address, Api.DESCRIBE_CONFIGS, {"resources": loggers}))["results"]
+        # Only the levels are compared, because a logger appears when its module is first imported.
+        found.append({row["value"] for row in result["configs"]})
+        software = {"client_software_name": "quorate", "client_software_version": "1"}
+        found.append((await client.request(broker.address, Api.API_VERSIONS, software))["finalized_features"])
     requests: dict[Api, Message] = {
         Api.LIST_CONFIG_RESOURCES: {"resource_types": [_CLIENT_METRICS, _GROUP]},
         Api.DESCRIBE_ACLS: _ALL_ACLS,

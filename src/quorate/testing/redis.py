@@ -5,10 +5,11 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
+from pathlib import Path
 from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services.sentinel import MASTER
+from quorate.cluster.services.sentinel import MASTER, STATE_FILE
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.sentinel.protocol import resp
@@ -169,13 +170,18 @@ class SentinelService(_RespService):
             self._command(address, "SENTINEL", "DEBUG", *(str(word) for pair in periods.items() for word in pair))
 
     def _remains(self) -> object:
-        return [
+        # Some of SENTINEL SET's options cannot be read back. The lists of known servers may be saved later.
+        states = [Path(member.log).with_name(STATE_FILE).read_bytes().splitlines() for member in self.members]
+        saved = [{line for line in lines if not line.startswith(b"sentinel known-")} for lines in states]
+        return saved, [
             (
                 [
                     [_mapping(master)[name] for name in _MASTER_SETTINGS + _MASTER_STATE]
                     for master in self._command(address, "SENTINEL", "MASTERS")
                 ],
                 self._command(address, "SENTINEL", "CONFIG", "GET", "*"),
+                self._command(address, "SENTINEL", "DEBUG"),
+                [line for line in self._command(address, "INFO", "sentinel").splitlines() if b"simulate" in line],
                 self._command(address, "ACL", "LIST"),
             )
             for address in self.addresses

@@ -25,8 +25,10 @@ from confluent_kafka.admin import (
 )
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
+from tests.support.kafka_wire import Wire
 from tests.support.processes import ROOT, wait_until
 
+from quorate.common.address import split_host_port
 from quorate.testing import Cluster, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
 from quorate.testing.pool import ClusterPool
 from quorate.testing.specs import Spec
@@ -102,6 +104,29 @@ def kafka_setting(cluster: Cluster, stack: ExitStack) -> None:
         done.result(TIMEOUT_S)
 
 
+@leftover(Kafka())
+def kafka_feature(cluster: Cluster, stack: ExitStack) -> None:
+    update = {"feature": "group.version", "max_version_level": 0, "upgrade_type": 2}
+    with Wire(*split_host_port(cluster.kafka.hosts)) as wire:
+        response = wire.request("UpdateFeatures", 1, timeout_ms=1000 * TIMEOUT_S, feature_updates=[update])
+        assert response["error_code"] == 0
+        software = {"client_software_name": "test", "client_software_version": "1"}
+
+        def applied() -> bool:
+            features = wire.request("ApiVersions", 3, **software)["finalized_features"]
+            return "group.version" not in [row["name"] for row in features]
+
+        wait_until(applied, TIMEOUT_S, "the broker has applied the change")
+
+
+@leftover(Kafka())
+def kafka_log_level(cluster: Cluster, stack: ExitStack) -> None:
+    entry = {"name": "root", "config_operation": 0, "value": "ERROR"}
+    resource = {"resource_type": 8, "resource_name": "1", "configs": [entry]}
+    with Wire(*split_host_port(cluster.kafka.hosts)) as wire:
+        assert wire.request("IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]["error_code"] == 0
+
+
 @leftover(ZooKeeper())
 def zookeeper_session_of_another_process(cluster: Cluster, stack: ExitStack) -> None:
     code = (
@@ -158,10 +183,29 @@ def redis_setting(cluster: Cluster, stack: ExitStack) -> None:
         client.config_set("maxmemory", 1)
 
 
+def send_to_sentinel(cluster: Cluster, command: str) -> None:
+    with redis.Redis(*cluster.sentinel.hosts[0]) as client:
+        client.execute_command("SENTINEL", *command.split())
+
+
 @leftover(Sentinel())
 def sentinel_setting(cluster: Cluster, stack: ExitStack) -> None:
-    with redis.Redis(*cluster.sentinel.hosts[0]) as client:
-        client.execute_command("SENTINEL", "SET", "mymaster", "quorum", 2)
+    send_to_sentinel(cluster, "SET mymaster quorum 2")
+
+
+@leftover(Sentinel())
+def sentinel_setting_that_cannot_be_read(cluster: Cluster, stack: ExitStack) -> None:
+    send_to_sentinel(cluster, "SET mymaster rename-command SLAVEOF OTHER")
+
+
+@leftover(Sentinel())
+def sentinel_period(cluster: Cluster, stack: ExitStack) -> None:
+    send_to_sentinel(cluster, "DEBUG PING-PERIOD 900")
+
+
+@leftover(Sentinel())
+def sentinel_simulated_failure(cluster: Cluster, stack: ExitStack) -> None:
+    send_to_sentinel(cluster, "SIMULATE-FAILURE crash-after-election")
 
 
 @pytest.fixture(scope="module")

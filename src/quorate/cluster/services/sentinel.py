@@ -28,7 +28,7 @@ from quorate.cluster.services.table import (
 MASTER = "mymaster"
 """The master name that Redis's documentation uses."""
 _FILE = "sentinel.conf"
-_STATE = "state.conf"
+STATE_FILE = "state.conf"
 _ADDRESS = re.compile(rf"^(sentinel (?:monitor|known-replica|known-sentinel) {MASTER}) \S+ (\d+)", re.MULTILINE)
 _MONITOR = re.compile(rf"^sentinel monitor {MASTER} \S+ (\d+) (\d+)", re.MULTILINE)
 _EPOCH = re.compile(rf"^sentinel config-epoch {MASTER} (\d+)$", re.MULTILINE)
@@ -50,7 +50,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         **port_directives(layout, layout.ports["client"], f"sentinel auth-pass {MASTER}"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
-        "sentinel state-config-file": _STATE,
+        "sentinel state-config-file": STATE_FILE,
         f"sentinel monitor {MASTER}": f"{options.host_ip} {elected(layout)} {quorum}",
         f"sentinel down-after-milliseconds {MASTER}": 1000,
         f"sentinel failover-timeout {MASTER}": 10000,
@@ -58,9 +58,9 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     if options.bind != HOST:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
     text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
-    state = _read(layout, layout.number, _STATE)
+    state = _read(layout, layout.number, STATE_FILE)
     updated = _updated_state(layout, state, text, quorum)
-    return {**layout.tls_files("sentinel"), **({} if updated == state else {_STATE: updated}), _FILE: text}
+    return {**layout.tls_files("sentinel"), **({} if updated == state else {STATE_FILE: updated}), _FILE: text}
 
 
 def port_directives(layout: MemberLayout, port: int, master_password: str) -> dict[str, object]:
@@ -124,7 +124,7 @@ def elected(layout: MemberLayout) -> int:
     """Return the master's port: the one that the sentinels last agreed on, or otherwise the first server's."""
     found = []
     for number in range(1, len(layout.platform["sentinel"]) + 1):
-        state = _read(layout, number, _STATE)
+        state = _read(layout, number, STATE_FILE)
         monitor, epoch = _MONITOR.search(state), _EPOCH.search(state)
         if monitor and epoch:
             port = int(monitor[1])
