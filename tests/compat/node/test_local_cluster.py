@@ -299,6 +299,14 @@ def test_sentinel_follows_new_settings_and_addresses(shell: Shell) -> None:
     assert [found[key] for key in ("parallel-syncs", "quorum", "ip", "port")] == ["1", "2", BIND, str(port)]
 
 
+def test_sentinels_know_the_replicas_when_ready(shell: Shell) -> None:
+    """They would discover them only after up to ten seconds, and could never replace a master that died before."""
+    for _ in ("new folder", "restart"):
+        sentinels = shell.up(shell.root / "data", "--services", "sentinel=3")["sentinel"].split(",")
+        assert [master(address)["num-slaves"] for address in sentinels] == ["2"] * 3
+        shell.output("down")
+
+
 def forget_ports(folder: Path, service: str) -> None:
     """Give all members of a service other ports at the next start, as if the old ones were taken."""
     marker = json.loads((folder / MARKER).read_text())

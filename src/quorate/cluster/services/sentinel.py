@@ -46,18 +46,22 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     options = layout.options
     settings = dict(options.settings.get("sentinel", {}))
     quorum = settings.pop("quorum", str(len(layout.members) // 2 + 1))
+    master = elected(layout)
     directives = {
         **port_directives(layout, layout.ports["client"], f"sentinel auth-pass {MASTER}"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
         "sentinel state-config-file": STATE_FILE,
-        f"sentinel monitor {MASTER}": f"{options.host_ip} {elected(layout)} {quorum}",
+        f"sentinel monitor {MASTER}": f"{options.host_ip} {master} {quorum}",
         f"sentinel down-after-milliseconds {MASTER}": 1000,
         f"sentinel failover-timeout {MASTER}": 10000,
     }
     if options.bind != HOST:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
     text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
+    # Discovering the replicas takes up to ten seconds, and a master that died before could not be replaced.
+    replicas = [ports["server"] for ports in layout.platform["redis"] if ports["server"] != master]
+    text += "".join(f"sentinel known-replica {MASTER} {options.host_ip} {port}\n" for port in replicas)
     state = _read(layout, layout.number, STATE_FILE)
     updated = _updated_state(layout, state, text, quorum)
     return {**layout.tls_files("sentinel"), **({} if updated == state else {STATE_FILE: updated}), _FILE: text}
