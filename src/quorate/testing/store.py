@@ -36,11 +36,19 @@ class _Consul(HostsService):
     def _scheme(self) -> str:
         return "https" if self.ca_file else "http"
 
+    def _single_port(self) -> int:
+        """Return the HTTP port for a client that takes only one address: that of a running follower, if any."""
+        leading = self._leading()
+        return min(self.members, key=lambda member: (not member.pid, member in leading)).ports["http"]
+
     def py_consul_config(self) -> dict[str, Any]:
-        """Return the arguments for py-consul, which takes only one address: ``Consul(**kv.py_consul_config())``."""
+        """Return the arguments for py-consul: ``Consul(**kv.py_consul_config())``.
+
+        py-consul takes only one address. It gets that of a follower, so that a test can kill the leader.
+        """
         return {
             "host": HOST,
-            "port": self[1].ports["http"],
+            "port": self._single_port(),
             "token": self.token,
             "scheme": self._scheme,
             "verify": self.ca_file or True,
@@ -50,7 +58,7 @@ class _Consul(HostsService):
     def env(self) -> dict[str, str]:
         """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply."""
         values = {
-            "CONSUL_HTTP_ADDR": f"{self._scheme}://{HOST}:{self[1].ports['http']}",
+            "CONSUL_HTTP_ADDR": f"{self._scheme}://{HOST}:{self._single_port()}",
             "CONSUL_HTTP_TOKEN": self.token,
             "CONSUL_CACERT": self.ca_file,
             "CONSUL_CLIENT_CERT": self.certificate_file,

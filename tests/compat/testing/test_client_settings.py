@@ -184,6 +184,14 @@ def test_consul_and_eureka_clients(spec: Registry, monkeypatch: pytest.MonkeyPat
         assert client.catalog.service("web", consistency="consistent")[1] == []
 
 
+def test_consul_client_gets_a_running_member() -> None:
+    with Cluster(kv=3) as cluster:
+        for member in cluster.kv.members:
+            member.kill()
+            assert consul.Consul(**cluster.kv.py_consul_config()).http.port != member.ports["http"]
+            member.start()
+
+
 def test_sizes_settings_and_ports() -> None:
     port = free_row(4)
     kafka = Kafka(1, port=port, config={"num.partitions": 4, "auto.create.topics.enable": False})
