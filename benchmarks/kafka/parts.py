@@ -8,6 +8,7 @@ import json
 import re
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -325,19 +326,21 @@ def _partition(target: ClusterUnderTest) -> PartitionMetadata:
 
 
 def start(targets: Clusters, options: Options) -> Iterator[Sample]:
-    """Measure the time from restarting all three nodes to the first record acknowledged with acks=all."""
-    for number, kind in schedule(targets, options):
-        target = targets[kind]
-        for node in target.cluster.nodes:
-            node.stop()
-        started = time.perf_counter()
-        target.cluster.start()
-        target.cluster.serving()
-        served = time.perf_counter() - started
-        _write(target.producer(), target.topic(f"start-{number}", 1))
-        wrote = time.perf_counter() - started
-        figures = {"all nodes see each other (s)": served, "first acknowledged record (s)": wrote}
-        yield Sample("start", "", kind, {**figures, "memory at startup (MiB, largest node)": target.memory()})
+    """Measure the time from starting a new cluster of three nodes to the first record acknowledged with acks=all.
+
+    A restart would be unfair to Apache Kafka, whose brokers may have to wait until their old sessions expire.
+    """
+    for _, kind in schedule(targets, options):
+        with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder:
+            target = ClusterUnderTest(kind, Path(folder))
+            started = time.perf_counter()
+            with target.cluster:
+                served = time.perf_counter() - started
+                _write(target.producer(), target.topic("start", 1))
+                wrote = time.perf_counter() - started
+                figures = {"all nodes see each other (s)": served, "first acknowledged record (s)": wrote}
+                figures["memory at startup (MiB, largest node)"] = target.memory()
+        yield Sample("start", "", kind, figures)
 
 
 def _write(producer: Producer, topic: str) -> None:
