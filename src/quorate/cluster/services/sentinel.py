@@ -59,11 +59,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     if options.bind != HOST:
         directives |= {"protected-mode": "no", "sentinel announce-ip": options.host_ip}
     text = directives_file({**directives, **{_directive(key): value for key, value in settings.items()}})
-    # Discovering the replicas takes up to ten seconds, and a master that died before could not be replaced.
-    replicas = [ports["server"] for ports in layout.platform["redis"] if ports["server"] != master]
-    text += "".join(f"sentinel known-replica {MASTER} {options.host_ip} {port}\n" for port in replicas)
     state = _read(layout, layout.number, STATE_FILE)
-    updated = _updated_state(layout, state, text, quorum)
+    updated = _updated_state(layout, state, text, quorum) if state else _initial_state(layout, master)
     return {**layout.tls_files("sentinel"), **({} if updated == state else {STATE_FILE: updated}), _FILE: text}
 
 
@@ -102,6 +99,15 @@ def _directive(key: str) -> str:
     from quorate.sentinel.config.sentinel_directives import line_start
 
     return line_start(key, MASTER)
+
+
+def _initial_state(layout: MemberLayout, master: int) -> str:
+    """Return a state that lists the replicas of the master with the port ``master``.
+
+    Discovering them takes up to ten seconds, and a master that died before could not be replaced.
+    """
+    replicas = [ports["server"] for ports in layout.platform["redis"] if ports["server"] != master]
+    return "".join(f"sentinel known-replica {MASTER} {layout.options.host_ip} {port}\n" for port in replicas)
 
 
 def _updated_state(layout: MemberLayout, state: str, text: str, quorum: str) -> str:
