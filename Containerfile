@@ -6,7 +6,7 @@
 #
 # BASE is an image with Python 3.11 or newer. PIP_INDEX_URL overrides pip's default package index.
 
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
 ARG PIP_INDEX_URL
