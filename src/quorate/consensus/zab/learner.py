@@ -104,7 +104,9 @@ class Learner:
         elif isinstance(packet, Commits):
             self._receive_commit(packet.last)
         elif isinstance(packet, Ping):
-            self._replica.outbox.send(link, Ping(packet.zxid, b""))
+            # Apache's leader drops a learner that sends anything else before its acknowledgement of NEWLEADER.
+            if self.phase == LearnerPhase.SERVING:
+                self._replica.outbox.send(link, Ping(packet.zxid, b""))
         elif isinstance(packet, Service):
             self._replica.events.append(Received(link, packet))
         elif isinstance(packet, LeaderInfo):

@@ -11,6 +11,7 @@ from quorate.consensus.zab.messages import (
     LeaderInfo,
     Message,
     NewLeader,
+    Ping,
     Proposals,
     Snap,
     State,
@@ -66,6 +67,14 @@ def test_proposals_after_newleader_wait_for_its_writes() -> None:
     solo.receive(-1, Proposals(entries(7, 1, 2)))
     assert [type(write) for write in solo.persist()] == [StoreCurrentEpoch, Append]
     assert solo.take(-1) == [NEWLEADER_ACK, Acks(zxid(7, 1), zxid(7, 2))]
+
+
+def test_no_ping_response_precedes_the_newleader_acknowledgement() -> None:
+    """Apache's leader pings during synchronization, but drops a learner whose next packet is not that ACK."""
+    solo = learner()
+    solo.receive(-1, Diff(0), NewLeader(first_zxid(7)), Ping(0))
+    solo.persist()
+    assert solo.take(-1) == [NEWLEADER_ACK]
 
 
 def test_proposals_of_the_epoch_that_came_before_newleader_are_acknowledged() -> None:
