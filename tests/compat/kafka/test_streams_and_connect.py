@@ -299,7 +299,8 @@ def test_connect(cluster: Cluster, tmp_path: Path) -> None:
             worker.request("PUT", "source/config", source)
             worker.request("PUT", "sink/config", sink)
             work.until(lambda: bool(delivered()), "the sink writes")
-            source["batch.size"] = "100"
+            # After a full batch, FileStreamSource holds back the rest of its buffer until the file grows.
+            source["batch.size"] = "1000000"
             worker.request("PUT", "source/config", source)
             work.until(compacted_after_pause, "the config topic and the status topic are compacted")
             work.until_compacted("connect-offsets")

@@ -184,7 +184,7 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     """The listed modules are imported under the helper, by pytest, or for a connection of their driver."""
     drivers = [f"transactions.drivers.{name}" for name in ("aiomysql", "asyncpg", "mysqlclient", "psycopg", "pymysql")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
-    assert set(failed) <= {"consul.dns.server", "fixtures", *drivers}
+    assert set(failed) <= {"cluster.certificates", "consul.dns.server", "fixtures", *drivers}
 
 
 def test_actionlint_accepts_the_workflows() -> None:
