@@ -98,7 +98,7 @@ def _trust_store(security: SecurityConfig, listener: str) -> StoreFile | None:
             raise security.error(listener, "ssl.truststore.password", "needs ssl.truststore.location too")
     java = security.system_properties
     if store is None and java.get(TRUST_STORE):
-        # JKS and PKCS12 files are told apart by their content, so the type does not matter.
+        # The loader detects JKS and PKCS12 from the content, so the type does not matter.
         store = StoreFile(java[TRUST_STORE], JKS, java.get(f"{TRUST_STORE}Password", ""))
     return store and store._replace(trusts_own=True)
 

@@ -133,7 +133,7 @@ class ProducerStateManager:
         """No transaction marker comes after this offset. It is -1 if no marker is known."""
         self.states: dict[int, ProducerStateEntry] = {}
         self.rejected: dict[int, tuple[int, int, int]] = {}
-        """For each producer without batches that this leader has told to retry: its epoch, and the sequence numbers of
+        """For each producer without batches that got a retriable error here: its epoch, and the sequence numbers of
         the first and the last batch in its latest round of attempts."""
         self._open: dict[int, int] = {}
         """The producer of each open transaction, keyed and ordered by the transaction's first offset."""

@@ -82,7 +82,7 @@ class SaslServerAuthenticator:
     ) -> None:
         """Read the settings of each SASL listener. Raises ConfigError.
 
-        Unless sessions are ``renewable``, clients are not told their lifetime, and so never re-authenticate.
+        Unless sessions are ``renewable``, the server sends no lifetime, so clients never re-authenticate.
         """
         self._env = env
         self._image = image
