@@ -14,11 +14,14 @@ The table ``sentinel`` applies to the Redis servers too.
 import re
 from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address
+from pathlib import Path
 
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
 from quorate.errors import ConfigError
 
+_RECORD = "secured"
+"""A file in the data directory, with a line such as ``kafka tls`` for each protection of a service's last start."""
 _SASL = ("kafka", "zookeeper")
 _USER = re.compile(r"[\w.-]+", re.ASCII)
 _PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
@@ -70,6 +73,20 @@ def secured_options(options: ClusterOptions, file: str, started: Collection[str]
     with importing("tls", "generating certificates"):
         from quorate.cluster.certificates import generate
     return options._replace(security=found, certificates=generate(options.host, options.host_ip))
+
+
+def record_protections(folder: str, options: ClusterOptions, started: Collection[str]) -> str:
+    """Record how the ``started`` services are protected. Return a warning line if one has lost a protection, or ""."""
+    record = Path(folder, _RECORD)
+    before = set(record.read_text(errors="replace").splitlines()) if record.exists() else set()
+    now = {line for line in before if line.partition(" ")[0] not in started}
+    for name, security in options.security.items():
+        required = {"password": bool(security.users), "tls": security.tls, "mutual": security.mutual}
+        now |= {f"{name} {protection}" for protection, present in required.items() if present}
+    if now != before:
+        record.write_text("".join(f"{line}\n" for line in sorted(now)))
+    lost = ", ".join(sorted(before - now))
+    return lost and f"warning: --security applies to one start; no longer required: {lost}\n"
 
 
 def secured_probes(service: Service, credentials: Mapping[str, str]) -> Service:

@@ -372,6 +372,19 @@ def test_security_that_would_not_hold_is_refused(shell: Shell, text: str, words:
     assert message in done.stderr
 
 
+def test_start_without_the_earlier_security_gets_a_warning(shell: Shell) -> None:
+    (shell.cwd / "security.toml").write_text('[kv]\npassword = "secret"\n')
+    secured = ("--services", "kv=1", "--security", "security.toml")
+    starts = (secured, secured, ("--services", "kafka=1"), ("--services", "kv=1"))
+    warned = []
+    for words in starts:
+        done = shell.try_up(shell.root / "data", *words)
+        assert done.returncode == 0, done
+        warned.append("no longer required: kv password" in done.stderr)
+        shell.output("down")
+    assert warned == [False, False, False, True]
+
+
 def test_all_addresses_get_a_warning_and_the_advertised_name(shell: Shell) -> None:
     words = ("--services", "kafka=1", "--bind", "0.0.0.0", "--advertise", BIND)
     done = shell.try_up(shell.root / "data", *words)

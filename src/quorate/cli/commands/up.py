@@ -15,7 +15,7 @@ from quorate.cli import detach, logs, output, up_options
 from quorate.cluster import console_launcher, discovery
 from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
-from quorate.cluster.security import secured_options, secured_probes
+from quorate.cluster.security import record_protections, secured_options, secured_probes
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
@@ -97,6 +97,7 @@ def run(arguments: argparse.Namespace) -> int:
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
     folder.write(wanted)
+    sys.stderr.write(record_protections(folder.path, options, wanted))
     children = _children(folder, wanted, arguments.log_level)
     description = discovery.describe(folder, wanted)
     lines = ["ready", *(f"{name} {','.join(addresses)}" for name, addresses in description["advertised"].items())]
