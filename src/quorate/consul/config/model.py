@@ -1,0 +1,194 @@
+"""The resolved settings of an agent, with Consul's names and defaults. All durations are in seconds.
+
+Every field must have an effect. A setting without one has no field here, and is warned about or refused when it is
+loaded.
+
+Source: Consul's documentation ("Agent configuration") and the ``DebugConfig`` of Consul 1.8.7.
+"""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+Address = tuple[str, int]
+"""An IP address without brackets, and a port."""
+_EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
+
+
+class Definition(NamedTuple):
+    """A service or a check from a configuration file."""
+
+    body: Mapping[str, Any]
+    """The JSON of ``PUT /v1/agent/service/register`` or ``PUT /v1/agent/check/register``."""
+    token: str = ""
+    """The token that registers it in the catalog. If it is empty, the agent's default token does."""
+    source: str = ""
+    """Where it is defined, such as ``web.hcl:3``, for error messages."""
+
+
+class AclConfig(NamedTuple):
+    """The ``acl`` block, or the legacy ``acl_*`` keys. A token that is not set is empty."""
+
+    enabled: bool = False
+    default_policy: str = "allow"
+    """``allow`` or ``deny``."""
+    down_policy: str = "extend-cache"
+    """What a client does while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
+    token_ttl: float = 30.0
+    """How long a client caches a resolved token."""
+    initial_management_token: str = ""
+    agent_token: str = ""
+    """The token for the agent's own node and liveness. If it is empty, ``default_token`` is used."""
+    default_token: str = ""
+    """The token of requests and DNS queries that carry none."""
+    agent_recovery_token: str = ""
+    """A token that the agent accepts without a server: ``agent:write`` on itself, and ``node:read`` on all nodes."""
+
+
+class TlsConfig(NamedTuple):
+    """The TLS settings of one protocol. A file that is not set is empty. ``cert_file`` comes with ``key_file``."""
+
+    ca_file: str = ""
+    ca_path: str = ""
+    """A directory of PEM files, which is used if ``ca_file`` is empty."""
+    cert_file: str = ""
+    key_file: str = ""
+    verify_incoming: bool = False
+    """Whether incoming connections must use TLS with a client certificate."""
+    verify_outgoing: bool = False
+    """Whether connections to servers use TLS. Only for ``internal_rpc``; ``verify_server_hostname`` implies it."""
+    verify_server_hostname: bool = False
+    """Whether a server's certificate must name ``server.<datacenter>.<domain>``. Otherwise no name is checked."""
+    min_version: str = "TLSv1_2"
+    """A member of ``ssl.TLSVersion``: ``TLSv1_2`` or ``TLSv1_3``."""
+
+
+class DnsConfig(NamedTuple):
+    """The ``dns_config`` block, with ``recursors`` and ``alt_domain``."""
+
+    alt_domain: str = ""
+    """A second domain, in lower case and without dots at its ends, or empty."""
+    recursors: tuple[Address, ...] = ()
+    """The servers for names outside the domain."""
+    recursor_timeout: float = 2.0
+    node_ttl: float = 0.0
+    service_ttl: Mapping[str, float] = _EMPTY
+    """By service name. A name that ends in ``*`` is a prefix, and the longest prefix wins."""
+    only_passing: bool = False
+    enable_truncate: bool = False
+    udp_answer_limit: int = 3
+    a_record_limit: int = 0
+    """0 means no limit."""
+
+
+class HttpConfig(NamedTuple):
+    """The ``http_config`` block."""
+
+    response_headers: Mapping[str, str] = _EMPTY
+    block_endpoints: tuple[str, ...] = ()
+    """Path prefixes that get status 403."""
+    allow_write_http_from: tuple[str, ...] = ()
+    """Networks in CIDR notation. If there are any, other clients may only use GET, HEAD and OPTIONS."""
+
+
+class Limits(NamedTuple):
+    """The ``limits`` block. Sizes are in bytes."""
+
+    http_max_conns_per_client: int = 200
+    """0 means no limit."""
+    kv_max_value_size: int = 512 << 10
+    txn_max_req_len: int = 512 << 10
+
+
+class ZooKeeperConfig(NamedTuple):
+    """The ``zookeeper`` block, which Consul does not have. Only servers use it."""
+
+    ensemble: str = ""
+    """The connection string of an external ensemble. If it is empty, each server runs a member of its own."""
+    credentials: str = ""
+    """As ``credentials`` in ``[registry]``: ``name:password``, ``sasl:name:password``, or empty."""
+    curator_path: str = ""
+    """The path under which Curator's clients find services. Empty selects the registry's default; ``off`` none."""
+
+
+class AgentConfig(NamedTuple):
+    """All settings of one agent."""
+
+    node_name: str
+    node_id: str = ""
+    """A UUID in lower case. If it is empty, the agent generates one and keeps it in ``data_dir``."""
+    node_meta: Mapping[str, str] = _EMPTY
+    datacenter: str = "dc1"
+    domain: str = "consul"
+    """In lower case and without dots at its ends."""
+    data_dir: str = ""
+    """Empty only with ``dev``, which keeps nothing."""
+
+    dev: bool = False
+    server: bool = False
+    bootstrap_expect: int = 0
+    """The number of servers that form a new cluster. It is 1 with ``-bootstrap`` or ``-dev``, and 0 to only join."""
+
+    bind_addr: str = "127.0.0.1"
+    """The IP address that ports for other agents listen on. It may be ``0.0.0.0`` or ``::``."""
+    advertise_addr: str = "127.0.0.1"
+    """The node's IP address in the catalog, at which other agents reach it. It is never a wildcard."""
+    tagged_addresses: Mapping[str, str] = _EMPTY
+    """The node's ``TaggedAddresses``, with ``lan``, ``wan`` and their ``_ipv4`` or ``_ipv6`` forms."""
+    serf_lan_port: int = 8301
+    """The agent port, which ``retry_join`` names."""
+    serf_wan_port: int = 8302
+    """A port that a server may use for other servers, or -1."""
+    server_port: int = 8300
+    """A port that a server may use for other servers."""
+    http_addresses: tuple[Address, ...] = (("127.0.0.1", 8500),)
+    """The listen addresses. Like the next two, it is empty if the port is -1."""
+    https_addresses: tuple[Address, ...] = ()
+    dns_addresses: tuple[Address, ...] = (("127.0.0.1", 8600),)
+
+    start_join: tuple[Address, ...] = ()
+    """Hosts (names or IP addresses) and agent ports. The agent fails to start unless it reaches one of them."""
+    retry_join: tuple[Address, ...] = ()
+    """Hosts and agent ports that the agent tries until one responds."""
+    retry_interval: float = 30.0
+    retry_max: int = 0
+    """The number of retries after which the agent exits with status 1. 0 means no limit."""
+    encrypt: bytes = b""
+    """The gossip key (16, 24 or 32 bytes), or empty. In Consul, only agents that know it can join."""
+    leave_on_terminate: bool = True
+    """Whether SIGTERM makes the agent leave the cluster before it exits. The default is False on a server."""
+    skip_leave_on_interrupt: bool = False
+    """Whether SIGINT makes the agent exit without leaving. The default is True on a server."""
+
+    services: tuple[Definition, ...] = ()
+    checks: tuple[Definition, ...] = ()
+    enable_local_script_checks: bool = False
+    """Whether checks from configuration files may run programs. ``enable_script_checks`` implies it."""
+    enable_script_checks: bool = False
+    """Whether checks from the HTTP API may run programs."""
+    check_update_interval: float = 300.0
+    """How long a change of only a check's output may wait before it is sent to the catalog. 0 sends it at once."""
+    check_output_max_size: int = 4096
+    discard_check_output: bool = False
+    enable_agent_tls_for_checks: bool = False
+    """Whether checks use the agent's authority and certificate."""
+
+    session_ttl_min: float = 10.0
+    rpc_hold_timeout: float = 7.0
+    """How long a forwarded request is retried while there is no server or no leader."""
+    acl: AclConfig = AclConfig()
+    https_tls: TlsConfig = TlsConfig()
+    internal_tls: TlsConfig = TlsConfig()
+    """For connections between agents and servers (Consul's ``internal_rpc``)."""
+    dns: DnsConfig = DnsConfig()
+    http: HttpConfig = HttpConfig()
+    limits: Limits = Limits()
+    zookeeper: ZooKeeperConfig = ZooKeeperConfig()
+
+    log_level: str = "info"
+    """``debug``, ``info``, ``warning`` or ``error``. The command applies it, and also handles the next two fields."""
+    pid_file: str = ""
+    warnings: tuple[str, ...] = ()
+    """A sentence for each setting that has no effect."""
+    argv: tuple[str, ...] = ()
+    """The flags that this was loaded from. ``load(config.argv)`` reads the files again, for a reload."""
