@@ -16,7 +16,7 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.responses import JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, SERF_HEALTH, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 
 CACHE_BYTES_MAX = 32 << 20
@@ -26,7 +26,12 @@ CACHE_BYTES_MAX = 32 << 20
 INTERNAL_PREFIX = "_consul_"
 """The name prefix of node records that hold internal data, such as events, and are not real nodes."""
 CONSUL_SERVICE = "consul"
-"""The name of the service whose instances are the members themselves."""
+"""The name of the service whose instances are the members themselves.
+
+Each is on the node that has the member's name, so a server's member must be named after its agent's node.
+"""
+NODE_HEADER = "x-quorate-node"
+"""The header in which an agent names its node when it forwards a request."""
 
 
 def _port(address: str) -> int:
@@ -167,6 +172,23 @@ class CatalogBackend:
         address = ip_address(request.peer[0].partition("%")[0])
         mapped = getattr(address, "ipv4_mapped", None) or address
         return self.host if mapped.is_loopback and self.host else str(mapped)
+
+    def node_of_request(self, request: Request) -> str:
+        """Return the name of the caller's node: the one that a forwarding agent names, or else the client address's.
+
+        The node of an address is in the catalog only while it has a service or a check.
+        """
+        return request.headers.get(NODE_HEADER) or OWN_NODE
+
+    def node_check_status(self, node: str, id_: str) -> str:
+        """Return the status of a check of the node or of one of its services; empty if there is no such check.
+
+        For a client address's node, which has no agent, ``serfHealth`` counts as passing.
+        """
+        if node == OWN_NODE:
+            return PASSING if id_ == SERF_HEALTH else self.check_status(id_)
+        holders = (self.catalog.nodes().get(node) or Node(node), *self.catalog.on_node(node))
+        return next((check.status for holder in holders if (check := holder.check(id_)) is not None), "")
 
     def agent_instances(self) -> list[Instance]:
         """Return the instances on ``OWN_NODE``, sorted by ID. For equal IDs, Consul registrations come first."""

@@ -29,6 +29,9 @@ TCP: Final = "tcp"
 GRPC: Final = "grpc"
 SCRIPT: Final = "script"
 
+SERF_HEALTH: Final = "serfHealth"
+"""The ID of the node check that shows whether the node's agent is alive."""
+
 NEVER: Final = -1
 _VERSION: Final = 1
 
@@ -141,6 +144,8 @@ class Node(NamedTuple):
     checks: tuple[Check, ...] = ()
     extra: Mapping[str, Any] = {}
     owner: str = ""
+    agent: bool = False
+    """True if an agent runs the checks of the node and its services. Members then only expire ``SERF_HEALTH``."""
     created: int = 0
     modified: int = 0
     created_ms: int = 0

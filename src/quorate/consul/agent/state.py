@@ -1,0 +1,77 @@
+"""The interface between the handlers of ``/v1/agent`` and the services and checks of one node.
+
+An agent implements it with its local state. A registry member implements it over the catalog, for a client that has no
+agent. The handlers parse requests and check ACLs; an implementation stores records and runs checks.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple, Protocol
+
+from quorate.net.http.message import Request
+from quorate.registry.catalog.records import Check, Instance, Node
+
+Done = Callable[[str], None]
+"""Receives an empty string once a write is durable and visible to reads, or else the text of a 500 response."""
+
+
+class CheckLocation(NamedTuple):
+    """A check and its service, which is None for a node check."""
+
+    instance: Instance | None
+    check: Check
+
+
+class AgentState(Protocol):
+    """One node's services and checks.
+
+    Service IDs are unique on the node, and so are check IDs. An ``instance`` argument is a record that a read has just
+    returned, except in ``add_service``; None stands for the node. ``token`` is the ACL token of the request, with which
+    an agent writes the record to the catalog. It is empty if the request has none. Removals are idempotent.
+    """
+
+    def node(self) -> Node:
+        """Return the node with its own checks. They include ``_node_maintenance`` but not ``serfHealth``."""
+
+    def services(self) -> Iterable[Instance]:
+        """Return the services, in any order."""
+
+    def service(self, id_: str) -> Instance | None:
+        """Return the service with this ID, or None."""
+
+    def locate_check(self, id_: str) -> CheckLocation | None:
+        """Return the check with this ID, of the node or of any service, or None."""
+
+    def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
+        """Call ``changed`` once, at the next change of a service. Return a function that cancels the watch."""
+
+    def validate_checks(self, checks: Sequence[Check]) -> None:
+        """Raise HttpError if one of the checks may not be registered over HTTP, such as a disabled script."""
+
+    def add_service(self, instance: Instance, keep_checks: bool, token: str, done: Done) -> None:
+        """Add a service, or replace the one with its ID. Its maintenance mode is kept.
+
+        A check with an empty status keeps its status and output, and is critical if it is new. A node check with the
+        ID of one of the checks is removed. With ``keep_checks``, existing checks that ``instance`` lacks are kept.
+        """
+
+    def remove_service(self, instance: Instance, done: Done) -> None:
+        """Remove a service and its checks."""
+
+    def set_maintenance(self, instance: Instance, enable: bool, reason: str, token: str, done: Done) -> None:
+        """Set or clear a service's maintenance mode: ``override`` is ``OUT_OF_SERVICE``, with ``reason``."""
+
+    def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
+        """Add a check, or replace the one with its ID, whose status and output are kept.
+
+        A service's check also replaces a node check with its ID. The node's maintenance mode is a check without a kind.
+        """
+
+    def remove_check(self, instance: Instance | None, id_: str, done: Done) -> None:
+        """Remove a check."""
+
+    def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
+        """Set a TTL check's status and output, and restart its TTL."""
+
+
+StateOf = Callable[[Request], AgentState]
+"""Returns the state of the node that a request is about. An agent always returns its own."""
