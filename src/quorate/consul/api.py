@@ -6,13 +6,17 @@ from collections.abc import Mapping
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.acl_api import static_endpoints
 from quorate.consul.agent.status import AGENT_SELF
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import DEFAULT_DATACENTER, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.net.http.message import Request, Response
 
 
 def create_router(
-    access: AclResolver, *, store: Mapping[str, Endpoint] | None = None, registry: Mapping[str, Endpoint] | None = None
+    access: AclResolver,
+    datacenter: str = DEFAULT_DATACENTER,
+    *,
+    store: Mapping[str, Endpoint] | None = None,
+    registry: Mapping[str, Endpoint] | None = None,
 ) -> Router:
     """Return the router for a node that runs the key-value store, the registry or both.
 
@@ -20,6 +24,7 @@ def create_router(
 
     Args:
         access: Resolves the clients' tokens.
+        datacenter: The only name that ``?dc=`` may have.
         store: The endpoints from ``store_endpoints``.
         registry: The endpoints from ``registry_endpoints``, and those from ``managed_endpoints`` if tokens can be
             created over HTTP.
@@ -27,7 +32,7 @@ def create_router(
     endpoints = {**static_endpoints.endpoints(access), **(store or {}), **(registry or {})}
     if store and registry:
         endpoints[AGENT_SELF] = _combine_agent_self(store[AGENT_SELF], registry[AGENT_SELF])
-    return Router(endpoints, access)
+    return Router(endpoints, access, datacenter)
 
 
 def _combine_agent_self(store: Endpoint, registry: Endpoint) -> Endpoint:

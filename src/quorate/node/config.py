@@ -7,6 +7,7 @@ file::
     id = 1
     data_dir = "data/1"             # only with [kv]
     hosts = ["store.example"]       # host names that HTTP clients use, besides those in [[kv.members]]
+    datacenter = "dc1"              # the name in Consul's API and in DNS; the same on all nodes
 
     [kv]
     cluster = "orders"              # members of a cluster with another name are rejected
@@ -33,7 +34,8 @@ file::
     curator = "/services"           # the base path for Curator and Spring clients; "off" disables it
     spring = false                  # true publishes metadata in a form that only Spring Cloud clients can read
     enable_script_checks = false    # true lets any client that may register a service run programs on the nodes
-    dns = "0.0.0.0:8600"            # serves the domain consul. over UDP and TCP; requires dnspython
+    dns = "0.0.0.0:8600"            # serves DNS over UDP and TCP
+    domain = "consul"               # with alt_domain, recursors and dns_config: see ``quorate.consul.dns.settings``
     http = "10.0.0.1:8500"          # the advertised address; only without [kv], whose address is used otherwise
     listen = "0.0.0.0:8500"         # the bind address, if it differs; only without [kv]
 
@@ -53,6 +55,7 @@ New TLS files are reloaded without a restart.
 """
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -65,6 +68,9 @@ from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consensus.paxos.settings import default_heartbeat
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.acl.resolver import load as load_access
+from quorate.consul.dns.settings import DnsSettings
+from quorate.consul.dns.settings import load as load_dns
+from quorate.consul.http.responses import DEFAULT_DATACENTER
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.kv.settings import load as load_consul
 from quorate.errors import ConfigError
@@ -113,6 +119,7 @@ class KvConfig(NamedTuple):
     listen: Mapping[str, str]
     consul: ConsulSettings
     tls: TlsConfig | None
+    datacenter: str = DEFAULT_DATACENTER
 
     @property
     def myself(self) -> PaxosMember:
@@ -147,6 +154,8 @@ class RegistryConfig(NamedTuple):
     """True if the Curator clients are Spring Cloud clients."""
     script_checks: bool
     """True if members may run programs as health checks."""
+    datacenter: str = DEFAULT_DATACENTER
+    dns_settings: DnsSettings = DnsSettings()
 
 
 class NodeConfig(NamedTuple):
@@ -181,17 +190,28 @@ def load(file: str) -> NodeConfig:
     if kv_table is None and node.has("data_dir"):
         raise ConfigError("node.data_dir: the registry keeps everything on its ensemble and has no data folder", file)
     data_dir = "" if kv_table is None else _path(node, "data_dir")
+    datacenter = _datacenter(node)
     node.reject_unknown_keys()
 
-    kv = None if kv_table is None else _kv(kv_table, sid, data_dir, tls)
+    kv = None if kv_table is None else _kv(kv_table, sid, data_dir, tls, datacenter)
     shared_address = "" if kv is None else kv.myself.addresses["http"]
-    registry = _registry(top.table("registry"), sid, shared_address, page) if has_registry else None
+    registry = _registry(top.table("registry"), sid, shared_address, page, datacenter) if has_registry else None
     return NodeConfig(sid, kv, registry, tls, access, hosts)
 
 
 def _path(table: Table, key: str) -> str:
     """Return the path in ``key``, resolved against the directory of the configuration file."""
     return os.path.join(os.path.dirname(os.path.abspath(table.file)), table.text(key))
+
+
+def _datacenter(table: Table) -> str:
+    """Return the datacenter's name in lower case, as Consul does."""
+    name = table.text("datacenter", DEFAULT_DATACENTER)
+    if not re.fullmatch(r"[A-Za-z0-9_-]{1,63}", name):
+        raise ConfigError(
+            f'{table.key("datacenter")}: expected up to 63 letters, digits, "-" and "_", found {name!r}', table.file
+        )
+    return name.lower()
 
 
 def _tls(table: Table) -> TlsConfig:
@@ -205,7 +225,7 @@ def _tls(table: Table) -> TlsConfig:
     return config
 
 
-def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfig:
+def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter: str) -> KvConfig:
     members = tuple(sorted(map(_member, table.tables("members")), key=lambda member: member.sid))
     sids = [member.sid for member in members]
     if len(set(sids)) != len(sids):
@@ -245,6 +265,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         listen=_listen(table.table("listen")) if table.has("listen") else {},
         consul=load_consul(table.table("consul")) if table.has("consul") else ConsulSettings(),
         tls=tls,
+        datacenter=datacenter,
     )
     table.reject_unknown_keys()
     return config
@@ -283,7 +304,7 @@ def _shards(table: Table) -> tuple[bytes, ...]:
 
 
 def _registry(
-    table: Table, sid: int, shared_address: str, page: Mapping[str, Sequence[tuple[str, int]]]
+    table: Table, sid: int, shared_address: str, page: Mapping[str, Sequence[tuple[str, int]]], datacenter: str
 ) -> RegistryConfig:
     """Parse ``[registry]``. ``shared_address`` is the store's HTTP address, or empty if the node has no store."""
     ensemble = _address_list(table, "ensemble")
@@ -313,6 +334,8 @@ def _registry(
         credentials=credentials,
         spring=table.boolean("spring", False),
         script_checks=table.boolean("enable_script_checks", False),
+        datacenter=datacenter,
+        dns_settings=load_dns(table),
     )
     table.reject_unknown_keys()
     return config

@@ -3,6 +3,7 @@
 from quorate.common.extras import importing
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.dns.tcp import DnsTcpServer
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.errors import UsageError
@@ -18,13 +19,14 @@ class DnsListener:
         env: AsyncioEnvironment,
         backend: CatalogBackend,
         queries: QueryEndpoints,
+        settings: DnsSettings,
         authorizer: Authorizer,
         host: str,
         port: int,
     ) -> None:
         with importing("dns", "registry.dns"):
             from quorate.consul.dns.server import DnsServer
-        server = DnsServer(backend, queries, authorizer)
+        server = DnsServer(backend, queries, settings, authorizer)
         self._datagrams = DatagramListener(env.loop, host, port, server.datagram)
         try:
             self._connections = env.listen(host, port, DnsTcpServer(env, server.handle).accept)

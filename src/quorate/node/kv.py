@@ -119,12 +119,14 @@ class KvProcess:
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
         agent = OWN_NODE if registry is not None else ""
-        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent)
+        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent, config.datacenter)
         if registry is not None:
             self._session_checks = SessionChecks(env, backend, registry.consul)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul)
-        consul = create_router(self._access, store=store, registry=None if registry is None else registry.endpoints)
+        consul = create_router(
+            self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
+        )
 
         def route(request: Request) -> Response | Pending:
             if request.path == STATUS:

@@ -70,7 +70,7 @@ class RegistryPart:
         self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
         self._eureka_address = config.eureka.listen
         self._eureka_listener: Listener | None = None
-        backend = self.consul = CatalogBackend(env, self.registry, config.address, backlog)
+        backend = self.consul = CatalogBackend(env, self.registry, config.address, backlog, config.datacenter)
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and config.credentials:
@@ -82,7 +82,9 @@ class RegistryPart:
             self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted
         )
         self._dns = (
-            DnsListener(env, backend, queries, access.anonymous, *split_host_port(config.dns)) if config.dns else None
+            DnsListener(env, backend, queries, config.dns_settings, access.anonymous, *split_host_port(config.dns))
+            if config.dns
+            else None
         )
         # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
         self.endpoints[EUREKA] = Endpoint(
@@ -157,7 +159,7 @@ class RegistryProcess:
         self._tls = NodeTls(env, tls)
         backlog = Backlog(env)
         self._part = part = RegistryPart(env, self._tls.members, config, access, backlog)
-        consul = create_router(access, registry=part.endpoints)
+        consul = create_router(access, config.datacenter, registry=part.endpoints)
 
         def route(request: Request) -> Response | Pending:
             return consul(request) if request.path.startswith("/v1/") else part.route(request)

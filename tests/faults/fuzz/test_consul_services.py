@@ -14,6 +14,7 @@ from tests.support.registry_nodes import RegistryNodes
 
 from quorate.consul.dns.names import question
 from quorate.consul.dns.server import DnsServer
+from quorate.consul.dns.settings import DnsSettings
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 
@@ -63,7 +64,7 @@ class _UnloadedBackend:
 
 def test_no_datagram_raises() -> None:
     rng = random.Random(SEED)
-    server = DnsServer(_UnloadedBackend(), _UnloadedBackend())  # type: ignore[arg-type]
+    server = DnsServer(_UnloadedBackend(), _UnloadedBackend(), DnsSettings())  # type: ignore[arg-type]
     whole = dns.message.make_query("_web._tcp.service.consul", "SRV", use_edns=0).to_wire()
     for _ in range(20_000):
         query = bytearray(whole)
@@ -72,4 +73,6 @@ def test_no_datagram_raises() -> None:
         response = server.datagram(bytes(query[: rng.randrange(len(query) + 1)]), "127.0.0.1")
         assert response is None or response[:2] == bytes(query[:2])
     for _ in range(20_000):
-        question([rng.choice(["", "_", "service", "node", "addr", "dc1", "web"]) for _ in range(rng.randrange(6))])
+        question(
+            [rng.choice(["", "_", "service", "node", "addr", "dc1", "web"]) for _ in range(rng.randrange(6))], "dc1"
+        )

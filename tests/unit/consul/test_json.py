@@ -26,7 +26,7 @@ def host_check(host: str, id_: str = "disk") -> Check:
 def test_service_without_address_uses_its_host_address() -> None:
     found = registered("10.0.0.5", b'{"Name": "web", "Port": 80}')
     assert found.address == "10.0.0.5"
-    entry = health_json(found, Node(OWN_NODE))
+    entry = health_json(found, Node(OWN_NODE), "dc1")
     assert (entry["Node"]["Address"], entry["Service"]["Address"]) == ("10.0.0.5", "")
 
 
@@ -34,7 +34,7 @@ def test_host_check_applies_only_to_services_on_that_host() -> None:
     node = Node(OWN_NODE, checks=(host_check("10.0.0.5"), host_check("10.0.0.6")))
 
     def checks(host: str) -> list[Any]:
-        entry = health_json(registered(host, b'{"Name": "web"}'), node)
+        entry = health_json(registered(host, b'{"Name": "web"}'), node, "dc1")
         return [(check["CheckID"], check["Status"]) for check in entry["Checks"]]
 
     serf = ("serfHealth", "passing")
@@ -44,7 +44,7 @@ def test_host_check_applies_only_to_services_on_that_host() -> None:
 
 def test_fields_of_newer_clients_are_preserved() -> None:
     body = b'{"Name": "web", "Ports": [{"Name": "http", "Port": 80, "Default": true}], "AI": {"Role": "agent"}}'
-    entry = health_json(registered("10.0.0.5", body), Node(OWN_NODE))
+    entry = health_json(registered("10.0.0.5", body), Node(OWN_NODE), "dc1")
     assert entry["Service"]["Ports"][0]["Name"] == "http"
     assert entry["Service"]["AI"] == {"Role": "agent"}
 
@@ -53,7 +53,7 @@ def test_malformed_stored_fields_are_omitted() -> None:
     malformed = Instance(
         "web", "w", extra={"consul": {"Proxy": 5, "TaggedAddresses": "x", "host": None, "Address": []}}
     )
-    entry = health_json(malformed, Node(OWN_NODE))
+    entry = health_json(malformed, Node(OWN_NODE), "dc1")
     assert entry["Service"]["Proxy"] == {"MeshGateway": {}, "Expose": {}}
 
 

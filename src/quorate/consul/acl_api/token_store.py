@@ -15,7 +15,6 @@ from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rules, p
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import Node
 from quorate.registry.registry import Done
 
@@ -108,7 +107,7 @@ class TokenStore:
             return None
         rules = []
         for policy in [policies[id_] for id_ in token["Policies"] if id_ in policies]:
-            if not policy["Datacenters"] or DATACENTER in policy["Datacenters"]:
+            if not policy["Datacenters"] or self._backend.datacenter in policy["Datacenters"]:
                 try:
                     rules += parse(policy["Rules"])
                 except ValueError as error:

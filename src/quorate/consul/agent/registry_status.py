@@ -6,7 +6,7 @@ from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import NODE_ID
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import DATACENTER, VERSION, json_response
+from quorate.consul.http.responses import VERSION, json_response
 from quorate.net.http.message import Request, Response
 from quorate.registry.catalog.records import OWN_NODE
 
@@ -34,7 +34,7 @@ class RegistryStatus:
         authorizer.require("agent", OWN_NODE)
         return {
             "Config": {
-                "Datacenter": DATACENTER,
+                "Datacenter": self._backend.datacenter,
                 "NodeName": OWN_NODE,
                 "NodeID": NODE_ID,
                 "Revision": "",
@@ -43,7 +43,7 @@ class RegistryStatus:
             },
             "DebugConfig": {},
             "Coord": None,
-            "Member": _member(self._backend.address),
+            "Member": _member(self._backend.address, self._backend.datacenter),
             "Stats": {
                 "agent": {"services": str(len(self._backend.agent_instances()))},
                 "build": {"prerelease": "", "revision": "", "version": VERSION},
@@ -56,7 +56,7 @@ class RegistryStatus:
     def members(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/members``."""
         shown = not request.argument("wan") and request.authorizer.allows("node", OWN_NODE)
-        return json_response([_member(address) for address in self.peers()] if shown else [])
+        return json_response([_member(address, self._backend.datacenter) for address in self.peers()] if shown else [])
 
     def empty(self, request: Request, rest: str) -> Response:
         """Respond with an empty list."""
@@ -77,7 +77,7 @@ class RegistryStatus:
         raise HttpError(500, f"agent: No node found with name '{rest}'")
 
 
-def _member(address: str) -> dict[str, object]:
+def _member(address: str, datacenter: str) -> dict[str, object]:
     """Return a member's JSON. All members have the same name, because they act as one agent."""
     host, _, port = address.rpartition(":")
     return {
@@ -87,7 +87,7 @@ def _member(address: str) -> dict[str, object]:
         "Tags": {
             "acls": "0",
             "build": f"{VERSION}:",
-            "dc": DATACENTER,
+            "dc": datacenter,
             "id": NODE_ID,
             "role": "consul",
             "segment": "",

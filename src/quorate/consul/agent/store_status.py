@@ -4,7 +4,7 @@ from typing import Any
 
 from quorate.common.go_duration import format_duration
 from quorate.consul.acl.resolver import Authorizer
-from quorate.consul.http.responses import DATACENTER, VERSION
+from quorate.consul.http.responses import VERSION
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 
@@ -35,7 +35,7 @@ class StoreStatus:
         http = self._backend.members().get(node, {}).get("http", "")
         return {
             "Config": {
-                "Datacenter": DATACENTER,
+                "Datacenter": self._backend.datacenter,
                 "NodeName": node,
                 "NodeID": "00000000-0000-0000-0000-000000000000",
                 "Server": True,
@@ -53,7 +53,7 @@ class StoreStatus:
                 "Name": node,
                 "Addr": http.rpartition(":")[0].strip("[]"),
                 "Status": 1,
-                "Tags": {"role": "consul", "dc": DATACENTER},
+                "Tags": {"role": "consul", "dc": self._backend.datacenter},
             },
             "Meta": {},
         }

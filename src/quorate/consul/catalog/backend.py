@@ -13,7 +13,7 @@ from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import given_id, host_of, id_on_host, node_check_id
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.responses import JSON, VERSION, headers, respond_later
+from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, SERF_HEALTH, Check, Instance, Key, Node
@@ -57,7 +57,10 @@ class CatalogBackend:
     ``address`` is the "host:port" at which clients reach this member over HTTP.
     """
 
-    def __init__(self, env: Environment, registry: Registry, address: str, backlog: Backlog) -> None:
+    def __init__(
+        self, env: Environment, registry: Registry, address: str, backlog: Backlog, datacenter: str = DEFAULT_DATACENTER
+    ) -> None:
+        self.datacenter = datacenter
         self.env = env
         self.registry = registry
         self.catalog = registry.catalog

@@ -1,6 +1,7 @@
 """``/v1/catalog``: nodes and services without their checks, and registration for hosts that run no agent."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from quorate.common.callbacks import recursive
 from quorate.consul.acl.resolver import DENIED, Authorizer, denied
@@ -13,7 +14,7 @@ from quorate.consul.catalog.read_barrier import NotFoundError
 from quorate.consul.catalog.register_request import RegisterRequest, parse_deregister, parse_register
 from quorate.consul.catalog.response_cache import EntryCache
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import DATACENTER, json_response
+from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import OWN_NODE, Instance, Key
 from quorate.registry.catalog.writer import Record
@@ -25,13 +26,15 @@ class CatalogEndpoints:
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
-        self._entries = EntryCache(backend.catalog, catalog_service_json, encode_json)
+        self._entries = EntryCache(
+            backend.catalog, partial(catalog_service_json, datacenter=backend.datacenter), encode_json
+        )
 
     # ---- reads
 
     def datacenters(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/catalog/datacenters``."""
-        return json_response([DATACENTER])
+        return json_response([self._backend.datacenter])
 
     def nodes(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/nodes``."""
@@ -40,7 +43,11 @@ class CatalogEndpoints:
 
         def body() -> bytes:
             nodes = backend.nodes()
-            found = [node_json(nodes[name], backend.host) for name in sorted(nodes) if has_meta(nodes[name], meta)]
+            found = [
+                node_json(nodes[name], backend.host, backend.datacenter)
+                for name in sorted(nodes)
+                if has_meta(nodes[name], meta)
+            ]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
         return read_list(backend, request, None, lambda: (backend.catalog.index, body), acl_filter.nodes)
@@ -76,7 +83,7 @@ class CatalogEndpoints:
 
         def entries() -> list[JsonObject]:
             found = [
-                catalog_service_json(instance, node)
+                catalog_service_json(instance, node, backend.datacenter)
                 for instance in backend.instances(service)
                 if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
             ]
@@ -125,7 +132,7 @@ class CatalogEndpoints:
                     # The ID of a Eureka instance is unique only within its service.
                     id_ = service["ID"]
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
-            return encode_json(entry(node_json(node, backend.host), found))
+            return encode_json(entry(node_json(node, backend.host, backend.datacenter), found))
 
         return read_list(backend, request, None, lambda: (backend.catalog.index, body), acl_filter.services_of_node)
 
@@ -133,7 +140,7 @@ class CatalogEndpoints:
 
     def register(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/register``."""
-        given = parse_register(request.body)
+        given = parse_register(request.body, self._backend.datacenter)
         _check_name(given.node.name)
         self._check_acls(request.authorizer, given)
         self._check_services(given)
@@ -201,7 +208,7 @@ class CatalogEndpoints:
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
-        node, service, check = parse_deregister(request.body)
+        node, service, check = parse_deregister(request.body, self._backend.datacenter)
         _check_name(node)
         registry = self._backend.registry
         if not request.authorizer.allows("node", node, write=True):

@@ -1,6 +1,7 @@
 """``/v1/health``: instances with their checks, and lists of checks."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from quorate.consul.catalog import acl_filter, selectors
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
@@ -27,7 +28,7 @@ class HealthEndpoints:
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
-        self._entries = EntryCache(backend.catalog, health_json, encode_json)
+        self._entries = EntryCache(backend.catalog, partial(health_json, datacenter=backend.datacenter), encode_json)
         self._shared_queries: dict[tuple[str, bool], SharedQuery] = {}
 
     def service(self, request: Request, rest: str) -> Pending:
@@ -73,7 +74,7 @@ class HealthEndpoints:
 
         def entries() -> list[JsonObject]:
             found = [
-                health_json(instance, node)
+                health_json(instance, node, backend.datacenter)
                 for instance in backend.instances(service)
                 if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
             ]

@@ -9,7 +9,6 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE
-from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
 
 JsonObject = dict[str, Any]
@@ -36,7 +35,7 @@ _TRAILING_FIELDS: Final = tuple(name for name in PASSTHROUGH_FIELDS if name not 
 # ---- nodes
 
 
-def node_json(node: Node, host: str) -> JsonObject:
+def node_json(node: Node, host: str, datacenter: str) -> JsonObject:
     """Return a node's JSON. ``host`` is the address to show for ``OWN_NODE``."""
     own = node.name == OWN_NODE
     address = (host or node.address) if own else node.address
@@ -45,7 +44,7 @@ def node_json(node: Node, host: str) -> JsonObject:
         "ID": NODE_ID if own else node.id,
         "Node": node.name,
         "Address": address,
-        "Datacenter": DATACENTER,
+        "Datacenter": datacenter,
         "TaggedAddresses": tagged,
         "Meta": {"consul-network-segment": "", **node.meta} if own else dict(node.meta) or None,
         "CreateIndex": max(node.created, 1),
@@ -164,9 +163,9 @@ def service_json(instance: Instance) -> JsonObject:
     }
 
 
-def catalog_service_json(instance: Instance, node: Node) -> JsonObject:
+def catalog_service_json(instance: Instance, node: Node, datacenter: str) -> JsonObject:
     """Return an entry of ``/v1/catalog/service``, which combines the node's and the service's fields."""
-    of_node, of_service = node_json(node, host_of(instance)), service_json(instance)
+    of_node, of_service = node_json(node, host_of(instance), datacenter), service_json(instance)
     entry = {
         "ID": of_node["ID"],
         "Node": of_node["Node"],
@@ -265,10 +264,10 @@ def node_checks_json(node: Node, instance: Instance | None = None) -> list[JsonO
     return [check_json(check, node.name, None, created, modified) for check in node_checks(node, instance)]
 
 
-def health_json(instance: Instance, node: Node) -> JsonObject:
+def health_json(instance: Instance, node: Node, datacenter: str) -> JsonObject:
     """Return an entry of ``/v1/health/service``."""
     return {
-        "Node": node_json(node, host_of(instance)),
+        "Node": node_json(node, host_of(instance), datacenter),
         "Service": service_json(instance),
         "Checks": [*node_checks_json(node, instance), *instance_checks_json(instance)],
     }

@@ -10,7 +10,6 @@ from uuid import UUID
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passthrough_fields, tagged_addresses, weights
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 
 _BODY = frozenset(
@@ -115,11 +114,11 @@ class RegisterRequest(NamedTuple):
         return after if before is None or after != before else before
 
 
-def parse_register(body: bytes) -> RegisterRequest:
+def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     """Parse a registration. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_BODY)
-    _check_datacenter(given)
+    _check_datacenter(given, datacenter)
     name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
     if not name:
         raise HttpError(500, "Must provide node")
@@ -147,8 +146,8 @@ def parse_register(body: bytes) -> RegisterRequest:
     return RegisterRequest(node, skip, instance, tuple(node_checks), service_checks)
 
 
-def _check_datacenter(given: Fields) -> None:
-    if given.text("Datacenter") not in ("", DATACENTER):
+def _check_datacenter(given: Fields, datacenter: str) -> None:
+    if given.text("Datacenter") not in ("", datacenter):
         raise HttpError(500, "No path to datacenter")
 
 
@@ -212,11 +211,11 @@ def _check(given: Fields) -> tuple[Check, str]:
     return check, given.text("ServiceID")
 
 
-def parse_deregister(body: bytes) -> tuple[str, str, str]:
+def parse_deregister(body: bytes, datacenter: str) -> tuple[str, str, str]:
     """Return the node, service ID and check ID of a deregistration. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
-    _check_datacenter(given)
+    _check_datacenter(given, datacenter)
     if not given.text("Node"):
         raise HttpError(500, "Must provide node")
     return given.text("Node"), given.text("ServiceID"), given.text("CheckID")

@@ -13,9 +13,6 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, NamedTuple
 
-from quorate.consul.http.responses import DATACENTER
-
-DOMAIN: Final = "consul"
 SERVICE: Final = "service"
 NODE: Final = "node"
 QUERY: Final = "query"
@@ -31,11 +28,11 @@ class Question(NamedTuple):
     tag: str = ""
 
 
-def question(labels: Sequence[str]) -> Question | None:
+def question(labels: Sequence[str], datacenter: str) -> Question | None:
     """Parse the lower-case labels before the domain. Return None for a name that cannot exist."""
     at = next((at for at in range(len(labels) - 1, -1, -1) if labels[at] in _KINDS), -1)
-    parts, datacenter = labels[: max(at, 0)], labels[at + 1 :]
-    if at < 0 or not parts or list(datacenter) not in ([], [DATACENTER]):
+    parts, suffix = labels[: max(at, 0)], labels[at + 1 :]
+    if at < 0 or not parts or list(suffix) not in ([], [datacenter]):
         return None
     kind = labels[at]
     if kind == SERVICE:
@@ -47,9 +44,9 @@ def question(labels: Sequence[str]) -> Question | None:
     return Question(kind, ".".join(parts))
 
 
-def address_name(address: IPv4Address | IPv6Address) -> str:
+def address_name(address: IPv4Address | IPv6Address, datacenter: str, domain: str) -> str:
     """Return a DNS name for an address that belongs to no node."""
-    return f"{address.packed.hex()}.{ADDRESS}.{DATACENTER}.{DOMAIN}."
+    return f"{address.packed.hex()}.{ADDRESS}.{datacenter}.{domain}."
 
 
 def named_address(name: str) -> IPv4Address | IPv6Address | None:

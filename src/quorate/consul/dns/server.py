@@ -27,7 +27,6 @@ from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import given_address, host_of, node_checks
 from quorate.consul.dns.names import (
-    DOMAIN,
     NODE,
     QUERY,
     SERVICE,
@@ -36,8 +35,8 @@ from quorate.consul.dns.names import (
     named_address,
     question,
 )
+from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import DATACENTER
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 
@@ -56,7 +55,14 @@ Record = tuple[dns.name.Name, dns.rdatatype.RdataType, str]
 class DnsServer:
     """Builds DNS responses. A query carries no token, so ``authorizer`` is the one for anonymous clients."""
 
-    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints, authorizer: Authorizer = ALLOW_ALL) -> None:
+    def __init__(
+        self,
+        backend: CatalogBackend,
+        queries: QueryEndpoints,
+        settings: DnsSettings,
+        authorizer: Authorizer = ALLOW_ALL,
+    ) -> None:
+        self._domain = settings.domain
         self._backend = backend
         self._queries = queries
         self._authorizer = authorizer
@@ -91,14 +97,15 @@ class DnsServer:
     def _fill(self, response: dns.message.Message, client: str, limit: int) -> bytes:
         name, kind = response.question[0].name, response.question[0].rdtype
         labels = [label.decode("ascii", "replace").lower() for label in name.labels[:-1]]
-        if not labels or labels[-1] != DOMAIN:
+        depth = self._domain.count(".") + 1
+        if labels[-depth:] != self._domain.split("."):
             response.set_rcode(dns.rcode.REFUSED)
             return response.to_wire()
         response.flags |= dns.flags.AA
         if kind in (dns.rdatatype.SOA, dns.rdatatype.NS):
             self._authority(response, kind)
             return response.to_wire()
-        message = question(labels[:-1])
+        message = question(labels[:-depth], self._backend.datacenter)
         found = None if message is None else self._records(message, name, kind, client)
         if found is None:
             response.set_rcode(dns.rcode.NXDOMAIN)
@@ -198,9 +205,9 @@ class DnsServer:
         if address is None:
             target = f"{text.rstrip('.')}."
         elif instance.node == OWN_NODE or given_address(instance):
-            target = address_name(address)
+            target = address_name(address, self._backend.datacenter, self._domain)
         else:
-            target = f"{instance.node}.{NODE}.{DATACENTER}.{DOMAIN}."
+            target = f"{instance.node}.{NODE}.{self._backend.datacenter}.{self._domain}."
         weight = instance.weights[1 if self._status(instance) == WARNING else 0]
         host = _name(target)
         if host is None or not 0 <= instance.port <= 65_535:
@@ -222,11 +229,11 @@ class DnsServer:
 
     def _soa(self) -> Record:
         now = self._backend.env.wall_ms() // 1000
-        return dns.name.from_text(DOMAIN), dns.rdatatype.SOA, _SOA.format(DOMAIN, now & 0xFFFFFFFF)
+        return dns.name.from_text(self._domain), dns.rdatatype.SOA, _SOA.format(self._domain, now & 0xFFFFFFFF)
 
     def _authority(self, response: dns.message.Message, kind: dns.rdatatype.RdataType) -> None:
-        host = dns.name.from_text(f"{OWN_NODE}.{NODE}.{DATACENTER}.{DOMAIN}")
-        server = (dns.name.from_text(DOMAIN), dns.rdatatype.NS, str(host))
+        host = dns.name.from_text(f"{OWN_NODE}.{NODE}.{self._backend.datacenter}.{self._domain}")
+        server = (dns.name.from_text(self._domain), dns.rdatatype.NS, str(host))
         if kind == dns.rdatatype.SOA:
             _add(response.answer, [self._soa()])
             _add(response.authority, [server])

@@ -2,7 +2,6 @@
 
 from quorate.common.go_duration import parse_duration
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import DATACENTER
 from quorate.net.http.message import Request
 
 WAIT_DEFAULT = 300 * 10**9
@@ -50,9 +49,9 @@ def staleness(request: Request) -> int:
     return limit if limit > 0 else STALE if has(request, "stale") else 0
 
 
-def check_scope(request: Request) -> None:
+def check_scope(request: Request, datacenter: str) -> None:
     """Raise HttpError for another datacenter, or for any namespace or partition: their data would not be separate."""
-    if request.argument("dc") not in (None, "", DATACENTER):
+    if request.argument("dc") not in (None, "", datacenter):
         raise HttpError(500, "No path to datacenter")
     for parameter, header, what in _ENTERPRISE:
         where = f'header: "{header}"' if request.headers.get(header.lower()) else ""

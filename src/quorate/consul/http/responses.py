@@ -11,7 +11,8 @@ from quorate.net.http.message import Pending, Response, error_response
 
 log = logging.getLogger(__name__)
 
-DATACENTER = "dc1"
+DEFAULT_DATACENTER = "dc1"
+"""The configured name is the attribute ``datacenter`` of the backends and the router."""
 JSON = "application/json"
 VERSION = f"1.8.7+quorate{__version__}"
 """The version that clients see. The API follows Consul 1.8.7."""

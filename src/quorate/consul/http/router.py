@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import check_scope, has
-from quorate.consul.http.responses import JSON
+from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
 from quorate.net.http.message import Pending, Request, Response
 
 _BODY_MAX = 512 << 10
@@ -58,7 +58,13 @@ def _indented(response: Response) -> Response:
 class Router:
     """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins."""
 
-    def __init__(self, endpoints: Mapping[str, Endpoint], access: AclResolver = ACLS_DISABLED) -> None:
+    def __init__(
+        self,
+        endpoints: Mapping[str, Endpoint],
+        access: AclResolver = ACLS_DISABLED,
+        datacenter: str = DEFAULT_DATACENTER,
+    ) -> None:
+        self.datacenter = datacenter
         self._access = access
         self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
         self._route_cache: dict[str, tuple[Endpoint, str]] = {}
@@ -120,7 +126,7 @@ class Router:
         return self._respond(request, endpoint, rest)
 
     def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
-        check_scope(request)
+        check_scope(request, self.datacenter)
         if not endpoint.public:
             request.authorizer = self._access.resolve_request(request)
         return endpoint.handler(request, rest)

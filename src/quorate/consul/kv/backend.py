@@ -7,6 +7,7 @@ from typing import TypeVar
 from quorate.common.environment import Environment
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY, BlockingQuery, QueryResult
+from quorate.consul.http.responses import DEFAULT_DATACENTER
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Callback, IntentResolver, locked, result_of
 from quorate.errors import RemoteProtocolError
@@ -33,7 +34,16 @@ class KvBackend:
     all members act as.
     """
 
-    def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, node: str, agent: str = "") -> None:
+    def __init__(
+        self,
+        env: Environment,
+        front: KvServer,
+        forwarder: Forwarder,
+        node: str,
+        agent: str = "",
+        datacenter: str = DEFAULT_DATACENTER,
+    ) -> None:
+        self.datacenter = datacenter
         self.env = env
         self.front = front
         self.node = node

@@ -16,7 +16,7 @@ from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import DATACENTER, json_response
+from quorate.consul.http.responses import json_response
 from quorate.consul.query.templates import KIND, TemplateError, render
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
@@ -199,12 +199,16 @@ class QueryEndpoints:
         authorizer = self._access.resolve(query["Token"]) if query["Token"] else request.authorizer
         proxies = request.argument("connect") == "true"
         found = [] if proxies else self._instances(service)
-        nodes = [_without_empty_tags(health_json(one, self._backend.node_of(one))) for one in found]
+        nodes = [
+            _without_empty_tags(health_json(one, self._backend.node_of(one), self._backend.datacenter)) for one in found
+        ]
         if authorizer.restricted:
             nodes = acl_filter.instances(authorizer, nodes)
         self._backend.env.random.shuffle(nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
-        return self._respond(request, {**result, "Datacenter": DATACENTER, "Failovers": 0, **_meta(request)})
+        return self._respond(
+            request, {**result, "Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
+        )
 
     def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int]:
         """Execute a query for DNS. Return its instances and the TTL in seconds. Raises HttpError."""

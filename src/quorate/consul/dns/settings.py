@@ -1,0 +1,129 @@
+"""The settings of the DNS interface, with Consul's names and defaults.
+
+In ``[registry]`` of node.toml, and at the top level of an agent's configuration, they are::
+
+    domain = "consul"
+    alt_domain = "example.internal"     # a second domain with the same names
+    recursors = ["10.0.0.2"]            # the servers that resolve all other names; the default port is 53
+
+    [registry.dns_config]
+    node_ttl = "0s"
+    service_ttl = { "*" = "5s", web = "30s" }   # a name that ends in * is a prefix; the longest match wins
+    only_passing = false                # true also omits instances with a warning
+    enable_truncate = false             # true sets the TC flag if a response omits instances
+    a_record_limit = 0                  # the most A or AAAA records in a response; 0 is no limit
+    udp_answer_limit = 3                # the most records in a response of 512 bytes, up to 8
+    enable_additional_node_meta_txt = true
+    recursor_timeout = "2s"
+    soa = { refresh = 3600, retry = 600, expire = 86400, min_ttl = 0 }
+"""
+
+import re
+from collections.abc import Mapping
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from quorate.common.address import is_host_port, split_host_port
+from quorate.common.environment import MILLISECOND
+from quorate.common.go_duration import parse_duration
+from quorate.common.toml import Table
+from quorate.errors import ConfigError
+
+SECOND: Final = 1000 * MILLISECOND
+TTL_MAX: Final = (1 << 31) - 1
+"""In seconds (RFC 2181, section 8)."""
+_DOMAIN: Final = re.compile(r"(?=.{1,200}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+
+
+class Soa(NamedTuple):
+    """The timers of the SOA record, in seconds. ``min_ttl`` is how long resolvers cache a negative response."""
+
+    refresh: int = 3600
+    retry: int = 600
+    expire: int = 86400
+    min_ttl: int = 0
+
+
+class DnsSettings(NamedTuple):
+    """The parsed settings. Domains are in lower case, without the final dot. TTLs are in seconds."""
+
+    domain: str = "consul"
+    alt_domain: str = ""
+    recursors: tuple[tuple[str, int], ...] = ()
+    recursor_timeout: int = 2 * SECOND
+    """In nanoseconds, for each recursor."""
+    node_ttl: int = 0
+    service_ttl: Mapping[str, int] = {}
+    only_passing: bool = False
+    enable_truncate: bool = False
+    a_record_limit: int = 0
+    udp_answer_limit: int = 3
+    node_meta_txt: bool = True
+    soa: Soa = Soa()
+
+    def ttl_of(self, service: str) -> int:
+        """Return the TTL of a service's records: its own, else that of the longest matching prefix, else 0."""
+        if service in self.service_ttl:
+            return self.service_ttl[service]
+        prefixes = [key for key in self.service_ttl if key.endswith("*") and service.startswith(key[:-1])]
+        return self.service_ttl[max(prefixes, key=len)] if prefixes else 0
+
+
+def load(table: Table) -> DnsSettings:
+    """Read ``domain``, ``alt_domain``, ``recursors`` and ``dns_config`` from ``table``, which may have other keys.
+
+    Raises:
+        ConfigError: A value is invalid, or ``dns_config`` has an unknown key.
+    """
+    config = _optional(table, "dns_config")
+    ttls, soa = _optional(config, "service_ttl"), _optional(config, "soa")
+    settings = DnsSettings(
+        _domain(table, "domain", "consul"),
+        _domain(table, "alt_domain", "") if table.has("alt_domain") else "",
+        tuple(_recursor(table, text) for text in table.texts("recursors", [])),
+        _duration(config, "recursor_timeout", "2s") or 2 * SECOND,
+        _duration(config, "node_ttl", "0s") // SECOND,
+        {name: _duration(ttls, name, "0s") // SECOND for name in ttls.names()},
+        config.boolean("only_passing", False),
+        config.boolean("enable_truncate", False),
+        config.number("a_record_limit", 0, TTL_MAX, 0),
+        config.number("udp_answer_limit", 1, TTL_MAX, 3),
+        config.boolean("enable_additional_node_meta_txt", True),
+        Soa(*[soa.number(name, 0, TTL_MAX, default) for name, default in Soa()._asdict().items()]),
+    )
+    soa.reject_unknown_keys()
+    config.reject_unknown_keys()
+    return settings
+
+
+def _optional(table: Table, key: str) -> Table:
+    return table.table(key) if table.has(key) else Table({}, table.key(key), table.file)
+
+
+def _domain(table: Table, key: str, default: str) -> str:
+    text = table.text(key, default)
+    domain = text.lower().removesuffix(".")
+    if not _DOMAIN.fullmatch(domain):
+        raise ConfigError(f'{table.key(key)}: expected a domain name such as "consul", found {text!r}', table.file)
+    return domain
+
+
+def _duration(table: Table, key: str, default: str) -> int:
+    text = table.text(key, default)
+    try:
+        duration = parse_duration(text)
+    except ValueError:
+        duration = -1
+    if not 0 <= duration <= TTL_MAX * SECOND:
+        raise ConfigError(f'{table.key(key)}: expected a duration such as "5s", found {text!r}', table.file)
+    return duration
+
+
+def _recursor(table: Table, text: str) -> tuple[str, int]:
+    try:
+        return str(ip_address(text.strip("[]"))), 53
+    except ValueError:
+        address = text if ":" in text else f"{text}:53"
+    if not is_host_port(address):
+        raise ConfigError(f'{table.key("recursors")}: expected "host" or "host:port", found {text!r}', table.file)
+    return split_host_port(address)
