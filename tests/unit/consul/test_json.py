@@ -85,4 +85,4 @@ def test_http_check_keeps_its_request_options() -> None:
     ],
 )
 def test_dns_names_are_parsed(name: str, expected: Question | None) -> None:
-    assert question(name.split(".")) == expected
+    assert question(name.split("."), "dc1") == expected
