@@ -275,3 +275,18 @@ def _verify(kind: type[Instance] | type[Node] | type[Check], values: Mapping[str
             raise TypeError(f"{name} has an element that is not {inner.__name__}")
     if len(values.get("weights", _WEIGHTS)) != len(_WEIGHTS):
         raise TypeError("weights must have two elements")
+
+
+def to_fields(record: Instance | Check) -> dict[str, Any]:
+    """Return the stored fields of a check, or of an instance without its checks, as a JSON object."""
+    if isinstance(record, Check):
+        return _stored(record, Check._fields)
+    return _stored(record._replace(checks=()), _INSTANCE_FIELDS)
+
+
+def check_from_fields(fields: Mapping[str, Any]) -> Check:
+    """Reverse ``to_fields`` for a check. Raises InvalidRecordError."""
+    try:
+        return _check(fields)
+    except (TypeError, AttributeError) as error:
+        raise InvalidRecordError(f"not a check: {error}") from None

@@ -1,0 +1,151 @@
+"""The durable state of an agent: a map from keys to JSON values, in one append-only file.
+
+Each line is one commit: eight hex digits of CRC-32, a space, and a JSON object of the changed keys, with null for a
+removal. All changes that arrive during a sync form the next commit. A line is written only when the previous one is
+durable, so a crash can tear only the last line. When most of the file is obsolete, it is replaced atomically.
+"""
+
+import json
+import zlib
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import CorruptionError, StorageError
+
+FOLDER: Final = "agent"
+PATH: Final = f"{FOLDER}/journal"
+_NEW: Final = f"{PATH}.new"
+_OBSOLETE_MAX: Final = 256 << 10
+"""The file is rewritten when it is this many bytes larger than twice its live content."""
+_LAZY_DELAY: Final = 1000 * MILLISECOND
+_encode: Final = json.JSONEncoder(separators=(",", ":")).encode
+
+Done = Callable[[str], None]
+"""Receives an error text, which is empty on success."""
+
+
+class Journal:
+    """A durable map. Without a ``disk`` it keeps nothing, as for ``-dev``.
+
+    Attributes:
+        is_new: True if there was no file at start-up.
+
+    Raises:
+        CorruptionError: The file is damaged before its last write.
+        StorageError: The file cannot be read.
+    """
+
+    def __init__(self, env: Environment, disk: Disk | None, failed: Callable[[str], None] = lambda error: None) -> None:
+        """Read the file. ``failed`` is called once if a write fails; nothing is written or acknowledged after that."""
+        self._env = env
+        self._disk = disk
+        self._failed = failed
+        self._error = ""
+        self.is_new = disk is None or not disk.exists(PATH)
+        self._restored: dict[str, Any] = {} if disk is None or self.is_new else _replay(disk.read(PATH))
+        self._live = {key: _member(key, value) for key, value in self._restored.items()}
+        self._live_bytes = sum(map(len, self._live.values()))
+        self._size = -1
+        """The file's size, or -1 until the first commit, which rewrites the file and so drops a torn tail."""
+        self._changes: dict[str, str] = {}
+        self._waiting: list[Done] = []
+        self._busy = False
+        self._timer: Timer | None = None
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._live
+
+    def take(self, prefix: str) -> dict[str, Any]:
+        """Return the values that the keys with this prefix had at start-up, by the rest of the key, and free them."""
+        keys = [key for key in self._restored if key.startswith(prefix)]
+        return {key.removeprefix(prefix): self._restored.pop(key) for key in keys}
+
+    def put(self, key: str, value: object) -> None:
+        """Set a key, or remove it if ``value`` is None. The change is written by ``commit``, or within a second."""
+        if self._disk is None:
+            return
+        member, before = _member(key, value), self._live.get(key, "")
+        if member == before or (value is None and not before):
+            return
+        self._live_bytes -= len(before)
+        if value is None:
+            del self._live[key]
+        else:
+            self._live[key] = member
+            self._live_bytes += len(member)
+        self._changes[key] = member
+        if self._timer is None:
+            self._timer = self._env.call_at(self._env.now() + _LAZY_DELAY, self._commit_lazily)
+
+    def commit(self, done: Done) -> None:
+        """Call ``done`` once all changes so far are durable."""
+        if self._error or not (self._changes or self._busy):
+            done(self._error)
+            return
+        self._waiting.append(done)
+        if not self._busy:
+            self._busy = True
+            self._env.call_soon(self._write)
+
+    def _commit_lazily(self) -> None:
+        self._timer = None
+        self.commit(lambda error: None)
+
+    def _write(self) -> None:
+        assert self._disk is not None
+        changes, self._changes = self._changes, {}
+        waiting, self._waiting = self._waiting, []
+
+        def written(error: StorageError | None) -> None:
+            if error is not None and not self._error:
+                self._error = f"the agent's state cannot be saved: {error}"
+                self._failed(self._error)
+            self._busy = bool(self._waiting)
+            if self._busy:
+                self._env.call_soon(self._write)
+            for done in waiting:
+                done(self._error)
+
+        if changes:
+            self._disk.submit(self._operations(changes.values()), written)
+        else:
+            written(None)
+
+    def _operations(self, changes: Iterable[str]) -> list[Operation]:
+        if 0 <= self._size <= 2 * self._live_bytes + _OBSOLETE_MAX:
+            line, offset = _line(changes), self._size
+            self._size += len(line)
+            return [Write(PATH, offset, [line]), Sync(PATH)]
+        line = _line(self._live.values())
+        self._size = len(line)
+        return [Remove(_NEW), Write(_NEW, 0, [line]), Sync(_NEW), Rename(_NEW, PATH), Sync(FOLDER)]
+
+
+def _member(key: str, value: object) -> str:
+    return f"{_encode(key)}:{_encode(value)}"
+
+
+def _line(members: Iterable[str]) -> bytes:
+    body = f"{{{','.join(members)}}}".encode()
+    return b"%08x %b\n" % (zlib.crc32(body), body)
+
+
+def _replay(data: bytes) -> dict[str, Any]:
+    """Return the map that the file's lines add up to. Raises CorruptionError."""
+    found: dict[str, Any] = {}
+    offset = 0
+    while not offset or offset < len(data):
+        end = data.find(b"\n", offset) + 1 or len(data)
+        line = data[offset:end]
+        body = line[9:-1]
+        if line != b"%08x %b\n" % (zlib.crc32(body), body):
+            # The first line was synced before the file got its name. A lost sector reads as zeros.
+            if offset and not data[end:].strip(b"\0") and (b"\0" in line or not line.endswith(b"\n")):
+                break
+            advice = "restore the file, or remove it and register this host's services again"
+            raise CorruptionError(PATH, offset, f"the line does not match its checksum; {advice}")
+        found |= json.loads(body)
+        offset = end
+    return {key: value for key, value in found.items() if value is not None}
