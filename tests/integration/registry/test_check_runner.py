@@ -81,7 +81,8 @@ def test_status_changes_after_enough_consecutive_results() -> None:
     (port,) = free_ports(1)
     statuses = iter([500, 200, 500, 200, 200, 500, 500, 500])
     check = Check("c", kind=HTTP, target=f"http://127.0.0.1:{port}", passing_after=2, critical_after=3)
-    reports = results(check, 2, http(port, lambda _: Response(next(statuses))))
+    # The check has a result already, as it has when another member takes it over.
+    reports = results(check._replace(output="earlier"), 2, http(port, lambda _: Response(next(statuses))))
     assert [status for status, _ in reports] == [PASSING, CRITICAL]
 
 

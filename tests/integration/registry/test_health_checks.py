@@ -39,19 +39,25 @@ CASES: dict[str, tuple[dict[str, Any], str, str]] = {
     "https-skip-verify-sni": ({"HTTP": "https://{http_unknown}/200", **SKIP, **NAME}, "passing", "SNI web.example"),
     "https-never-offers-h2": ({"HTTP": "https://{http_trusted}/200", **TLS}, "passing", "ALPN None"),
     "https-to-plain-port": ({"HTTP": "https://{http_plain}/200", **SKIP}, "critical", ""),
-    "grpc": ({"GRPC": "{grpc_plain}"}, "passing", "Success"),
+    "grpc": ({"GRPC": "{grpc_plain}"}, "passing", "success"),
     "grpc-not-serving": ({"GRPC": "{grpc_plain}/bills"}, "critical", "not serving"),
     "grpc-to-tls-port": ({"GRPC": "{grpc_trusted}"}, "critical", ""),
-    "grpcs": ({"GRPC": "{grpc_trusted}", **TLS}, "passing", "Success"),
+    "grpcs": ({"GRPC": "{grpc_trusted}", **TLS}, "passing", "success"),
     "grpcs-not-serving": ({"GRPC": "{grpc_trusted}/bills", **TLS}, "critical", "not serving"),
-    "grpcs-server-name": ({"GRPC": "{grpc_named}", **TLS, **NAME}, "passing", "Success"),
+    "grpcs-server-name": ({"GRPC": "{grpc_named}", **TLS, **NAME}, "passing", "success"),
     "grpcs-wrong-host": ({"GRPC": "{grpc_named}", **TLS}, "critical", REJECTED),
     "grpcs-unknown-authority": ({"GRPC": "{grpc_unknown}", **TLS}, "critical", REJECTED),
-    "grpcs-skip-verify": ({"GRPC": "{grpc_unknown}", **TLS, **SKIP}, "passing", "Success"),
+    "grpcs-skip-verify": ({"GRPC": "{grpc_unknown}", **TLS, **SKIP}, "passing", "success"),
     "grpcs-to-plain-port": ({"GRPC": "{grpc_plain}", **TLS, **SKIP}, "critical", ""),
     "tcp": ({"TCP": "{http_plain}"}, "passing", "Success"),
     "tcp-to-tls-port": ({"TCP": "{grpc_trusted}"}, "passing", "Success"),
     "tcp-closed-port": ({"TCP": "{closed}"}, "critical", "refused"),
+    "tcp-tls": ({"TCP": "{http_trusted}", "TCPUseTLS": True}, "passing", "Success"),
+    "tcp-tls-unknown-authority": ({"TCP": "{http_unknown}", "TCPUseTLS": True}, "critical", REJECTED),
+    "h2ping": ({"H2PING": "{grpc_trusted}"}, "passing", "success"),
+    "h2ping-unknown-authority": ({"H2PING": "{grpc_unknown}"}, "critical", REJECTED),
+    "h2ping-plain": ({"H2PING": "{grpc_plain}", "H2PingUseTLS": False}, "passing", "success"),
+    "h2ping-to-http1": ({"H2PING": "{http_plain}", "H2PingUseTLS": False}, "critical", ""),
     "script": ({"Args": ["echo", "fine"]}, "passing", "fine"),
     "script-fails": ({"Args": ["sh", "-c", "echo broken; exit 2"]}, "critical", "broken"),
 }
@@ -149,8 +155,8 @@ def test_check_reports_the_state_of_its_server(node: RegistryNode, name: str) ->
     assert (found["Status"], output in found["Output"]) == (status, True), found["Output"]
 
 
-@pytest.mark.parametrize("definition", [{"TCP": "127.0.0.1:1", "TCPUseTLS": True}, {"H2PING": "127.0.0.1:1"}])
-def test_unsupported_tls_check_types_are_rejected(node: RegistryNode, definition: dict[str, Any]) -> None:
+@pytest.mark.parametrize("definition", [{"UDP": "127.0.0.1:1"}, {"OSService": "web"}])
+def test_unsupported_check_types_are_rejected(node: RegistryNode, definition: dict[str, Any]) -> None:
     with pytest.raises(HTTPError) as raised:
         node.request("PUT", "/v1/agent/service/register", {"Name": "other", "Check": {**definition, "Interval": "1s"}})
     with raised.value as response:

@@ -4,15 +4,17 @@ Fields that only newer Consul versions know are stored and returned. Unknown fie
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
 from quorate.registry.catalog.records import (
     CRITICAL,
     GRPC,
+    H2PING,
     HTTP,
     NEVER,
     PASSING,
@@ -24,6 +26,7 @@ from quorate.registry.catalog.records import (
     Instance,
 )
 from quorate.registry.health.checks import OUTPUT_MAX
+from quorate.registry.health.http import split_credentials
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
@@ -40,6 +43,11 @@ _ALIASES = {
     "deregister_critical_service_after": "DeregisterCriticalServiceAfter",
     "docker_container_id": "DockerContainerID",
     "tls_skip_verify": "TLSSkipVerify",
+    "tls_server_name": "TLSServerName",
+    "tcp_use_tls": "TCPUseTLS",
+    "grpc_use_tls": "GRPCUseTLS",
+    "h2ping_use_tls": "H2PingUseTLS",
+    "disable_redirects": "DisableRedirects",
     "service_id": "ServiceID",
     "script_args": "ScriptArgs",
 }
@@ -87,6 +95,7 @@ _CHECK = frozenset(
         "method",
         "body",
         "tcp",
+        "tcpusetls",
         "grpc",
         "grpcusetls",
         "tlsskipverify",
@@ -114,6 +123,7 @@ _CHECK = frozenset(
     ]
 )
 _SERVICE_CHECK = _CHECK | {"checkid"}
+_KINDS = "TTL, HTTP, TCP, GRPC, H2PING or Args"
 _SCRIPTS = "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
 
 
@@ -151,6 +161,7 @@ def _resolve_aliases(values: dict[str, Any]) -> Fields:
 def parse_service(given: Fields, host: str) -> Instance:
     """Return the instance for a service definition. ``host`` is the default address. Raises HttpError."""
     given.only(_SERVICE)
+    check_scope_fields(given)
     name = given.text("Name")
     if not name:
         raise HttpError(400, "Missing service name")
@@ -191,7 +202,15 @@ def passthrough_fields(given: Fields) -> dict[str, Any]:
     for name, value in found.items():
         if not isinstance(value, PASSTHROUGH_FIELDS[name]):
             raise given.type_error(name, PASSTHROUGH_FIELDS[name].__name__)
+    if has_sidecar(found):
+        warn_ignored("Connect.SidecarService", "Quorate has no service mesh, and registers no sidecar proxy")
     return found
+
+
+def has_sidecar(fields: Mapping[str, Any]) -> bool:
+    """Return whether a service's ``PASSTHROUGH_FIELDS`` ask for a sidecar proxy."""
+    connect = Fields(fields.get("Connect") or {}, DECODE_FAILED)
+    return connect.value("SidecarService") is not None or connect.value("sidecar_service") is not None
 
 
 def weights(given: Fields) -> tuple[int, int]:
@@ -291,15 +310,25 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
     if status not in STATUSES:
         raise HttpError(400, bad_status)
     args = given.texts("Args") or given.texts("ScriptArgs")
-    targets = {SCRIPT: " ".join(args), **{kind: given.text(kind) for kind in (GRPC, HTTP, TCP)}}
+    url, authorization = split_credentials(given.text(HTTP))
+    # Of several targets, Consul runs the first in this order.
+    targets = {
+        HTTP: url,
+        **{kind: _with_host(given.text(kind)) for kind in (TCP, GRPC, H2PING)},
+        SCRIPT: " ".join(args),
+    }
     kind = next((kind for kind, target in targets.items() if target), TTL)
     if kind != TTL and interval <= 0:
         raise HttpError(400, "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks")
     if interval > 0 and ttl > 0:
         raise HttpError(400, "Invalid check: Interval and TTL cannot both be specified")
-    for other in ("DockerContainerID", "AliasNode", "AliasService", "H2PING", "UDP", "OSService"):
+    for other in ("DockerContainerID", "AliasNode", "AliasService", "UDP", "OSService"):
         if given.text(other):
-            raise HttpError(400, f"Invalid check: {other} is not supported, expected TTL, HTTP, TCP, GRPC or Args")
+            raise HttpError(400, f"Invalid check: {other} is not supported, expected {_KINDS}")
+    for other in ("Shell", "ProxyHTTP", "ProxyGRPC"):
+        if given.text(other):
+            warn_ignored(f"a check's {other}", "it belongs to Docker checks or to the service mesh")
+    check_scope_fields(given)
     if kind == TTL and ttl <= 0:
         raise HttpError(400, "Invalid check: TTL must be > 0 for TTL checks")
     remove_after = given.duration("DeregisterCriticalServiceAfter") // 1_000_000
@@ -318,26 +347,39 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
         remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
         passing_after=max(given.integer("SuccessBeforePassing"), 0),
         critical_after=max(given.integer("FailuresBeforeCritical"), 0),
-        definition=_run_settings(given, kind, args),
+        definition=_run_settings(given, kind, args, authorization),
     )
 
 
-def _run_settings(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
-    """Return the settings for ``Check.definition`` that the request gives. Raises HttpError."""
+def _with_host(target: str) -> str:
+    """Return "host:port" for a target. As in Go, ":port" means the local host."""
+    return f"localhost{target}" if target.startswith(":") else target
+
+
+def _run_settings(given: Fields, kind: str, args: list[str], authorization: str) -> dict[str, Any]:
+    """Return the settings for ``Check.definition`` that the request gives. Raises HttpError.
+
+    ``authorization`` is the header for the credentials in the URL. They are kept out of the target, which is shown.
+    """
+    limit, warning_after = given.integer("OutputMaxSize"), max(given.integer("FailuresBeforeWarning"), 0)
+    if limit < 0:
+        raise HttpError(400, "Invalid check: MaxOutputMaxSize must be positive")
+    if warning_after > max(given.integer("FailuresBeforeCritical"), 0):
+        raise HttpError(400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical")
+    how: dict[str, Any] = {"output_max": min(limit, OUTPUT_MAX), "warning_after": warning_after}
     if kind == SCRIPT:
-        limit = given.integer("OutputMaxSize")
-        return {"args": args, **({"output_max": min(limit, OUTPUT_MAX)} if limit > 0 else {})}
-    if kind not in (HTTP, GRPC):
-        return {}
-    header = given.mapping("Header", list)
-    if not all(isinstance(value, str) for values in header.values() for value in values):
-        raise given.type_error("Header", "map[string][]string")
-    how = {
-        "method": given.text("Method"),
-        "header": header,
-        "body": given.text("Body"),
-        "tls": given.flag("GRPCUseTLS"),
-        "skip_verify": given.flag("TLSSkipVerify"),
-        "server_name": given.text("TLSServerName"),
-    }
+        how["args"] = args
+    elif kind != TTL:
+        how |= {"skip_verify": given.flag("TLSSkipVerify"), "server_name": given.text("TLSServerName")}
+    if kind == HTTP:
+        header = given.mapping("Header", list)
+        if not all(isinstance(value, str) for values in header.values() for value in values):
+            raise given.type_error("Header", "map[string][]string")
+        if authorization and not any(name.lower() == "authorization" for name in header):
+            header["Authorization"] = [authorization]
+        how |= {"method": given.text("Method"), "header": header, "body": given.text("Body")}
+        how["disable_redirects"] = given.flag("DisableRedirects")
+    elif kind in (TCP, GRPC, H2PING):
+        flag = f"{kind.upper()}UseTLS"
+        how["tls"] = given.flag(flag) or (kind == H2PING and given.value(flag) is None)
     return {name: value for name, value in how.items() if value}

@@ -22,6 +22,7 @@ class ClientProtocol:
 
     Attributes:
         status: The status of the current response; 0 until its head has arrived.
+        reason: The reason phrase of the current response.
         headers: The headers of the current response, with names in lower case.
         body: The part of the body that has arrived.
     """
@@ -32,6 +33,7 @@ class ClientProtocol:
 
         self._h11 = h11.Connection(h11.CLIENT)
         self.status = 0
+        self.reason = b""
         self.headers: Sequence[tuple[bytes, bytes]] = ()
         self.body = bytearray()
 
@@ -47,15 +49,25 @@ class ClientProtocol:
         return next((value for key, value in self.headers if key == name), b"")
 
     def send(self, method: str, target: str, headers: Sequence[tuple[str, str]], body: bytes) -> bytes:
-        """Start a request and return the bytes to write. ``headers`` must include Host and Content-Length."""
+        """Start a request and return the bytes to write. ``headers`` must include Host and Content-Length.
+
+        Raises:
+            ValueError: HTTP does not allow the method, the target or a header.
+        """
         import h11
 
         if self.reusable:
             self._h11.start_next_cycle()
         self.status, self.headers = 0, ()
         self.body.clear()
-        events = h11.Request(method=method, target=target, headers=list(headers)), h11.Data(body), h11.EndOfMessage()
-        return b"".join(self._h11.send(event) or b"" for event in events)
+        try:
+            head = h11.Request(
+                method=method, target=target, headers=[(name, value.encode()) for name, value in headers]
+            )
+        except h11.LocalProtocolError:
+            # The text of h11's error quotes the header, which may be a secret.
+            raise ValueError("the method, the path or a header is not valid in HTTP") from None
+        return b"".join(self._h11.send(event) or b"" for event in (head, h11.Data(body), h11.EndOfMessage()))
 
     def receive(self, data: bytes, body_max: int) -> bool:
         """Parse bytes from the server. Empty ``data`` means that the server closed the connection.
@@ -75,7 +87,7 @@ class ClientProtocol:
             while True:
                 event = self._h11.next_event()
                 if isinstance(event, h11.Response):
-                    self.status, self.headers = event.status_code, event.headers
+                    self.status, self.reason, self.headers = event.status_code, event.reason, event.headers
                 elif isinstance(event, h11.Data):
                     self.body += event.data
                     if len(self.body) >= body_max:
@@ -107,8 +119,8 @@ class Exchange(BaseHandler):
         keep: bool = False,
     ) -> None:
         self._protocol = ClientProtocol()
-        fields = [(name.lower(), value) for name, value in headers]
-        if all(name != "host" for name, _ in fields):
+        fields = list(headers)
+        if all(name.lower() != "host" for name, _ in fields):
             fields.insert(0, ("host", f"{address[0]}:{address[1]}"))
         if not keep:
             fields.append(("connection", "close"))
@@ -123,9 +135,9 @@ class Exchange(BaseHandler):
         env.connect(*address, self, timeout_ms)
 
     @property
-    def location(self) -> str:
-        """The Location header of the response; empty if it has none."""
-        return self._protocol.header(b"location").decode("latin-1")
+    def response(self) -> ClientProtocol:
+        """The status, headers and body that have arrived so far."""
+        return self._protocol
 
     def resend(self, body: bytes, callback: ResponseCallback) -> bool:
         """After a response, send the same request with another body. Return False if the connection is closed."""

@@ -27,6 +27,7 @@ TTL: Final = "ttl"
 HTTP: Final = "http"
 TCP: Final = "tcp"
 GRPC: Final = "grpc"
+H2PING: Final = "h2ping"
 SCRIPT: Final = "script"
 
 SERF_HEALTH: Final = "serfHealth"
@@ -58,7 +59,7 @@ class Check(NamedTuple):
     output: str = ""
     notes: str = ""
     kind: str = ""
-    """TTL, HTTP, TCP, GRPC or SCRIPT; empty if the status is reported from outside and never expires."""
+    """TTL, HTTP, TCP, GRPC, H2PING or SCRIPT; empty if the status is reported from outside and never expires."""
     target: str = ""
     """The URL for HTTP, and otherwise "host:port". For GRPC, "/service" may follow."""
     ttl_ms: int = 0
@@ -74,8 +75,9 @@ class Check(NamedTuple):
     definition: Mapping[str, Any] = {}
     """The settings for running the check, and anything else that the API stores with it.
 
-    HTTP and GRPC use ``method``, ``header`` (lists of values by name), ``body``, ``tls``, ``skip_verify`` and
-    ``server_name``. SCRIPT uses ``args`` and ``output_max``.
+    HTTP uses ``method``, ``header`` (lists of values by name), ``body`` and ``disable_redirects``. TCP, GRPC and H2PING
+    use ``tls``. All four use ``skip_verify`` and ``server_name``. SCRIPT uses ``args``. ``output_max`` limits the
+    output in bytes, and ``warning_after`` is the number of consecutive failures before the check turns to warning.
     """
     stamp: int = 0
     """A counter that grows with each write that restarts the TTL. ``health.monitor.stamped`` sets it."""

@@ -1,26 +1,21 @@
-"""Runs HTTP, TCP, gRPC and script checks, as a Consul agent does, for the records that this member owns."""
+"""Runs HTTP, TCP, gRPC, HTTP/2 ping and script checks, as a Consul agent does."""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from http import HTTPStatus
 from typing import Any, Final, Protocol
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urlsplit
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.common.go_duration import format_duration
-from quorate.net.http.client import Exchange
-from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
-from quorate.registry.health.grpc import ALPN, GrpcCheck
+from quorate.registry.catalog.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.health.grpc import ALPN, GrpcCheck, PingCheck
+from quorate.registry.health.http import HttpCheck
 
-KINDS: Final = (HTTP, TCP, GRPC, SCRIPT)
+KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
 _START_JITTER: Final = 1000 * MILLISECOND
 """The first run has a random delay of up to this time, because many checks may be registered at once."""
 _INTERVAL_MIN_MS: Final = 100
 _TIMEOUT_MS: Final = 10_000
-_REDIRECTS_MAX: Final = 10
-_REDIRECTS: Final = (301, 302, 303, 307, 308)
-_PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
-_HEADERS: Final = {"User-Agent": "Quorate Health Check", "Accept": "text/plain, text/*, */*"}
 
 Secured = Callable[[Mapping[str, Any], str], Environment]
 """Returns an environment that connects over TLS.
@@ -45,6 +40,11 @@ _BY_STATUS: Final = {0: PASSING, 1: WARNING}
 OUTPUT_MAX: Final = 4096
 
 
+def output_limit(check: Check) -> int:
+    """Return how many bytes of output the check keeps."""
+    return int(check.definition.get("output_max") or OUTPUT_MAX)
+
+
 class _TcpCheck(BaseHandler):
     """Opens a TCP connection and closes it at once."""
 
@@ -58,7 +58,7 @@ class _TcpCheck(BaseHandler):
         self._callback = None
 
     def connected(self, connection: Connection) -> None:
-        connection.abort()
+        connection.close()
         self._end("")
 
     def received(self, data: bytes) -> None:
@@ -93,7 +93,7 @@ class CheckRunner:
             if probe is not None and probe.check == settings:
                 del old[check.id]
             else:
-                probe = _Probe(self, key, settings)
+                probe = _Probe(self, key, settings, first=not check.output)
             new[check.id] = probe
         for probe in old.values():
             probe.stop()
@@ -107,13 +107,14 @@ class CheckRunner:
 
 
 class _Probe:
-    def __init__(self, probes: CheckRunner, key: Key, check: Check) -> None:
+    def __init__(self, probes: CheckRunner, key: Key, check: Check, first: bool) -> None:
+        """With ``first``, the check has no result yet. Its first result then counts at once, as in Consul."""
         self.check = check
         self._probes = probes
         self._key = key
-        self._successes = 0
+        self._successes = check.passing_after if first else 0
         """The number of consecutive successes."""
-        self._failures = 0
+        self._failures = check.critical_after if first else 0
         self._running: _Running | None = None
         env = probes.env
         self._timer: Timer = env.call_at(env.now() + env.random.randrange(_START_JITTER), self._run)
@@ -133,18 +134,13 @@ class _Probe:
             if check.kind == SCRIPT:
                 self._script()
             elif check.kind == HTTP:
-                self._http(check.target, check.definition.get("method") or "GET", 0)
-            elif check.kind == TCP:
-                target = _address(f"//{check.target}", 0)
-                self._running = _TcpCheck(env, target, self._timeout, partial(self._connected, "TCP connect"))
-            else:
-                tls = bool(check.definition.get("tls"))
-                address, _, service = check.target.partition("/")
-                secured = self._probes.secured(check.definition, ALPN) if tls else env
-                callback = partial(self._connected, "gRPC check")
-                self._running = GrpcCheck(
-                    secured, _address(f"//{address}", 0), service, "https" if tls else "http", self._timeout, callback
+                secured = partial(self._probes.secured, check.definition, "")
+                self._running = http = HttpCheck(
+                    env, secured, check.target, check.definition, self._timeout, output_limit(check), self._result
                 )
+                http.start()
+            else:
+                self._connect()
         except ValueError as error:
             self._result(CRITICAL, f"{check.target}: {error}")
 
@@ -152,8 +148,23 @@ class _Probe:
     def _timeout(self) -> int:
         return self.check.timeout_ms or _TIMEOUT_MS
 
-    def _connected(self, what: str, error: str) -> None:
-        self._result(CRITICAL if error else PASSING, f"{what} {self.check.target}: {error or 'Success'}")
+    def _connect(self) -> None:
+        """Start a TCP, gRPC or HTTP/2 ping check. Raises ValueError."""
+        check, tls = self.check, bool(self.check.definition.get("tls"))
+        env = self._probes.secured(check.definition, "" if check.kind == TCP else ALPN) if tls else self._probes.env
+        target, _, service = check.target.partition("/")
+        address = _address(target)
+
+        def callback(what: str, success: str, error: str) -> None:
+            self._result(CRITICAL if error else PASSING, f"{what} {check.target}: {error or success}")
+
+        if check.kind == TCP:
+            self._running = _TcpCheck(env, address, self._timeout, partial(callback, "TCP connect", "Success"))
+        elif check.kind == H2PING:
+            self._running = PingCheck(env, address, self._timeout, partial(callback, "HTTP2 ping", "success"))
+        else:
+            scheme, done = "https" if tls else "http", partial(callback, "gRPC check", "success")
+            self._running = GrpcCheck(env, address, service, scheme, self._timeout, done)
 
     def _script(self) -> None:
         """Start a script check. Raises ValueError."""
@@ -161,10 +172,7 @@ class _Probe:
             raise ValueError(
                 "script checks are disabled on the member that owns this check, expected enable_script_checks"
             )
-        definition = self.check.definition
-        limit = int(definition.get("output_max") or OUTPUT_MAX)
-
-        args = definition.get("args")
+        args = self.check.definition.get("args")
         if not isinstance(args, list) or not args:
             raise ValueError("expected a program")
 
@@ -177,39 +185,9 @@ class _Probe:
                 text = f"{late}\n\n{text}" if text else late
             self._result(CRITICAL if status is None else _BY_STATUS.get(status, CRITICAL), text)
 
-        self._running = self._probes.script([str(word) for word in args], self._timeout, limit, callback)
-
-    def _http(self, url: str, method: str, redirects: int) -> None:
-        """Start an HTTP check, or follow a redirect. Raises ValueError."""
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https"):
-            raise ValueError("expected a URL that begins with http:// or https://")
-        secure = parts.scheme == "https"
-        definition = self.check.definition
-        env = self._probes.secured(definition, "") if secure else self._probes.env
-        given = {name: ",".join(values) for name, values in definition.get("header", {}).items()}
-        headers = {**{name: value for name, value in _HEADERS.items() if name not in given}, **given}
-        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-
-        def callback(status: int, body: bytes) -> None:
-            location = exchange.location
-            if status in _REDIRECTS and location and redirects < _REDIRECTS_MAX:
-                try:
-                    self._http(urljoin(url, location), method if status in (307, 308) else "GET", redirects + 1)
-                except ValueError as error:
-                    self._result(CRITICAL, f"{location}: {error}")
-                return
-            text = body.decode("utf-8", "replace")
-            if not status:
-                self._result(CRITICAL, f"HTTP {method} {url}: {text}")
-                return
-            result = PASSING if 200 <= status < 300 else WARNING if status == 429 else CRITICAL
-            self._result(result, f"HTTP {method} {url}: {status} {_PHRASES.get(status, '')} Output: {text}")
-
-        address = _address(url, 443 if secure else 80)
-        body = str(definition.get("body") or "").encode()
-        exchange = Exchange(env, address, method, target, list(headers.items()), body, self._timeout, callback)
-        self._running = exchange
+        self._running = self._probes.script(
+            [str(word) for word in args], self._timeout, output_limit(self.check), callback
+        )
 
     def _result(self, status: str, output: str) -> None:
         """Report a result once it has occurred as many consecutive times as the check requires."""
@@ -217,6 +195,8 @@ class _Probe:
         if status == CRITICAL:
             self._successes, self._failures = 0, self._failures + 1
             counts = self._failures >= self.check.critical_after
+            if not counts and 0 < self.check.definition.get("warning_after", 0) <= self._failures:
+                status, counts = WARNING, True
         else:
             self._successes, self._failures = self._successes + 1, 0
             counts = self._successes >= self.check.passing_after
@@ -224,10 +204,9 @@ class _Probe:
             self._probes.report(self._key, self.check.id, status, output)
 
 
-def _address(url: str, port: int) -> tuple[str, int]:
-    """Return the URL's host and port, with ``port`` as the default. Raises ValueError."""
-    parts = urlsplit(url)
-    found = parts.port or port
-    if not parts.hostname or not found:
+def _address(target: str) -> tuple[str, int]:
+    """Return the host and port of "host:port". Raises ValueError."""
+    parts = urlsplit(f"//{target}")
+    if not parts.hostname or not parts.port:
         raise ValueError('expected "host:port"')
-    return parts.hostname, found
+    return parts.hostname, parts.port

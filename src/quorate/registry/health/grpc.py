@@ -1,6 +1,6 @@
-"""The gRPC health check: one call of ``grpc.health.v1.Health/Check`` over HTTP/2.
+"""The health checks over HTTP/2: one call of ``grpc.health.v1.Health/Check``, or one PING frame.
 
-The h2 library handles HTTP/2 and is imported with the first check. The result comes from the response message alone;
+The h2 library handles HTTP/2 and is imported with the first check. A gRPC result comes from the response message alone;
 the response headers and trailers are ignored.
 """
 
@@ -16,6 +16,8 @@ _SETTINGS_FRAME: Final = 4
 _FRAME_HEADER_SIZE: Final = 9
 _RECEIVED_MAX: Final = 64 << 10
 """The limit for all that a server sends, in bytes. h2 would buffer a frame of any announced length."""
+_SERVICE_MAX: Final = 1024
+"""The length limit of a service name, which keeps the request within one frame."""
 _PREFIX_SIZE: Final = 5
 """The bytes before a gRPC message: a compression flag and the length."""
 _SERVING: Final = b"\x08\x01"
@@ -24,53 +26,35 @@ _NOT_HTTP2: Final = "the server does not speak HTTP/2"
 
 
 def _health_check_request(service: str) -> bytes:
-    """Return a ``HealthCheckRequest`` with its gRPC prefix. The name is cut to 127 bytes, so its length is one byte."""
-    name = service.encode()[:127]
-    message = b"\x0a" + bytes([len(name)]) + name if name else b""
+    """Return a ``HealthCheckRequest`` with its gRPC prefix."""
+    name = service.encode()
+    size, varint = len(name), b""
+    while size > 0x7F:
+        size, varint = size >> 7, varint + bytes([size & 0x7F | 0x80])
+    message = b"\x0a" + varint + bytes([size]) + name if name else b""
     return b"\0" + len(message).to_bytes(4) + message
 
 
-class GrpcCheck:
-    """One health check call on its own connection. The object is the handler of that connection.
+class _Http2Check:
+    """One check on its own connection. The object is the handler of that connection.
 
-    Args:
-        env: Opens the connection, with or without TLS.
-        address: The server's host and port.
-        service: The gRPC service to check; empty for the whole server.
-        scheme: "http" or "https".
-        timeout_ms: The timeout of the whole call.
-        callback: Called once, with an empty string if the service is serving and with the reason otherwise.
+    ``callback`` is called once, with an empty string for a success and with the reason otherwise.
     """
 
-    def __init__(
-        self,
-        env: Environment,
-        address: tuple[str, int],
-        service: str,
-        scheme: str,
-        timeout_ms: int,
-        callback: Callable[[str], None],
-    ) -> None:
+    def __init__(self, callback: Callable[[str], None]) -> None:
         from h2.config import H2Configuration
         from h2.connection import H2Connection
 
-        headers = [
-            (":method", "POST"),
-            (":scheme", scheme),
-            (":path", "/grpc.health.v1.Health/Check"),
-            (":authority", f"{address[0]}:{address[1]}"),
-            ("content-type", "application/grpc"),
-            ("te", "trailers"),
-        ]
         self._http2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
         self._http2.initiate_connection()
-        self._http2.send_headers(_STREAM, headers)
-        self._http2.send_data(_STREAM, _health_check_request(service), end_stream=True)
         self._callback: Callable[[str], None] | None = callback
         self._connection: Connection | None = None
         self._received = 0
         self._message = b""
-        self._timer: Timer | None = env.call_at(env.now() + timeout_ms * MILLISECOND, self._on_timeout)
+        self._timer: Timer | None = None
+
+    def _start(self, env: Environment, address: tuple[str, int], timeout_ms: int) -> None:
+        self._timer = env.call_at(env.now() + timeout_ms * MILLISECOND, self._on_timeout)
         env.connect(*address, self, timeout_ms)
 
     def cancel(self) -> None:
@@ -120,6 +104,8 @@ class GrpcCheck:
                 self._message += event.data
             elif isinstance(event, events.StreamEnded):
                 return _error_of(self._message[_PREFIX_SIZE:])
+            elif isinstance(event, events.PingAckReceived) and isinstance(self, PingCheck):
+                return ""
             elif isinstance(event, events.StreamReset | events.ConnectionTerminated):
                 return "the server refused the call"
         return None
@@ -149,6 +135,58 @@ class GrpcCheck:
         callback, self._callback = self._callback, None
         if callback is not None:
             callback(error)
+
+
+class PingCheck(_Http2Check):
+    """Sends a PING frame, and succeeds when the server acknowledges it."""
+
+    def __init__(
+        self, env: Environment, address: tuple[str, int], timeout_ms: int, callback: Callable[[str], None]
+    ) -> None:
+        super().__init__(callback)
+        self._http2.ping(bytes(8))
+        self._start(env, address, timeout_ms)
+
+
+class GrpcCheck(_Http2Check):
+    """One health check call.
+
+    Args:
+        env: Opens the connection, with or without TLS.
+        address: The server's host and port.
+        service: The gRPC service to check; empty for the whole server.
+        scheme: "http" or "https".
+        timeout_ms: The timeout of the whole call.
+        callback: Called once, with an empty string if the service is serving and with the reason otherwise.
+
+    Raises:
+        ValueError: The service's name is too long.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        address: tuple[str, int],
+        service: str,
+        scheme: str,
+        timeout_ms: int,
+        callback: Callable[[str], None],
+    ) -> None:
+        if len(service) > _SERVICE_MAX:
+            raise ValueError(f"the service name has {len(service)} characters, expected at most {_SERVICE_MAX}")
+        super().__init__(callback)
+        host = f"[{address[0]}]" if ":" in address[0] else address[0]
+        headers = [
+            (":method", "POST"),
+            (":scheme", scheme),
+            (":path", "/grpc.health.v1.Health/Check"),
+            (":authority", f"{host}:{address[1]}"),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+        ]
+        self._http2.send_headers(_STREAM, headers)
+        self._http2.send_data(_STREAM, _health_check_request(service), end_stream=True)
+        self._start(env, address, timeout_ms)
 
 
 def _error_of(message: bytes) -> str:

@@ -1,0 +1,60 @@
+"""Refuses or reports the parts of Consul's API that Quorate does not implement."""
+
+import logging
+from collections.abc import Iterable
+from functools import cache
+from typing import Final
+
+from quorate.consul.errors import HttpError
+from quorate.consul.http.go_json import Fields
+
+log = logging.getLogger(__name__)
+
+_STORE: Final = "this node has no key-value store: its configuration lacks a table [kv]"
+_REGISTRY: Final = "this node has no service registry: its configuration lacks a table [registry]"
+_OPTIONAL_APIS: Final = {
+    **dict.fromkeys(("kv", "session", "txn"), _STORE),
+    **dict.fromkeys(("catalog", "health", "event", "query", "agent/service", "agent/check"), _REGISTRY),
+}
+"""The APIs that only some nodes serve, by path prefix below /v1/, with the reason why a node does not."""
+_INCOMPLETE_APIS: Final = (
+    "acl/", "agent/", "catalog/gateway-services/", "config", "connect/", "coordinate/", "discovery-chain/",
+    "exported-services", "internal/", "operator/", "peering", "snapshot",
+)  # fmt: skip
+"""The path prefixes below /v1/ under which Consul's community edition has more endpoints than Quorate."""
+_ENTERPRISE_APIS: Final = ("operator/license", "operator/area", "operator/segment")
+_PATH_SHOWN_MAX: Final = 200
+SCOPE_FIELDS: Final = ("Namespace", "Partition", "PeerName", "Peer", "SamenessGroup")
+"""The fields that place an object outside the one namespace of this cluster."""
+
+
+def not_implemented(path: str, why: str = "") -> HttpError:
+    """Return the error for an endpoint that Consul has.
+
+    The status is 501, because Consul's clients read 404 as "no such key", "no such entry" or "no intentions".
+    """
+    return HttpError(501, f"Quorate does not implement {path[:_PATH_SHOWN_MAX]}{f': {why}' if why else ''}")
+
+
+def no_endpoint(path: str, served: Iterable[str]) -> HttpError:
+    """Return the error for a path that matches none of the ``served`` paths. It is 404 if Consul's would be."""
+    rest = path.removeprefix("/v1/")
+    api = next((api for api in _OPTIONAL_APIS if rest.startswith(api)), "")
+    if api and not any(other.startswith(f"/v1/{api}") for other in served):
+        return not_implemented(path, _OPTIONAL_APIS[api])
+    error = not_implemented(path)
+    missing = rest.startswith(_INCOMPLETE_APIS) and not rest.startswith(_ENTERPRISE_APIS)
+    return error if missing else HttpError(404, str(error))
+
+
+def check_scope_fields(given: Fields) -> None:
+    """Raise HttpError if the object names a namespace, partition or peer: its data would not be separate."""
+    for name in SCOPE_FIELDS:
+        if given.text(name) not in ("", "default"):
+            raise HttpError(400, f'Bad request: {name} is not supported, expected "default" or no value')
+
+
+@cache
+def warn_ignored(field: str, why: str) -> None:
+    """Log that a field has no effect, once per process. Both arguments must be constants."""
+    log.warning("%s has no effect: %s", field, why)
