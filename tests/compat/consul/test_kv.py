@@ -105,7 +105,13 @@ class ScriptRun:
 
     def comparable(self) -> list[tuple[int, Any, dict[str, str]]]:
         ranks = {index: rank for rank, index in enumerate(sorted(self.indexes))}
-        return [(status, self._normalize(body, ranks), headers) for status, body, headers in self.responses]
+        return [
+            # Consul's 404 for an unknown path has no body, while ours names the path.
+            (status, "", {})
+            if str(body).startswith("Quorate does not implement")
+            else (status, self._normalize(body, ranks), headers)
+            for status, body, headers in self.responses
+        ]
 
     def _normalize(self, found: Any, ranks: dict[int, int]) -> Any:
         if isinstance(found, list):

@@ -156,7 +156,7 @@ def test_client_errors(nodes: RegistryNodes, tmp_path: Path) -> None:
         Client("nowhere")
     with (
         Client(nodes.http) as client,
-        pytest.raises(RequestRejectedError, match=r"no key-value store, .* a table \[kv\]"),
+        pytest.raises(RequestRejectedError, match=r"no key-value store: .* a table \[kv\]"),
     ):
         client.lock("x")
     with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a valid lock name"):

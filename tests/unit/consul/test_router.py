@@ -131,7 +131,27 @@ def test_leader_timeout_starts_when_the_read_finds_no_leader(consul: VirtualCons
             400,
             "Cannot specify ?stale with ?consistent, conflicting semantics.",
         ),
-        ("GET", "/v1/catalog/none", 404, ""),
+        ("GET", "/v1/catalog/none", 404, "Quorate does not implement /v1/catalog/none"),
+        ("GET", "/v1/none", 404, "Quorate does not implement /v1/none"),
+        # Nomad probes these, and expects the status of Consul's community edition.
+        ("GET", "/v1/namespaces", 404, "Quorate does not implement /v1/namespaces"),
+        ("GET", "/v1/operator/license", 404, "Quorate does not implement /v1/operator/license"),
+        # Clients would read 404 as "no such entry".
+        ("GET", "/v1/config/service-defaults/db", 501, "Quorate does not implement /v1/config/service-defaults/db"),
+        ("GET", "/v1/connect/intentions", 501, "Quorate does not implement /v1/connect/intentions"),
+        (
+            "GET",
+            "/v1/health/state/any",
+            501,
+            "Quorate does not implement /v1/health/state/any: this node has no service registry:"
+            " its configuration lacks a table [registry]",
+        ),
+        (
+            "GET",
+            "/v1/catalog/service/db?peer=east",
+            400,
+            'Bad request: Invalid query parameter: "peer" - Quorate has no cluster peering',
+        ),
     ],
 )
 def test_router_handles_errors_and_options_for_every_service(

@@ -58,6 +58,11 @@ def check_scope(request: Request, datacenter: str) -> None:
         where = where or (f'query parameter: "{parameter}"' if request.argument(parameter) else "")
         if where:
             raise HttpError(400, f"Bad request: Invalid {where} - {what} are a Consul Enterprise feature")
+    for parameter in ("peer", "sameness-group"):
+        if request.argument(parameter):
+            raise HttpError(
+                400, f'Bad request: Invalid query parameter: "{parameter}" - Quorate has no cluster peering'
+            )
 
 
 def blocking(request: Request) -> tuple[int, int]:

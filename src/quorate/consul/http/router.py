@@ -10,6 +10,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import check_scope, has
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
+from quorate.consul.http.unsupported import no_endpoint
 from quorate.net.http.message import Pending, Request, Response
 
 _BODY_MAX = 512 << 10
@@ -112,7 +113,9 @@ class Router:
             return _redirect(request, cleaned)
         name = self._find(path)
         if not name:
-            return _redirect(request, f"{path}/") if f"{path}/" in self._endpoints else Response(404)
+            if f"{path}/" in self._endpoints:
+                return _redirect(request, f"{path}/")
+            raise no_endpoint(path, self._endpoints)
         endpoint = self._endpoints[name]
         allowed = (("Allow", f"OPTIONS,{endpoint.methods}"),)
         if request.method == "OPTIONS":

@@ -88,11 +88,9 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 
 
 def require_registry(response: Response) -> Response:
-    """Return the response of a registry endpoint. Raises RequestRejectedError for 404, which means no registry."""
+    """Return the response of a registry endpoint. Raises RequestRejectedError for 404."""
     if response.missing:
-        raise RequestRejectedError(
-            response.status, "the members have no service registry: their configuration lacks a table [registry]"
-        )
+        raise RequestRejectedError(response.status, "the server has no service registry: expected Consul's HTTP API")
     return response
 
 

@@ -121,10 +121,7 @@ class Lock:
                 raise
             raise RequestRejectedError(error.status, f"the server rejected a ttl of {self._ttl:g} s: {error}") from None
         if response.missing:
-            raise RequestRejectedError(
-                response.status,
-                "the members have no key-value store, which locks require: their configuration lacks a table [kv]",
-            )
+            raise RequestRejectedError(response.status, "the server has no /v1/session, which locks require")
         self._session = response.json()["ID"]
         self._tasks = [asyncio.create_task(self._renew(sent + _SAFE_FRACTION * self._ttl))]
 
