@@ -41,7 +41,7 @@ RETIRED_WORDS = {
     "liar": "faulty peer",
 }
 """Words that no identifier may contain, each with the usual replacement."""
-STANDARD_TERMS = re.compile(r"look_?up|ask_period|ASK_PERIOD", re.IGNORECASE)
+STANDARD_TERMS = re.compile(r"look_?up|udp_answer_limit|ask_period|ASK_PERIOD", re.IGNORECASE)
 """Terms of the field or of an original that contain a retired word."""
 DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
 """Old names of the public API that stay as aliases, so that users' programs keep working."""

@@ -23,7 +23,7 @@ class Definition(NamedTuple):
     token: str = ""
     """The token that registers it in the catalog. If it is empty, the agent's default token does."""
     source: str = ""
-    """Where it is defined, such as ``web.hcl:3``, for error messages."""
+    """Its file and line, such as ``web.hcl:3``, for error messages."""
 
 
 class AclConfig(NamedTuple):
@@ -33,9 +33,9 @@ class AclConfig(NamedTuple):
     default_policy: str = "allow"
     """``allow`` or ``deny``."""
     down_policy: str = "extend-cache"
-    """What a client does while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
+    """The policy of a client while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
     token_ttl: float = 30.0
-    """How long a client caches a resolved token."""
+    """The time for which a client caches a resolved token."""
     initial_management_token: str = ""
     agent_token: str = ""
     """The token for the agent's own node and liveness. If it is empty, ``default_token`` is used."""
@@ -167,7 +167,7 @@ class AgentConfig(NamedTuple):
     enable_script_checks: bool = False
     """Whether checks from the HTTP API may run programs."""
     check_update_interval: float = 300.0
-    """How long a change of only a check's output may wait before it is sent to the catalog. 0 sends it at once."""
+    """The longest delay before a change of only a check's output is sent to the catalog. 0 sends it at once."""
     check_output_max_size: int = 4096
     discard_check_output: bool = False
     enable_agent_tls_for_checks: bool = False
@@ -175,7 +175,7 @@ class AgentConfig(NamedTuple):
 
     session_ttl_min: float = 10.0
     rpc_hold_timeout: float = 7.0
-    """How long a forwarded request is retried while there is no server or no leader."""
+    """The time for which a forwarded request is retried while there is no server or no leader."""
     acl: AclConfig = AclConfig()
     https_tls: TlsConfig = TlsConfig()
     internal_tls: TlsConfig = TlsConfig()
@@ -186,7 +186,7 @@ class AgentConfig(NamedTuple):
     zookeeper: ZooKeeperConfig = ZooKeeperConfig()
 
     log_level: str = "info"
-    """``debug``, ``info``, ``warning`` or ``error``. The command applies it, and also handles the next two fields."""
+    """One of ``debug``, ``info``, ``warning`` and ``error``. The command applies it and the next two fields."""
     pid_file: str = ""
     warnings: tuple[str, ...] = ()
     """A sentence for each setting that has no effect."""

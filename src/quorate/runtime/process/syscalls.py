@@ -261,6 +261,60 @@ def check_port(host: str, port: int) -> None:
     raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
 
+def interface_addresses() -> list[tuple[str, str, bool]]:
+    """Return each IP address of this host: the interface's name, ``address/prefix length``, and whether it is up.
+
+    The list is empty if the C library cannot be called. See getifaddrs(3).
+    """
+    get, free = _c_function("getifaddrs"), _c_function("freeifaddrs")
+    if get is None or free is None:
+        return []
+    import ctypes
+
+    class Entry(ctypes.Structure):
+        _fields_ = (
+            ("next", ctypes.c_void_p),
+            ("name", ctypes.c_char_p),
+            ("flags", ctypes.c_uint),
+            ("address", ctypes.c_void_p),
+            ("mask", ctypes.c_void_p),
+        )
+
+    first = ctypes.c_void_p()
+    if get(ctypes.byref(first)):
+        return []
+    found = []
+    at = first.value
+    while at:
+        entry = Entry.from_address(at)
+        at = entry.next
+        if not (entry.address and entry.mask):
+            continue
+        # On macOS, a socket address starts with its length, and a mask may end early.
+        head = ctypes.string_at(entry.address, 2)
+        family = int.from_bytes(head, sys.byteorder) if _LINUX else head[1]
+        if family in (socket.AF_INET, socket.AF_INET6):
+            start, end = (4, 8) if family == socket.AF_INET else (8, 24)
+            address = socket.inet_ntop(family, ctypes.string_at(entry.address, end)[start:])
+            mask = ctypes.string_at(entry.mask, end if _LINUX else ctypes.string_at(entry.mask, 1)[0])[start:end]
+            found.append(
+                (os.fsdecode(entry.name), f"{address}/{int.from_bytes(mask).bit_count()}", bool(entry.flags & 1))
+            )
+    free(first)
+    return found
+
+
+def default_source_address() -> str:
+    """Return the IPv4 address that the default route sends from, or an empty string. No packet is sent."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            # A documentation address (RFC 5737) has no route of its own.
+            probe.connect(("203.0.113.1", 9))
+        except OSError:
+            return ""
+        return str(probe.getsockname()[0])
+
+
 def socket_folder_parent() -> str:
     """Return the directory for temporary directories of unix sockets: the usual one, unless its path is too long.
 

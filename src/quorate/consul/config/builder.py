@@ -1,0 +1,313 @@
+"""Resolves merged settings into an ``AgentConfig``, with Consul's defaults and validation."""
+
+import binascii
+import os
+import re
+from collections.abc import Collection, Sequence
+from ipaddress import ip_network
+from typing import Any, Final
+
+from quorate.consul import hcl
+from quorate.consul.config import sockaddr
+from quorate.consul.config.addresses import Addresses
+from quorate.consul.config.keys import KEYS, ONE_DATACENTER
+from quorate.consul.config.model import (
+    AclConfig,
+    AgentConfig,
+    Definition,
+    DnsConfig,
+    HttpConfig,
+    Limits,
+    TlsConfig,
+    ZooKeeperConfig,
+)
+from quorate.consul.config.sources import Settings, from_arguments
+from quorate.errors import ConfigError
+
+_DEFAULT: Final = AgentConfig("")
+_LOG_LEVELS: Final = {
+    "trace": "debug",
+    "debug": "debug",
+    "info": "info",
+    "warn": "warning",
+    "err": "error",
+    "error": "error",
+}
+_TLS_VERSIONS: Final = {
+    **dict.fromkeys(("tls10", "tls11", "tls12", "tlsv1_0", "tlsv1_1", "tlsv1_2", "tls_auto"), "TLSv1_2"),
+    **dict.fromkeys(("tls13", "tlsv1_3"), "TLSv1_3"),
+}
+"""Versions before 1.2 are never offered (RFC 8996)."""
+_UUID: Final = r"([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?"
+_META_MAX, _META_VALUE_MAX = 64, 512
+
+
+def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_interfaces) -> AgentConfig:
+    """Return the configuration for the flags of ``consul agent``. It reads their files, and writes nothing.
+
+    Args:
+        argv: The arguments after ``agent``.
+        interfaces: Returns the host's addresses. It is called only for a template or a wildcard ``bind_addr``.
+
+    Raises:
+        ConfigError: A setting is unknown, invalid or refused. The message names its flag, or its file and line.
+    """
+    settings = from_arguments(argv)
+    _apply_policies(settings)
+    addresses = Addresses(settings, interfaces)
+    get = settings.get
+    server = get("server", default=settings.dev)
+    datacenter = _matching(settings, "datacenter", r"[a-z0-9_-]+", "only letters, digits, - and _") or "dc1"
+    scripts = get("enable_script_checks", default=False)
+    agent_port = addresses.ports["serf_lan"]
+    services, checks = _definitions(settings)
+    config = AgentConfig(
+        node_name=_node_name(settings),
+        node_id=_matching(settings, "node_id", _UUID, "a UUID"),
+        node_meta=_node_meta(settings),
+        datacenter=datacenter,
+        domain=_matching(settings, "domain", r"\.?[\w-]+(\.[\w-]+)*\.?", "a DNS name").strip(".") or "consul",
+        data_dir=_data_dir(settings),
+        dev=settings.dev,
+        server=server,
+        bootstrap_expect=_bootstrap_expect(settings, server),
+        bind_addr=addresses.bind,
+        advertise_addr=addresses.advertise,
+        tagged_addresses=addresses.tagged(),
+        serf_lan_port=agent_port,
+        serf_wan_port=addresses.ports["serf_wan"],
+        server_port=addresses.ports["server"],
+        dns_addresses=addresses.listeners("dns"),
+        http_addresses=addresses.listeners("http"),
+        https_addresses=addresses.listeners("https"),
+        start_join=addresses.remote("start_join", agent_port),
+        retry_join=addresses.remote("retry_join", agent_port),
+        retry_interval=_at_least(settings, "retry_interval", 0, _DEFAULT.retry_interval),
+        retry_max=_at_least(settings, "retry_max", 0, 0),
+        encrypt=_gossip_key(settings),
+        leave_on_terminate=get("leave_on_terminate", default=not server),
+        skip_leave_on_interrupt=get("skip_leave_on_interrupt", default=server),
+        services=services,
+        checks=checks,
+        enable_script_checks=scripts,
+        enable_local_script_checks=get("enable_local_script_checks", default=scripts),
+        check_update_interval=_at_least(settings, "check_update_interval", 0, _DEFAULT.check_update_interval),
+        check_output_max_size=_at_least(settings, "check_output_max_size", 1, _DEFAULT.check_output_max_size),
+        discard_check_output=get("discard_check_output", default=False),
+        enable_agent_tls_for_checks=get("enable_agent_tls_for_checks", default=False),
+        session_ttl_min=_at_least(settings, "session_ttl_min", 0, 0) or _DEFAULT.session_ttl_min,
+        rpc_hold_timeout=_at_least(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
+        acl=_acl(settings, datacenter),
+        https_tls=_tls(settings, "https"),
+        internal_tls=_tls(settings, "internal_rpc"),
+        dns=_dns(settings, addresses, datacenter),
+        http=_http(settings),
+        limits=Limits(*(_at_least(settings, f"limits.{name}", 0, value) for name, value in Limits()._asdict().items())),
+        zookeeper=ZooKeeperConfig(*(get(f"zookeeper.{name}") for name in ZooKeeperConfig._fields)),
+        log_level=_LOG_LEVELS[_choice(settings, ["log_level"], _LOG_LEVELS, "debug" if settings.dev else "info")],
+        pid_file=get("pid_file"),
+        argv=tuple(argv),
+    )
+    return config._replace(warnings=tuple(settings.warnings))
+
+
+def _apply_policies(settings: Settings) -> None:
+    """Warn about each key that has no effect, and raise ConfigError for one that is refused."""
+    for name, value in settings.values.items():
+        key = KEYS[name]
+        given = value.value
+        if isinstance(given, hcl.Block):
+            # ``enabled = false`` turns a whole block off.
+            given = given.entries and not any(entry[:2] == ("enabled", False) for entry in given.entries)
+        elif name.startswith("ports."):
+            given = given > 0
+        if not key.reason or (not given if key.in_effect is None else given == key.in_effect):
+            continue
+        if key.refused:
+            raise value.error(f"not supported: {key.reason}")
+        settings.warn(value, f"no effect: {key.reason}")
+
+
+def _at_least(settings: Settings, key: str, least: int, default: float) -> Any:
+    value = settings.get(key, default=default)
+    if value < least:
+        raise settings.values[key].error(f"expected at least {least}, found {settings.values[key].value}")
+    return value
+
+
+def _matching(settings: Settings, key: str, pattern: str, expected: str) -> str:
+    """Return a string in lower case, or an empty string if it is not set."""
+    value = settings.find(key)
+    if value is not None and not re.fullmatch(pattern, value.value.lower()):
+        raise value.error(f"expected {expected}, found {value.value!r}")
+    return str(settings.get(key)).lower()
+
+
+def _choice(settings: Settings, keys: Sequence[str], choices: Collection[str], default: str) -> str:
+    value = settings.find(*keys)
+    if value is None or not value.value:
+        return default
+    if value.value.lower() not in choices:
+        raise value.error(f"expected one of {', '.join(choices)}, found {value.value!r}")
+    return str(value.value).lower()
+
+
+def _node_name(settings: Settings) -> str:
+    name = str(settings.get("node_name") or os.uname().nodename).strip()
+    if not name:
+        raise ConfigError("node_name: expected a name, found only spaces")
+    if not re.fullmatch(r"[A-Za-z0-9.-]{1,63}", name):
+        settings.warnings.append(f"node_name: DNS cannot find {name!r}, expected up to 63 letters, digits and dashes")
+    return name
+
+
+def _node_meta(settings: Settings) -> dict[str, str]:
+    meta = settings.get("node_meta", default={})
+    for number, (key, item) in enumerate(meta.items()):
+        if not re.fullmatch(r"(?!consul-)[A-Za-z0-9_-]{1,128}", key):
+            raise item.error("expected a key of up to 128 letters, digits, - and _ that does not start with consul-")
+        if number >= _META_MAX or len(item.value.encode(errors="replace")) > _META_VALUE_MAX:
+            raise item.error(f"expected at most {_META_MAX} values of at most {_META_VALUE_MAX} bytes")
+    return {key: item.value for key, item in meta.items()}
+
+
+def _data_dir(settings: Settings) -> str:
+    path = str(settings.get("data_dir"))
+    if not path and not settings.dev:
+        raise ConfigError("data_dir is not set, expected -data-dir, the key data_dir, or -dev")
+    if os.path.exists(path) and not os.path.isdir(path):
+        raise settings.values["data_dir"].error(f"{path} is not a directory")
+    return path
+
+
+def _bootstrap_expect(settings: Settings, server: bool) -> int:
+    expect: int = _at_least(settings, "bootstrap_expect", 0, 0)
+    bootstrap = settings.get("bootstrap", default=False)
+    if (expect or bootstrap) and not server:
+        raise settings.values["bootstrap_expect" if expect else "bootstrap"].error("requires server = true")
+    if expect > 1 and (bootstrap or settings.dev):
+        raise settings.values["bootstrap_expect"].error(f"cannot be used with {'bootstrap' if bootstrap else '-dev'}")
+    if expect and expect % 2 == 0:
+        settings.warn(
+            settings.values["bootstrap_expect"], f"{expect} servers survive no more failures than {expect - 1}"
+        )
+    return 1 if bootstrap or (settings.dev and server) else expect
+
+
+def _gossip_key(settings: Settings) -> bytes:
+    value = settings.find("encrypt")
+    if value is None or not value.value:
+        return b""
+    try:
+        key = binascii.a2b_base64(value.value.strip(), strict_mode=True)
+    except ValueError:
+        key = b""
+    if len(key) not in (16, 24, 32):
+        raise value.error("expected 16, 24 or 32 bytes in Base64, as `consul keygen` prints them")
+    return key
+
+
+def _definitions(settings: Settings) -> tuple[tuple[Definition, ...], tuple[Definition, ...]]:
+    # Imported late, because the other subcommands do not need the catalog's records.
+    from quorate.consul.config import definitions
+
+    return (
+        tuple(definitions.service(block, settings) for block in settings.get("services", default=())),
+        tuple(definitions.check(block, settings) for block in settings.get("checks", default=())),
+    )
+
+
+def _acl(settings: Settings, datacenter: str) -> AclConfig:
+    get = settings.get
+    enabled = get("acl.enabled", default=settings.find("acl_datacenter") is not None)
+    key = "primary_datacenter" if get("primary_datacenter") else "acl_datacenter"
+    if _matching(settings, key, r"[a-z0-9_-]*", "only letters, digits, - and _") not in ("", datacenter):
+        if enabled:
+            raise settings.values[key].error(f"expected {datacenter}, which keeps its own ACLs: {ONE_DATACENTER}")
+        settings.warn(settings.values[key], f"no effect: {ONE_DATACENTER}")
+    down_policies = ("allow", "deny", "extend-cache", "async-cache")
+    return AclConfig(
+        enabled,
+        _choice(settings, ["acl.default_policy", "acl_default_policy"], ("allow", "deny"), "allow"),
+        _choice(settings, ["acl.down_policy", "acl_down_policy"], down_policies, "extend-cache"),
+        get("acl.token_ttl", "acl_ttl", default=_DEFAULT.acl.token_ttl),
+        get("acl.tokens.initial_management", "acl.tokens.master", "acl_master_token"),
+        get("acl.tokens.agent", "acl_agent_token"),
+        get("acl.tokens.default", "acl_token"),
+        get("acl.tokens.agent_recovery", "acl.tokens.agent_master", "acl_agent_master_token"),
+    )
+
+
+def _tls(settings: Settings, protocol: str) -> TlsConfig:
+    """Return the settings of ``https`` or ``internal_rpc``. ``tls.defaults`` overrides the flat keys of Consul 1.8."""
+
+    def keys(name: str) -> list[str]:
+        return [f"tls.{protocol}.{name}", f"tls.defaults.{name}", name]
+
+    internal = protocol == "internal_rpc"
+    incoming = keys("verify_incoming")
+    if settings.get(flat := "verify_incoming_rpc" if internal else "verify_incoming_https"):
+        incoming.insert(1, flat)
+    hostname = internal and settings.get(*keys("verify_server_hostname"), default=False)
+    tls = TlsConfig(
+        *(settings.get(*keys(name)) for name in ("ca_file", "ca_path", "cert_file", "key_file")),
+        verify_incoming=settings.get(*incoming, default=False),
+        verify_outgoing=hostname or (internal and settings.get(*keys("verify_outgoing"), default=False)),
+        verify_server_hostname=hostname,
+        min_version=_TLS_VERSIONS[_choice(settings, keys("tls_min_version"), _TLS_VERSIONS, "tls12")],
+    )
+    authority, identity = tls.ca_file or tls.ca_path, tls.cert_file and tls.key_file
+    for wanted, names, present, missing in (
+        (tls.cert_file or tls.key_file, keys("cert_file") + keys("key_file"), identity, "both cert_file and key_file"),
+        (tls.verify_incoming, incoming, authority and identity, "ca_file or ca_path, and cert_file and key_file"),
+        (
+            tls.verify_outgoing,
+            keys("verify_outgoing") + keys("verify_server_hostname"),
+            authority,
+            "ca_file or ca_path",
+        ),
+    ):
+        if wanted and not present and (value := settings.find(*names)):
+            raise value.error(f"TLS requires {missing}")
+    return tls
+
+
+def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsConfig:
+    alt_domain = str(settings.get("alt_domain")).lower().strip(".")
+    if (
+        alt_domain.partition(".")[0] in ("service", "connect", "node", "query", "addr", datacenter)
+        and "." in alt_domain
+    ):
+        raise settings.values["alt_domain"].error("must not start with service, connect, node, query, addr or the dc")
+    recursors = addresses.remote("recursors", 53)
+    if any(host in ("0.0.0.0", "::") for host, _ in recursors):
+        raise settings.values["recursors"].error("expected the address of a DNS server, found a wildcard")
+    return DnsConfig(
+        alt_domain,
+        recursors,
+        _at_least(settings, "dns_config.recursor_timeout", 0, _DEFAULT.dns.recursor_timeout),
+        _at_least(settings, "dns_config.node_ttl", 0, 0.0),
+        {name: item.seconds() for name, item in settings.get("dns_config.service_ttl", default={}).items()},
+        settings.get("dns_config.only_passing", default=False),
+        settings.get("dns_config.enable_truncate", default=False),
+        _at_least(settings, "dns_config.udp_answer_limit", 0, _DEFAULT.dns.udp_answer_limit),
+        _at_least(settings, "dns_config.a_record_limit", 0, 0),
+    )
+
+
+def _http(settings: Settings) -> HttpConfig:
+    headers = settings.get("http_config.response_headers", default={})
+    for name, item in headers.items():
+        if not re.fullmatch(r"[!#-'*+.0-9A-Z^-z|~-]+", name) or not re.fullmatch(r"[\t -~]*", item.value):
+            raise item.error("expected an HTTP header with one line of ASCII text")
+    networks = []
+    for item in settings.get("http_config.allow_write_http_from", default=()):
+        try:
+            networks.append(str(ip_network(item.value.strip() if "/" in item.value else "", strict=False)))
+        except ValueError:
+            raise item.error(f"expected a network such as 10.0.0.0/8, found {item.value!r}") from None
+    return HttpConfig(
+        {name: item.value for name, item in headers.items()},
+        tuple(item.value for item in settings.get("http_config.block_endpoints", default=())),
+        tuple(networks),
+    )
