@@ -13,15 +13,17 @@ _SHARE: Final = 7
 class AddressLimiter:
     """Counts connections by address."""
 
-    __slots__ = ("_counts",)
+    __slots__ = ("_counts", "limit")
 
     def __init__(self) -> None:
+        self.limit = 0
+        """The most connections of one address, or 0 for no fixed limit."""
         self._counts: dict[str, int] = {}
 
     def enter(self, host: str, left: int) -> bool:
         """Count a new connection and return True, unless ``host`` has too many while only ``left`` remain."""
         count = self._counts.get(host, 0)
-        if count >= _SHARE * left:
+        if count >= _SHARE * left or 0 < self.limit <= count:
             return False
         self._counts[host] = count + 1
         return True

@@ -1,9 +1,9 @@
 """The HTTP server of a node, which is the same with the key-value store, the registry or both."""
 
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from quorate.common.environment import Environment
-from quorate.consul.http.router import Router
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.origin_check import OriginCheck
@@ -16,20 +16,29 @@ _CONNECTIONS_MAX = 20_000
 _HOSTS_SETTING = "node.hosts in the node's file"
 
 
+class BodyLimits(Protocol):
+    """The limits for request bodies, as ``consul.http.router.Router`` describes them."""
+
+    max_body: int
+
+    def larger(self, request: Request, size: int) -> Response | None: ...
+
+
 def create_http_server(
     env: Environment,
     route: Callable[[Request], Response | Pending],
-    consul: Router,
+    consul: BodyLimits,
     hosts: Sequence[str],
     backlog: Backlog,
+    hosts_setting: str = _HOSTS_SETTING,
 ) -> HttpServer:
     """Return a server that passes requests to ``route``, with the body limits of Consul's endpoints.
 
-    ``hosts`` are the host names by which clients may reach the node.
+    ``hosts`` are the host names by which clients may reach the node, and ``hosts_setting`` is where users add one.
     """
     return HttpServer(
         env,
-        OriginCheck(hosts, _HOSTS_SETTING).protect(route),
+        OriginCheck(hosts, hosts_setting).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
         idle_ms=_IDLE_MS,

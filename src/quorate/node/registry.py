@@ -29,12 +29,13 @@ from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import DnsListener
 from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
-from quorate.node.tls import NodeTls, health_check_context
+from quorate.node.tls import NodeTls
 from quorate.registry.health.witnesses import PATHS
 from quorate.registry.registry import Registry
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
+from quorate.runtime.tls.health_checks import health_check_context
 from quorate.security.tls_settings import REQUIRED
 
 log = logging.getLogger(__name__)

@@ -85,6 +85,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
             give_up(f"second signal ({number.name})")
         else:
             _log.info("%s: stopping", number.name)
+            environment.stop_signal = number
             end(0)
 
     def listen() -> None:

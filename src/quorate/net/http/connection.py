@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Connection, Timer
-from quorate.net.http.message import Pending, Request, Response, error_response
+from quorate.net.http.message import Pending, Request, Response, StreamingResponse, error_response
 from quorate.net.http.server_state import ServerState
 
 if TYPE_CHECKING:
@@ -352,6 +352,9 @@ class HttpConnection:
 
     def _respond(self, response: Response) -> None:
         """Send ``response``, then wait for the next request or close the connection."""
+        if isinstance(response, StreamingResponse):
+            self._stream(response)
+            return
         self._write(response)
         # The next request may be rejected before its method is known.
         self._without_body = False
@@ -359,6 +362,24 @@ class HttpConnection:
             self._await_client()
         else:
             self._close()
+
+    def _stream(self, response: StreamingResponse) -> None:
+        connection = self._connection
+        if connection is None:
+            return
+        connection.write(response.head(self._server.date()) + b"\r\n")
+        if self._without_body:
+            self._close()
+            return
+
+        def send(data: bytes) -> None:
+            if not self._stalled:
+                connection.write(data)
+
+        self._finished = True
+        self._pending = Pending(response.start(send))
+        self._forget_input()
+        self._resume_reading()
 
     def _write(self, response: Response) -> None:
         size = len(response.body)

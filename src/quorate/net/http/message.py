@@ -94,6 +94,8 @@ class Response:
             lines = "".join([f"{name}: {value}\r\n" for name, value in self.headers])
             assert lines.count("\n") == len(self.headers), "a response header contains a line break"
             length = "" if self.bodiless else f"Content-Length: {len(self.body)}\r\n"
+            if isinstance(self, StreamingResponse):
+                length = "Connection: close\r\n"
             reason = _REASONS.get(self.status, "")
             head = (
                 f"HTTP/1.1 {self.status} {reason}\r\nDate: {date}\r\n"
@@ -101,6 +103,20 @@ class Response:
             )
             self._date, self._head = date, head.encode("latin-1")
         return self._head
+
+
+class StreamingResponse(Response):
+    """A response whose body goes on until the client disconnects.
+
+    ``start`` receives a function that sends data, and returns a function that is called at the disconnection. Data is
+    dropped while the client does not keep up.
+    """
+
+    __slots__ = ("start",)
+
+    def __init__(self, start: Callable[[Callable[[bytes], None]], Callable[[], None]]) -> None:
+        super().__init__(200)
+        self.start = start
 
 
 class Pending:

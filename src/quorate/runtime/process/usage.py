@@ -59,6 +59,12 @@ def host_environment() -> list[tuple[str, str]]:
     ]
 
 
+def host_memory() -> tuple[int, int]:
+    """Return the host's total and available memory in bytes. A value that the system does not provide is -1."""
+    memory = _table("meminfo")
+    return memory.get("MemTotal", -1), memory.get("MemAvailable", -1)
+
+
 def _memory() -> tuple[int, int]:
     """Return the resident and virtual memory size in bytes."""
     pages = syscalls.read_procfs("self/statm").split()

@@ -66,7 +66,7 @@ class Tls:
         """Create an empty group. ``refused`` is called for each incoming connection whose handshake fails."""
         self._source = source
         self._seen = self._fingerprint()
-        self._contexts: list[_Context] = []
+        self._contexts: list[ReloadableContext] = []
         self._timer: Timer | None = None
         self._refused = refused
 
@@ -89,7 +89,7 @@ class Tls:
                 context.sslobject_class = type("_Accepted", bases, {"port": self, "clients": clients})
             return context
 
-        context = _Context(filled)
+        context = ReloadableContext(filled)
         self._contexts.append(context)
         return context
 
@@ -128,13 +128,13 @@ class Tls:
             self._timer.cancel()
 
 
-class _Context(ssl.SSLContext):
+class ReloadableContext(ssl.SSLContext):
     """A proxy for ``current``, which is replaced on reload. A listener keeps the context that it started with."""
 
     make: Callable[[], ssl.SSLContext]
     current: ssl.SSLContext
 
-    def __new__(cls, make: Callable[[], ssl.SSLContext]) -> "_Context":
+    def __new__(cls, make: Callable[[], ssl.SSLContext]) -> "ReloadableContext":
         context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
         context.make = make
         context.current = make()

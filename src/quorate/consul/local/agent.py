@@ -1,0 +1,111 @@
+"""An agent without I/O: its state, its checks, its link to the servers, and the router of its HTTP API."""
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from quorate.common.environment import Environment
+from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.consul.config.model import AgentConfig
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import VERSION, json_response
+from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.link.interfaces import Upstream
+from quorate.consul.local.debug_config import debug_config
+from quorate.consul.local.definitions import Definitions
+from quorate.consul.local.health import LocalHealth
+from quorate.consul.local.journal import Journal
+from quorate.consul.local.state import LocalState
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.health.checks import RunScript, Secured
+
+log = logging.getLogger(__name__)
+
+_LOCAL: Final = "/v1/agent/"
+
+
+class LocalAgent:
+    """Serves ``/v1/agent`` itself, and passes every other request to ``upstream``.
+
+    Args:
+        config: The settings, with ``node_id`` resolved.
+        definitions: The services and checks of the configuration files.
+        journal: The stored registrations.
+        secured: Provides the TLS connections of checks.
+        script: Runs script checks.
+        endpoints: Further local endpoints, which need the process.
+
+    Raises:
+        ConfigError: A check's definition names an unknown service.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        config: AgentConfig,
+        definitions: Definitions,
+        journal: Journal,
+        secured: Secured,
+        script: RunScript | None,
+        endpoints: Mapping[str, Endpoint],
+    ) -> None:
+        self.config = config
+        self.state = LocalState(env, config, journal)
+        self._health = LocalHealth(env, self.state, secured, script)
+        self.state.restore(*definitions)
+        self.upstream: Upstream = lambda request: HttpError(500, "No known Consul servers").response()
+        own = {"/v1/agent/self": Endpoint("GET", self._describe)}
+        self.router = Router({**own, **endpoints}, ACLS_DISABLED, config.datacenter)
+        self.max_body = self.router.max_body
+
+    def route(self, request: Request) -> Response | Pending:
+        """Handle any request to the agent's HTTP API."""
+        return self.router(request) if request.path.startswith(_LOCAL) else self.upstream(request)
+
+    def larger(self, request: Request, size: int) -> Response | None:
+        """Return the 413 response for a body above ``max_body`` that no server would accept, or None."""
+        limits = self.config.limits
+        if not request.path.startswith(_LOCAL) and size <= max(limits.kv_max_value_size, limits.txn_max_req_len):
+            return None
+        return self.router.larger(request, size)
+
+    def reload(self, config: AgentConfig, definitions: Definitions) -> None:
+        """Apply new settings and definitions. Raises ConfigError, and then nothing has changed."""
+        self.state.reload(config, *definitions)
+        self.config = config
+
+    def stop(self, leave: bool, stopped: Callable[[], None]) -> None:
+        """Stop the checks. With ``leave``, the node is first removed from the catalog."""
+        self._health.stop()
+        self.state.stop()
+        stopped()
+
+    def _describe(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/agent/self``."""
+        config = self.config
+        request.authorizer.require("agent", config.node_name)
+        services, checks = self.state.counts()
+        return json_response(
+            {
+                "Config": {
+                    "Datacenter": config.datacenter,
+                    "NodeName": config.node_name,
+                    "NodeID": config.node_id,
+                    "Revision": "",
+                    "Server": config.server,
+                    "Version": VERSION,
+                },
+                "DebugConfig": debug_config(config),
+                "Coord": None,
+                "Member": {"Name": config.node_name, "Addr": config.advertise_addr, "Port": config.serf_lan_port},
+                "Stats": {
+                    "agent": {"checks": str(checks), "services": str(services)},
+                    "build": {"prerelease": "", "revision": "", "version": VERSION},
+                    "consul": {
+                        "acl": "enabled" if config.acl.enabled else "disabled",
+                        "server": str(config.server).lower(),
+                    },
+                },
+                "Meta": self.state.node().meta,
+            }
+        )

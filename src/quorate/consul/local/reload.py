@@ -1,0 +1,40 @@
+"""Decides which settings a reload changes. Source: Consul's documentation ("Reloadable configuration")."""
+
+from typing import Any, Final
+
+from quorate.consul.config.model import AgentConfig
+
+_TLS_FILES: Final = ("ca_file", "ca_path", "cert_file", "key_file", "min_version")
+_RELOADABLE: Final = frozenset(
+    [
+        "services",
+        "checks",
+        "node_meta",
+        "log_level",
+        "discard_check_output",
+        "warnings",
+        "acl.agent_token",
+        "acl.default_token",
+        "acl.agent_recovery_token",
+        "limits.http_max_conns_per_client",
+        "https_tls.verify_incoming",
+        "internal_tls.verify_server_hostname",
+        *(f"{block}.{name}" for block in ("https_tls", "internal_tls") for name in _TLS_FILES),
+    ]
+)
+
+
+def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConfig, list[str]]:
+    """Return ``running`` with the reloadable settings of ``loaded``, and the names of the other changed settings."""
+    fixed: list[str] = []
+
+    def merge(old: Any, new: Any, path: str) -> Any:
+        if old == new or path in _RELOADABLE:
+            return new
+        if hasattr(old, "_fields"):
+            prefix = f"{path}." if path else ""
+            return old._make(merge(*pair, prefix + name) for name, *pair in zip(old._fields, old, new, strict=True))
+        fixed.append(path)
+        return old
+
+    return merge(running, loaded, ""), fixed

@@ -1,0 +1,162 @@
+"""An agent as a process: its ports, its data directory, reloads and signals."""
+
+import logging
+import signal
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Final
+
+from quorate.consul import config as configuration
+from quorate.consul.config.model import AgentConfig
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import VERSION
+from quorate.consul.http.router import Endpoint
+from quorate.consul.local.agent import LocalAgent
+from quorate.consul.local.definitions import parse_definitions
+from quorate.consul.local.http_filter import apply_http_config
+from quorate.consul.local.reload import merge_reloaded
+from quorate.errors import UsageError
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Request, Response
+from quorate.node import open_ports
+from quorate.node.consul_agent.data_dir import DataDir
+from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
+from quorate.node.consul_agent.tls import AgentTls
+from quorate.node.http_server import create_http_server
+from quorate.runtime import loop
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.scripts import Script
+
+log = logging.getLogger(__name__)
+
+_HOSTS_SETTING: Final = "QUORATE_HTTP_HOSTS in the agent's environment"
+
+
+def run(config: AgentConfig) -> int:
+    """Serve until SIGTERM, SIGINT or ``consul leave``, and return the exit status.
+
+    Raises UsageError or StorageError if the agent cannot start.
+    """
+    return loop.run(lambda env: AgentProcess(env, config).stop)
+
+
+class AgentProcess:
+    """The resources of an agent. The constructor starts it."""
+
+    def __init__(self, env: AsyncioEnvironment, config: AgentConfig) -> None:
+        self._env = env
+        self._loaded = config
+        """The settings as they are in the files, without the generated node ID."""
+        # These two can reject the configuration, so they come before any change on disk.
+        definitions = parse_definitions(config)
+        self._tls = AgentTls(env, config)
+        self._monitor = LogMonitor(env, config.log_level)
+        self._backlog = Backlog(env)
+        with ExitStack() as resources, ExitStack() as ports:
+            self._data = DataDir(env, config, self._fail)
+            resources.callback(self._data.close)
+            config = config._replace(node_id=self._data.node_id)
+            endpoints = Telemetry(env, config.node_name, config.data_dir, self._monitor, self._gauges).endpoints()
+            endpoints["/v1/agent/reload"] = Endpoint("PUT", self._handle_reload)
+            script = partial(Script, env.loop) if config.enable_local_script_checks else None
+            self.agent = LocalAgent(
+                env, config, definitions, self._data.journal, self._tls.for_check, script, endpoints
+            )
+            self._listen(config, ports)
+            self._resources, self._ports = resources.pop_all(), ports.pop_all()
+        env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
+        print(_banner(config), flush=True)  # noqa: T201
+        env.report_role("server" if config.server else "client")
+
+    def _listen(self, config: AgentConfig, ports: ExitStack) -> None:
+        agent, domain = self.agent, config.domain
+        names = [config.node_name, f"*.{domain}"]
+        route = apply_http_config(config.http, agent.route)
+        self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
+        self._http.limiter.limit = config.limits.http_max_conns_per_client
+        for env, addresses in ((self._env, config.http_addresses), (self._tls.https, config.https_addresses)):
+            for address in addresses:
+                ports.callback(env.listen(*address, self._http.accept).close)
+        if not config.acl.enabled:
+            exposed = config.http_addresses + (() if config.https_tls.verify_incoming else config.https_addresses)
+            may = "run programs on this host" if config.enable_script_checks else "use the HTTP API"
+            open_ports.warn(open_ports.OpenPort(*address, may, "acl.enabled") for address in exposed)
+
+    def _gauges(self) -> list[Gauge]:
+        services, checks = self.agent.state.counts()
+        return [
+            ("agent.services", "Services that are registered with this agent.", services),
+            ("agent.checks", "Checks that are registered with this agent.", checks),
+            ("http.connections", "Open connections to the HTTP API.", self._http.connections),
+        ]
+
+    # ---- reload
+
+    def reload(self) -> None:
+        """Read the configuration files again and apply them. Raises UsageError, and then nothing has changed."""
+        loaded, fixed = merge_reloaded(self._loaded, configuration.load(self._loaded.argv))
+        config = loaded._replace(node_id=self._data.node_id)
+        definitions = parse_definitions(config)
+        apply_tls = self._tls.prepare_reload(config)
+        self.agent.reload(config, definitions)
+        apply_tls()
+        self._monitor.set_log_level(config.log_level)
+        self._http.limiter.limit = config.limits.http_max_conns_per_client
+        for warning in loaded.warnings:
+            log.warning("%s", warning)
+        for name in fixed:
+            log.warning("the change of %s takes effect only after a restart", name)
+        self._loaded = loaded
+        log.info("the configuration was reloaded")
+
+    def _hangup(self) -> None:
+        try:
+            self.reload()
+        except UsageError as error:
+            log.error("the configuration was not reloaded: %s", error)
+
+    def _handle_reload(self, request: Request, rest: str) -> Response:
+        request.authorizer.require("agent", self._loaded.node_name, write=True)
+        try:
+            self.reload()
+        except UsageError as error:
+            raise HttpError(500, f"the configuration was not reloaded: {error}") from None
+        return Response(200)
+
+    # ---- shutdown
+
+    def _fail(self, reason: str) -> None:
+        log.error("%s", reason)
+        self._env.end(1)
+
+    def stop(self, stopped: Callable[[], None]) -> None:
+        """Close the ports, leave the cluster if the signal's setting says so, and call ``stopped``."""
+        config = self.agent.config
+        leaves = {signal.SIGTERM: config.leave_on_terminate, signal.SIGINT: not config.skip_leave_on_interrupt}
+        self._env.loop.add_signal_handler(signal.SIGHUP, lambda: None)
+        self._ports.close()
+
+        def saved(error: str) -> None:
+            self._resources.close()
+            stopped()
+
+        leave = any(wanted for number, wanted in leaves.items() if number == self._env.stop_signal)
+        self.agent.stop(leave, lambda: self._data.journal.commit(saved))
+
+
+def _banner(config: AgentConfig) -> str:
+    listeners = {"HTTP": config.http_addresses, "HTTPS": config.https_addresses, "DNS": config.dns_addresses}
+    hosts = dict.fromkeys(host for addresses in listeners.values() for host, _ in addresses)
+    ports = ", ".join(f"{name}: {addresses[0][1] if addresses else -1}" for name, addresses in listeners.items())
+    facts = {
+        "Version": VERSION,
+        "Node ID": config.node_id,
+        "Node name": config.node_name,
+        "Datacenter": config.datacenter,
+        "Server": str(config.server).lower(),
+        "Client Addr": f"[{' '.join(hosts)}] ({ports})",
+        "Cluster Addr": f"{config.advertise_addr} (LAN: {config.serf_lan_port})",
+    }
+    # Scripts and test harnesses wait for the first line.
+    return "\n".join(["==> Consul agent running!", *(f"{name:>18}: {value}" for name, value in facts.items())])

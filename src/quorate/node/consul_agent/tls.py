@@ -1,0 +1,106 @@
+"""The TLS contexts of an agent: for its HTTPS port, between agents and servers, and for checks."""
+
+import os
+import ssl
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from quorate.consul.config.model import AgentConfig, TlsConfig
+from quorate.errors import UsageError
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import PemSource, ReloadableContext, Tls, accepting
+from quorate.runtime.tls.health_checks import ServerNameContext, health_check_context
+from quorate.security.tls_settings import NONE, REQUIRED, PemFiles
+
+
+class AgentTls:
+    """The environments ``https`` for the HTTPS port, and ``internal`` for the agent port and connections to it.
+
+    Raises UsageError if a file cannot be loaded.
+    """
+
+    def __init__(self, env: AsyncioEnvironment, config: AgentConfig) -> None:
+        self._env = env
+        self._config = config
+        self._contexts: list[tuple[ReloadableContext, Callable[[AgentConfig], ssl.SSLContext]]] = []
+        self._checks: dict[tuple[bool, str, str], ssl.SSLContext] = {}
+        internal = config.internal_tls
+        https = self._reloadable(lambda new: _server(new.https_tls)) if config.https_addresses else None
+        serves = config.server and internal.cert_file
+        incoming = self._reloadable(lambda new: _server(new.internal_tls)) if serves else None
+        outgoing = self._reloadable(_to_servers) if internal.verify_outgoing else None
+        self.https = env.secured(https, None)
+        self.internal = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
+
+    def _reloadable(self, make: Callable[[AgentConfig], ssl.SSLContext]) -> ReloadableContext:
+        self._contexts.append((ReloadableContext(partial(make, self._config)), make))
+        return self._contexts[-1][0]
+
+    def prepare_reload(self, config: AgentConfig) -> Callable[[], None]:
+        """Load the files of ``config``, and return a function that uses them for new connections. Raises UsageError."""
+        renewed = [(context, make(config)) for context, make in self._contexts]
+
+        def apply() -> None:
+            self._config = config
+            self._checks.clear()
+            for context, current in renewed:
+                context.current = current
+
+        return apply
+
+    def for_check(self, definition: Mapping[str, Any], alpn: str) -> AsyncioEnvironment:
+        """Return the environment for a check that uses TLS. Raises ValueError."""
+        if not self._config.enable_agent_tls_for_checks:
+            return self._env.secured(None, health_check_context(definition, alpn))
+        key = skip_verify, name, _ = bool(definition.get("skip_verify")), definition.get("server_name", ""), alpn
+        if key not in self._checks:
+            context = self._checks[key] = _client(self._config.https_tls, name)
+            context.set_alpn_protocols([alpn] if alpn else [])
+            if skip_verify:
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return self._env.secured(None, self._checks[key])
+
+
+class _Files(PemSource):
+    """Also trusts each file in ``ca_path``. OpenSSL would only find those that are named by their hash."""
+
+    def __init__(self, config: TlsConfig) -> None:
+        super().__init__(PemFiles(config.cert_file, config.key_file, config.ca_file))
+        self._folder = "" if config.ca_file else config.ca_path
+
+    def load(self, context: ssl.SSLContext) -> None:
+        super().load(context)
+        if not self._folder:
+            return
+        paths = [os.path.join(folder, name) for folder, _, names in os.walk(self._folder) for name in names]
+        if not paths:
+            raise UsageError(f"ca_path: {self._folder}: expected a directory with certificates")
+        for path in paths:
+            PemSource(PemFiles("", "", path)).load(context)
+
+
+def _server(config: TlsConfig) -> ssl.SSLContext:
+    def make() -> ssl.SSLContext:
+        context = accepting(REQUIRED if config.verify_incoming else NONE)
+        context.minimum_version = ssl.TLSVersion[config.min_version]
+        return context
+
+    return Tls(_Files(config)).context(make)
+
+
+def _client(config: TlsConfig, name: str) -> ssl.SSLContext:
+    context = ServerNameContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.name = name
+    context.minimum_version = ssl.TLSVersion[config.min_version]
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    _Files(config).load(context)
+    if not (config.ca_file or config.ca_path):
+        context.load_default_certs()
+    return context
+
+
+def _to_servers(config: AgentConfig) -> ssl.SSLContext:
+    context = _client(config.internal_tls, f"server.{config.datacenter}.{config.domain}")
+    context.check_hostname = config.internal_tls.verify_server_hostname
+    return context
