@@ -28,17 +28,18 @@ def create_http_server(
     env: Environment,
     route: Callable[[Request], Response | Pending],
     consul: BodyLimits,
-    hosts: Sequence[str],
+    hosts: Sequence[str] | None,
     backlog: Backlog,
     hosts_setting: str = _HOSTS_SETTING,
 ) -> HttpServer:
     """Return a server that passes requests to ``route``, with the body limits of Consul's endpoints.
 
     ``hosts`` are the host names by which clients may reach the node, and ``hosts_setting`` is where users add one.
+    It is None for a unix socket, which no browser can reach.
     """
     return HttpServer(
         env,
-        OriginCheck(hosts, hosts_setting).protect(route),
+        route if hosts is None else OriginCheck(hosts, hosts_setting).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
         idle_ms=_IDLE_MS,

@@ -9,6 +9,7 @@ from quorate.consul.config.sources import Settings, Value
 from quorate.errors import ConfigError
 
 _PORTS: Final = {"dns": 8600, "http": 8500, "https": -1, "serf_lan": 8301, "serf_wan": 8302, "server": 8300}
+_UNIX: Final = "unix://"
 _WILDCARDS: Final = ("0.0.0.0", "::")
 
 
@@ -51,10 +52,18 @@ class Addresses:
         if self.ports[name] < 0:
             return ()
         default = self._ips("client_addr") if self._settings.find("client_addr") else ["127.0.0.1"]
+        if self.sockets(name):
+            default = []
         found = tuple((host, self.ports[name]) for host in self._ips(f"addresses.{name}") or default)
         for address in found:
             self._reserve(name, address)
         return found
+
+    def sockets(self, name: str) -> tuple[str, ...]:
+        """Return the paths of the unix sockets of ``http`` or ``https``."""
+        value = self._settings.find(f"addresses.{name}") if self.ports[name] >= 0 else None
+        words = self._expand(value) if value else []
+        return tuple(word.removeprefix(_UNIX) for word in words if word.startswith(_UNIX))
 
     def remote(self, key: str, default_port: int) -> tuple[Address, ...]:
         """Return the distinct hosts and ports in the list ``key``."""
@@ -92,8 +101,10 @@ class Addresses:
             return []
         found = []
         for word in self._expand(value):
-            if word.startswith("unix://"):
-                raise value.error("unix sockets are not supported, expected an IP address")
+            if word.startswith(_UNIX):
+                if key in ("addresses.http", "addresses.https"):
+                    continue
+                raise value.error("only addresses.http and addresses.https take unix sockets, expected an IP address")
             try:
                 found.append(str(ip_address("::" if word == "[::]" else word)))
             except ValueError:

@@ -19,6 +19,7 @@ from quorate.consul.config.model import (
     HttpConfig,
     Limits,
     TlsConfig,
+    UnixSockets,
     ZooKeeperConfig,
 )
 from quorate.consul.config.sources import Settings, from_arguments
@@ -80,6 +81,13 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         dns_addresses=addresses.listeners("dns"),
         http_addresses=addresses.listeners("http"),
         https_addresses=addresses.listeners("https"),
+        unix_sockets=UnixSockets(
+            addresses.sockets("http"),
+            addresses.sockets("https"),
+            get("unix_sockets.user"),
+            get("unix_sockets.group"),
+            int(_matching(settings, "unix_sockets.mode", r"(0?[0-7]{3})?", "an octal mode such as 0660") or "600", 8),
+        ),
         start_join=addresses.remote("start_join", agent_port),
         retry_join=addresses.remote("retry_join", agent_port),
         retry_interval=_at_least(settings, "retry_interval", 0, _DEFAULT.retry_interval),
@@ -235,6 +243,7 @@ def _acl(settings: Settings, datacenter: str) -> AclConfig:
         get("acl.tokens.agent", "acl_agent_token"),
         get("acl.tokens.default", "acl_token"),
         get("acl.tokens.agent_recovery", "acl.tokens.agent_master", "acl_agent_master_token"),
+        get("acl.enable_token_persistence", default=False),
     )
 
 

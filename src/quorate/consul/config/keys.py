@@ -55,6 +55,7 @@ _CARRIED_OUT: Final = _keys({
     STRING: f"""
         node_name node_id datacenter primary_datacenter domain alt_domain data_dir pid_file log_level encrypt
         bind_addr serf_lan client_addr {_each("addresses", "dns http https")}
+        {_each("unix_sockets", "user group mode")}
         advertise_addr advertise_addr_ipv4 advertise_addr_ipv6
         advertise_addr_wan advertise_addr_wan_ipv4 advertise_addr_wan_ipv6
         acl_datacenter acl_default_policy acl_down_policy acl_master_token acl_agent_token acl_agent_master_token
@@ -65,7 +66,7 @@ _CARRIED_OUT: Final = _keys({
         {_each(_TLS, "ca_file ca_path cert_file key_file tls_min_version")}
         {_each("zookeeper", "ensemble credentials curator_path")}""",
     BOOL: f"""
-        server bootstrap leave_on_terminate skip_leave_on_interrupt acl.enabled
+        server bootstrap leave_on_terminate skip_leave_on_interrupt acl.enabled acl.enable_token_persistence
         enable_script_checks enable_local_script_checks discard_check_output enable_agent_tls_for_checks
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
@@ -133,7 +134,7 @@ _WARNED: Final = {
             disable_hostname filter_default disable_compat_1.9 enable_host_metrics retry_failed_connection"""),
         DURATION: "telemetry.prometheus_retention_time",
         STRINGS: "telemetry.dogstatsd_tags telemetry.prefix_filter",
-    }, "Quorate does not report Consul's metrics"),
+    }, "the agent serves its metrics only at /v1/agent/metrics, in both formats"),
     **_keys({
         STRING: "log_file syslog_facility",
         BOOL: "log_json enable_syslog",
@@ -171,7 +172,6 @@ _WARNED: Final = {
     }, "the agent uses Python's cipher suites, and the standard name of servers"),
     **_keys({
         STRING: "acl.tokens.dns",
-        BOOL: "acl.enable_token_persistence",
         DURATION: "acl.policy_ttl acl.role_ttl acl.disabled_ttl acl_disabled_ttl",
     }, "the agent uses acl.token_ttl and the other tokens in its configuration"),
     **_keys({
@@ -180,7 +180,6 @@ _WARNED: Final = {
             disable_remote_exec""",
     }, "this feature is always off", in_effect=True),
     **_keys({
-        STRING: _each("unix_sockets", "user group mode"),
         BOOL: "enable_debug disable_http_unprintable_char_filter auto_reload_config",
         BLOCK: "locality",
     }, "Quorate does not have this feature"),

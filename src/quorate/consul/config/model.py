@@ -43,6 +43,8 @@ class AclConfig(NamedTuple):
     """The token of requests and DNS queries that carry none."""
     agent_recovery_token: str = ""
     """A token that the agent accepts without a server: ``agent:write`` on itself, and ``node:read`` on all nodes."""
+    enable_token_persistence: bool = False
+    """Whether tokens that are set over HTTP are kept in ``data_dir``, and replace the configured ones."""
 
 
 class TlsConfig(NamedTuple):
@@ -89,6 +91,17 @@ class HttpConfig(NamedTuple):
     """Path prefixes that get status 403."""
     allow_write_http_from: tuple[str, ...] = ()
     """Networks in CIDR notation. If there are any, other clients may only use GET, HEAD and OPTIONS."""
+
+
+class UnixSockets(NamedTuple):
+    """The ``unix://`` paths in ``addresses.http`` and ``addresses.https``, and the ``unix_sockets`` block."""
+
+    http: tuple[str, ...] = ()
+    https: tuple[str, ...] = ()
+    user: str = ""
+    """A name or a number, like ``group``. If it is empty, the socket belongs to the process's user."""
+    group: str = ""
+    mode: int = 0o600
 
 
 class Limits(NamedTuple):
@@ -145,6 +158,7 @@ class AgentConfig(NamedTuple):
     """The listen addresses. Like the next two, it is empty if the port is -1."""
     https_addresses: tuple[Address, ...] = ()
     dns_addresses: tuple[Address, ...] = (("127.0.0.1", 8600),)
+    unix_sockets: UnixSockets = UnixSockets()
 
     start_join: tuple[Address, ...] = ()
     """Hosts (names or IP addresses) and agent ports. The agent fails to start unless it reaches one of them."""

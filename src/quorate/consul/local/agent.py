@@ -11,11 +11,13 @@ from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.link.interfaces import Upstream
+from quorate.consul.local.aliases import AliasChecks
 from quorate.consul.local.debug_config import debug_config
 from quorate.consul.local.definitions import Definitions
 from quorate.consul.local.health import LocalHealth
 from quorate.consul.local.journal import Journal
 from quorate.consul.local.state import LocalState
+from quorate.consul.local.tokens import AgentTokens
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.health.checks import RunScript, Secured
 
@@ -49,12 +51,17 @@ class LocalAgent:
         script: RunScript | None,
         endpoints: Mapping[str, Endpoint],
     ) -> None:
-        self.config = config
+        self._tokens = AgentTokens(config, journal, self._tokens_changed)
+        self.config = config = self._tokens.config
         self.state = LocalState(env, config, journal)
         self._health = LocalHealth(env, self.state, secured, script)
+        self._aliases = AliasChecks(env, self.state, lambda request: self.upstream(request))
         self.state.restore(*definitions)
         self.upstream: Upstream = lambda request: HttpError(500, "No known Consul servers").response()
-        own = {"/v1/agent/self": Endpoint("GET", self._describe)}
+        own = {
+            "/v1/agent/self": Endpoint("GET", self._describe),
+            "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
+        }
         self.router = Router({**own, **endpoints}, ACLS_DISABLED, config.datacenter)
         self.max_body = self.router.max_body
 
@@ -72,11 +79,16 @@ class LocalAgent:
     def reload(self, config: AgentConfig, definitions: Definitions) -> None:
         """Apply new settings and definitions. Raises ConfigError, and then nothing has changed."""
         self.state.reload(config, *definitions)
-        self.config = config
+        self._tokens.reload(config)
+        self._tokens_changed()
+
+    def _tokens_changed(self) -> None:
+        self.config = self._tokens.config
 
     def stop(self, leave: bool, stopped: Callable[[], None]) -> None:
         """Stop the checks. With ``leave``, the node is first removed from the catalog."""
         self._health.stop()
+        self._aliases.stop()
         self.state.stop()
         stopped()
 

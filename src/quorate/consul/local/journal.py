@@ -7,7 +7,7 @@ durable, so a crash can tear only the last line. When most of the file is obsole
 
 import json
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
@@ -56,6 +56,12 @@ class Journal:
 
     def __contains__(self, key: str) -> bool:
         return key in self._live
+
+    def seed(self, entries: Mapping[str, Any]) -> None:
+        """Add entries as if they had been in the file at start-up."""
+        self._restored |= entries
+        for key, value in entries.items():
+            self.put(key, value)
 
     def take(self, prefix: str) -> dict[str, Any]:
         """Return the values that the keys with this prefix had at start-up, by the rest of the key, and free them."""

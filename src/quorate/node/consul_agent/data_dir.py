@@ -6,6 +6,7 @@ from uuid import UUID
 
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.local.journal import FOLDER, Journal
+from quorate.consul.local.takeover import read_consul_data
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.file_disk import FileDisk
@@ -36,6 +37,8 @@ class DataDir:
                 if not config.node_id:
                     self.node_id = _keep_node_id(disk, self.node_id)
             self.journal = Journal(env, disk, failed)
+            if disk is not None and self.journal.is_new:
+                self.journal.seed(read_consul_data(disk))
         except BaseException as error:
             self.close()
             if isinstance(error, OSError):

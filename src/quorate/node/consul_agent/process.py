@@ -20,6 +20,7 @@ from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 from quorate.node import open_ports
+from quorate.node.consul_agent import unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
@@ -78,6 +79,11 @@ class AgentProcess:
         for env, addresses in ((self._env, config.http_addresses), (self._tls.https, config.https_addresses)):
             for address in addresses:
                 ports.callback(env.listen(*address, self._http.accept).close)
+        sockets = config.unix_sockets
+        local = create_http_server(self._env, route, agent, None, self._backlog)
+        for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):
+            for path in paths:
+                ports.callback(env.listen_on([unix_sockets.bind(path, sockets)], local.accept).close)
         if not config.acl.enabled:
             exposed = config.http_addresses + (() if config.https_tls.verify_incoming else config.https_addresses)
             may = "run programs on this host" if config.enable_script_checks else "use the HTTP API"

@@ -26,7 +26,8 @@ class AgentTls:
         self._contexts: list[tuple[ReloadableContext, Callable[[AgentConfig], ssl.SSLContext]]] = []
         self._checks: dict[tuple[bool, str, str], ssl.SSLContext] = {}
         internal = config.internal_tls
-        https = self._reloadable(lambda new: _server(new.https_tls)) if config.https_addresses else None
+        has_https = config.https_addresses or config.unix_sockets.https
+        https = self._reloadable(lambda new: _server(new.https_tls)) if has_https else None
         serves = config.server and internal.cert_file
         incoming = self._reloadable(lambda new: _server(new.internal_tls)) if serves else None
         outgoing = self._reloadable(_to_servers) if internal.verify_outgoing else None

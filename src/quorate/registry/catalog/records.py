@@ -29,6 +29,7 @@ TCP: Final = "tcp"
 GRPC: Final = "grpc"
 H2PING: Final = "h2ping"
 SCRIPT: Final = "script"
+ALIAS: Final = "alias"
 
 SERF_HEALTH: Final = "serfHealth"
 """The ID of the node check that shows whether the node's agent is alive."""
