@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
 from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
-from quorate.registry.catalog.records import PASSING, TTL, UP, Check, Instance
+from quorate.registry.catalog.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
 
 PORT: Final = 7001
 SECURE_PORT: Final = 7002
@@ -76,7 +76,9 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
         service=app.lower(),
         id=id,
         address=text(given, "ipAddr"),
-        port=secure_port[0] if secure_port[1] and not port[1] else port[0],
+        # If both ports are enabled, Spring Cloud's clients use the secure one.
+        port=secure_port[0] if secure_port[1] else port[0],
+        tags=(SECURE_TAG,) if secure_port[1] else (),
         meta=_metadata(given.get("metadata")),
         checks=(Check(lease_id(id), "Eureka lease", PASSING, kind=TTL, ttl_ms=ttl, remove_after_ms=0),),
         override="" if overridden == UNKNOWN else overridden,

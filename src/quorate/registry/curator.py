@@ -9,19 +9,25 @@ exists. A catalog instance that is not critical is published as a znode. That zn
 does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
 same ID, the Curator client keeps the znode and the catalog shows its own record.
 
+Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients fail on ours. So each
+service is published in the format of the znodes that others keep under its name. If the registry cannot write that
+format, it publishes nothing there and withdraws its own znodes.
+
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 """
 
 import json
 import logging
+from collections import Counter
 from collections.abc import Callable
+from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, Instance, Key, Node, encode_name
+from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, encode_name
 from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
@@ -33,9 +39,14 @@ CURATOR: Final = "curator"
 """The node and the source of instances that Curator clients registered."""
 _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
+_FOREIGN_HOLD: Final = 600_000 * MILLISECOND
+"""How long a service stays withheld after its last foreign znode. Consumers keep reading while providers restart."""
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 """The payload class in which Spring Cloud clients keep an instance's metadata."""
+_PLAIN: Final = "plain"
+"""The format of instances without a payload, which Spring Cloud clients can read too."""
+_WRITABLE: Final = (_PLAIN, _SPRING)
 _URI: Final = {
     "parts": [
         {"value": "scheme", "variable": True},
@@ -58,7 +69,7 @@ class CuratorBridge:
     """Imports Curator's instances and publishes the catalog's.
 
     ``base`` is a path without a trailing slash. With ``spring``, metadata is published in a payload that only Spring
-    Cloud clients can read.
+    Cloud clients can read, unless the service has znodes without a payload.
     """
 
     def __init__(
@@ -83,12 +94,24 @@ class CuratorBridge:
         """The paths of each imported instance. DYNAMIC_SEQUENTIAL clients leave several znodes with one ID."""
         self._wanted: dict[str, Key] = {}
         """The instances that should be published, by path."""
+        self._formats: dict[str, str] = {}
+        """The format of each znode of another program, by path. See ``_format``."""
+        self._counts: dict[str, Counter[str]] = {}
+        """The number of those znodes, by service and format."""
+        self._held: dict[str, int] = {}
+        """The time until which a service is withheld although its foreign znodes are gone, in nanoseconds."""
+        self._reported: set[str] = set()
+        """The withheld services that the log has named."""
         ensemble.follow(base, self._found)
         catalog.listeners.append(self._changed)
 
     def remove(self, key: Key, done: Callable[[str], None]) -> None:
         """Delete the znodes of an imported instance."""
         paths = list(self._paths.get(key, ()))
+        foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
+        if foreign is not None:
+            done(f"{self._base}/{foreign} belongs to another framework, and only that framework can remove it")
+            return
 
         def deleted(reply: Reply) -> None:
             if reply.code not in (0, Code.NO_NODE):
@@ -119,35 +142,70 @@ class CuratorBridge:
     def _found(self, found: list[ChildData], whole: bool) -> None:
         self._catalog.begin()
         touched: dict[Key, int] = {}
-        seen: set[str] = set()
-        for node in found:
-            if node.path.count("/") == 1:
-                seen.add(node.path)
-                self._update_znode(node, touched)
+        nodes = {node.path: node for node in found if node.path}
         if whole:
-            for path in [path for path in (*self._published, *self._imported) if path not in seen]:
-                self._update_znode(ChildData(path, b"", None, 0), touched)
+            for path in (*self._published, *self._formats):
+                nodes.setdefault(path, ChildData(path, b"", None, 0))
+        before = {service: self._service_format(service) for service in {_service(path) for path in nodes}}
+        for node in nodes.values():
+            self._update_znode(node, touched)
+        changed = {service for service, was in before.items() if self._format_changed(service, was)}
         for key, zxid in touched.items():
             self._import(key, zxid)
+        # Writes come last, because any znode of the batch may forbid them.
+        for path in nodes:
+            if _service(path) not in changed:
+                self._reconcile(path)
+        if changed:
+            self._settle(changed)
 
     def _update_znode(self, node: ChildData, touched: dict[Key, int]) -> None:
-        path = node.path
+        path, service = node.path, _service(node.path)
         before = self._imported.pop(path, None)
         if before is not None:
             touched[before.key] = node.zxid
             self._paths[before.key].pop(path)
         self._published.pop(path, None)
-        if node.stat is not None:
-            fields = _fields(node.data)
-            if fields is not None and fields.get(_MARKER[0]) == _MARKER[1]:
-                self._published[path] = _Published(node.data, node.stat.version)
-            elif fields is not None:
-                instance = _instance(path.partition("/")[0], fields, node.stat)
-                if instance is not None:
-                    self._imported[path] = instance
-                    self._paths.setdefault(instance.key, {})[path] = None
-                    touched[instance.key] = node.zxid
-        self._reconcile(path)
+        if path in self._formats:
+            self._counts[service] -= Counter([self._formats.pop(path)])
+            if not self._counts[service]:
+                del self._counts[service]
+        if node.stat is None:
+            return
+        fields = _fields(node.data) if path.count("/") == 1 else None
+        if fields is not None and fields.get(_MARKER[0]) == _MARKER[1] and not node.stat.ephemeral_owner:
+            self._published[path] = _Published(node.data, node.stat.version)
+            return
+        if found := _format(node, fields):
+            self._formats[path] = found
+            self._counts.setdefault(service, Counter())[found] += 1
+        instance = None if fields is None else _instance(service, fields, node.stat)
+        if instance is not None:
+            self._imported[path] = instance
+            self._paths.setdefault(instance.key, {})[path] = None
+            touched[instance.key] = node.zxid
+
+    def _service_format(self, service: str) -> str:
+        """Return the format that the service's znodes call for. It is foreign if one of them is."""
+        formats = self._counts.get(service, ())
+        if not formats:
+            return _SPRING if self._spring else _PLAIN
+        return min((one for one in formats if one not in _WRITABLE), default=_PLAIN if _PLAIN in formats else _SPRING)
+
+    def _format_changed(self, service: str, before: str) -> bool:
+        """Return whether the service's format differs from ``before``, and hold the service if that was foreign."""
+        now = self._service_format(service)
+        if now in _WRITABLE and before not in _WRITABLE:
+            until = self._held[service] = self._env.now() + _FOREIGN_HOLD
+
+            def release() -> None:
+                if self._held.get(service) == until:
+                    del self._held[service]
+                    self._reported.discard(service)
+                    self._settle({service})
+
+            self._env.call_at(until, release)
+        return now != before
 
     def _import(self, key: Key, zxid: int) -> None:
         """Update the catalog from the instance's current znodes."""
@@ -197,11 +255,36 @@ class CuratorBridge:
         for path in {**self._published, **self._wanted}:
             self._reconcile(path)
 
+    def _settle(self, services: set[str]) -> None:
+        for path in {**self._published, **self._wanted}:
+            if _service(path) in services:
+                self._reconcile(path)
+
+    def _withheld(self, service: str) -> bool:
+        """Return whether the service's subtree belongs to another program. The first time, log why."""
+        found = self._service_format(service)
+        if found in _WRITABLE and service not in self._held:
+            return False
+        if service not in self._reported:
+            self._reported.add(service)
+            log.warning(
+                "%s/%s is not updated with the instances of Consul's and Eureka's clients: it %s, and that program's"
+                " clients could not read ours. To publish them, set registry.curator to another path",
+                self._base,
+                service,
+                "recently held data of another program" if found in _WRITABLE else f"holds {found}",
+            )
+        return True
+
     def _reconcile(self, path: str) -> None:
         """Create, update or delete the znode as needed, if this member is responsible for it."""
-        if path in self._imported or not self._ensemble.loaded or not self._members.chosen(path):
+        if path in self._imported or not self._ensemble.loaded or self._ensemble.rereading:
             return
         key, published = self._wanted.get(path), self._published.get(path)
+        if key is not None and self._withheld(_service(path)):
+            key = None
+        if (key is None and published is None) or not self._members.chosen(path):
+            return
         instance = self._catalog.instance(key) if key is not None else None
         whole = f"{self._base}/{path}"
         if instance is None:
@@ -219,7 +302,7 @@ class CuratorBridge:
     def _data(self, instance: Instance) -> bytes:
         node = self._catalog.nodes().get(instance.node)
         payload = None
-        if self._spring:
+        if self._service_format(instance.service) == _SPRING:
             metadata = {"instance_status": "UP", **instance.meta}
             payload = {"@class": _SPRING, "id": instance.service, "name": instance.service, "metadata": metadata}
         fields = {
@@ -227,7 +310,7 @@ class CuratorBridge:
             "id": instance.id,
             "address": instance.address or (node.address if node is not None else ""),
             "port": instance.port,
-            "sslPort": None,
+            "sslPort": instance.port if instance.secure else None,
             "payload": payload,
             "registrationTimeUTC": instance.created_ms,
             "serviceType": "DYNAMIC",
@@ -271,6 +354,35 @@ def _path(key: Key) -> str:
     return f"{name}/{encode_name(id) if '/' in id or not id.isprintable() or id in ('.', '..') else id}"
 
 
+def _service(path: str) -> str:
+    return path.partition("/")[0]
+
+
+def _format(node: ChildData, fields: dict[str, Any] | None) -> str:
+    """Return ``_PLAIN``, ``_SPRING`` or a description of foreign data for a znode; empty for a mere parent.
+
+    ``fields`` is the znode's JSON object, if it is at the depth of an instance.
+    """
+    if "/" not in node.path:
+        assert node.stat is not None
+        return "data of another program" if node.stat.ephemeral_owner or not _is_blank(node.data) else ""
+    if fields is None or not all(isinstance(fields.get(name), str) for name in ("id", "address")):
+        return "znodes that are not in Curator's format"
+    payload = fields.get("payload")
+    if payload is None:
+        return _PLAIN
+    name = payload.get("@class") if isinstance(payload, dict) else None
+    return _SPRING if name == _SPRING else f"instances with a payload of the class {name or 'unknown'!r:.200}"
+
+
+def _is_blank(data: bytes) -> bool:
+    """Return whether a znode was created without data. Curator then stores the IP address of its host."""
+    try:
+        return not data or bool(ip_address(data.decode()))
+    except ValueError:
+        return False
+
+
 def _fields(data: bytes) -> dict[str, Any] | None:
     try:
         found = json.loads(data)
@@ -282,7 +394,7 @@ def _fields(data: bytes) -> dict[str, Any] | None:
 def _instance(service: str, fields: dict[str, Any], stat: Stat) -> Instance | None:
     """Convert Curator's JSON to an instance. Return None if it is disabled or has no usable address."""
     id, address = fields.get("id"), fields.get("address")
-    port = fields.get("port") or fields.get("sslPort") or 0
+    port = fields.get("sslPort") or fields.get("port") or 0
     if not isinstance(id, str) or not isinstance(address, str) or type(port) is not int or not 0 <= port <= _PORT_MAX:
         return None
     if fields.get("enabled") is False:
@@ -296,6 +408,7 @@ def _instance(service: str, fields: dict[str, Any], stat: Stat) -> Instance | No
         CURATOR,
         address,
         port,
+        tags=(SECURE_TAG,) if fields.get("sslPort") else (),
         meta={name: value for name, value in meta.items() if isinstance(value, str)},
         source=CURATOR,
         extra={CURATOR: fields},

@@ -10,17 +10,23 @@ from tests.support.processes import QUICK_JAVA, ROOT, wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 LIBRARY = ROOT / ".deps" / "curator"
-PROGRAM = Path(__file__).parent / "curator" / "Discovery.java"
+DUBBO = ROOT / ".deps" / "dubbo"
+PROGRAMS = Path(__file__).parent / "curator"
 TIMEOUT = 30
 
 pytestmark = pytest.mark.skipif(not LIBRARY.exists(), reason="no Curator: scripts/curator fetches it")
 
 
 class Curator:
-    """A Curator client process. ``payload`` is "plain" or "spring"."""
+    """A Curator client process. ``payload`` is "plain", "spring" or "dubbo"."""
 
     def __init__(self, ensemble: Ensemble, payload: str) -> None:
-        command = ["java", "-Xmx128m", *QUICK_JAVA, "-cp", f"{LIBRARY}/*", str(PROGRAM), ensemble.addresses, payload]
+        program, path = "Discovery.java", f"{LIBRARY}/*"
+        if payload == "dubbo":
+            program, path = "DubboDiscovery.java", f"{path}:{DUBBO}/*"
+        # Dubbo would log to standard output, and keep a cache in the home folder.
+        options = ["-Ddubbo.application.logger=slf4j", f"-Duser.home={ensemble.folder}", "-cp", path]
+        command = ["java", "-Xmx128m", *QUICK_JAVA, *options, str(PROGRAMS / program), ensemble.addresses, payload]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._line() == "ready"
 
@@ -93,3 +99,29 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
             assert curator.execute("metadata meta") == "{instance_status=UP, zone=a}"
         finally:
             curator.close()
+
+
+@pytest.mark.skipif(not DUBBO.exists(), reason="no Dubbo: scripts/dubbo fetches it")
+def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: Path) -> None:
+    with RegistryNodes(tmp_path) as nodes:
+        (node,) = nodes.nodes
+        dubbo = Curator(nodes.ensemble, "dubbo")
+
+        def register(name: str) -> None:
+            node.request("PUT", "/v1/agent/service/register", {"Name": name, "Address": "10.0.0.5", "Port": 80})
+
+        try:
+            assert dubbo.execute("register first 10.0.0.7 20880") == "done"
+            wait_until(lambda: bool(node.request("GET", "/v1/catalog/service/first")), TIMEOUT, "it is imported")
+            register("first")
+            register("later")
+            wait_until(lambda: dubbo.execute("find later") != "", TIMEOUT, "the later registration is published")
+            assert dubbo.execute("find first") == "10.0.0.7:20880"
+
+            assert dubbo.execute("register later 10.0.0.8 20880") == "done"
+            wait_until(lambda: dubbo.execute("find later") == "10.0.0.8:20880", TIMEOUT, "our znode is withdrawn")
+            for name in ("first", "later"):
+                assert f"/services/{name} is not updated" in node.process.output()
+            assert "org.apache.dubbo.registry.zookeeper.ZookeeperInstance" in node.process.output()
+        finally:
+            dubbo.close()

@@ -6,12 +6,14 @@ test_curator_clients.py runs real Curator clients.
 import asyncio
 import json
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, run
 
+from quorate.registry import curator
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.registry.curator import CURATOR
 from quorate.registry.registry import Registry
@@ -155,6 +157,112 @@ def test_id_registered_by_both_is_one_instance(ensemble: Ensemble) -> None:
         if [instance.source for instance in two.catalog.instances("web")] != ["curator"]:
             await wait_for_change(two, "web")
         assert [instance.source for instance in two.catalog.instances("web")] == ["curator"]
+        client.stop()
+
+    run(ensemble, main, "/services")
+
+
+def with_payload(name: str) -> bytes:
+    return json.dumps({**CURATOR_NODE, "payload": {"@class": name, "metadata": {}}}).encode()
+
+
+FOREIGN = {
+    "dubbo": {"": b"", "/d1": with_payload("org.apache.dubbo.registry.zookeeper.ZookeeperInstance")},
+    "text": {"": b"", "/member_0": b"10.0.0.7:80"},
+    "json": {"": b"", "/member_0": b'{"serviceEndpoint": {"host": "10.0.0.7", "port": 80}}'},
+    "subtree": {"": b"", "/leader": b"", "/leader/lock": b""},
+    "settings": {"": b"threads=4"},
+}
+"""The znodes that other programs keep under a service's name, by path relative to it."""
+
+
+async def write(client: Client, path: str, data: bytes) -> None:
+    """Create a persistent znode, or set its data."""
+    if (await call(client.send, requests.create(path, data))).code:
+        assert (await call(client.send, requests.set_data(path, data))).code == 0
+
+
+async def exists(client: Client, path: str) -> bool:
+    return (await call(client.send, requests.exists(path))).value is not None
+
+
+async def published(client: Client, path: str, expected: bool = True) -> None:
+    await until(client, path, lambda found: (found is not None) == expected)
+
+
+def test_subtrees_of_other_programs_are_left_alone(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        client = await connect(one, ensemble)
+        await write(client, "/services", b"")
+        for name, znodes in FOREIGN.items():
+            # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
+            await write(client, f"/services/{name}", b"")
+            assert await call(one.register, WEB._replace(service=name)) == ""
+            await published(client, f"/services/{name}/w1")
+            for path, data in znodes.items():
+                await write(client, f"/services/{name}{path}", data)
+            await published(client, f"/services/{name}/w1", False)
+            # The other program's znodes come first, and ours is never created.
+            await fresh(one)
+            await fresh(two)
+            changes = (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion
+            assert await call(one.register, WEB._replace(service=name, id="w2")) == ""
+            for registry in (one, two, one, two):
+                await fresh(registry)
+            await call(client.send, requests.sync("/"))
+            assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
+            assert f"/services/{name} is not updated" in caplog.text
+            assert all([await exists(client, f"/services/{name}{path}") for path in znodes])
+
+        assert "belongs to another framework" in await call(two.deregister, Key("dubbo", "d1", CURATOR))
+        assert await exists(client, "/services/dubbo/d1")
+
+        # Consumers keep reading while their providers restart, so publishing resumes only after a while.
+        await call(client.send, requests.delete("/services/dubbo/d1"))
+        for registry in (one, two, one, two):
+            await fresh(registry)
+        assert not await exists(client, "/services/dubbo/w1")
+        monkeypatch.setattr(curator, "_FOREIGN_HOLD", 1)
+        await call(client.send, requests.delete("/services/text/member_0"))
+        await published(client, "/services/text/w1")
+        client.stop()
+
+    with Ensemble([OURS], tmp_path) as ensemble:
+        run(ensemble, main, "/services")
+
+
+def test_instances_are_published_in_the_format_of_spring_clients(ensemble: Ensemble) -> None:
+    spring = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
+
+    async def main(one: Registry, two: Registry) -> None:
+        client = await connect(one, ensemble)
+        assert await call(one.register, WEB._replace(service="shop", meta={"zone": "a"})) == ""
+        assert (await until(client, "/services/shop/w1", bool))["payload"] is None
+        await call(client.send, requests.create("/services/shop/d1", with_payload(spring), ephemeral=True))
+        payload = (await until(client, "/services/shop/w1", lambda found: found["payload"]))["payload"]
+        assert (payload["@class"], payload["metadata"]["zone"]) == (spring, "a")
+        await call(client.send, requests.delete("/services/shop/d1"))
+        await until(client, "/services/shop/w1", lambda found: found["payload"] is None)
+        client.stop()
+
+    run(ensemble, main, "/services")
+
+
+def test_ssl_port_maps_to_a_secure_instance(ensemble: Ensemble) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        client = await connect(one, ensemble)
+        assert await call(one.register, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""
+        exported = await until(client, "/services/tls/w1", bool)
+        assert (exported["port"], exported["sslPort"]) == (443, 443)
+        data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()
+        await call(client.send, requests.create("/services/tls/d1", data, ephemeral=True))
+        await fresh(two)
+        imported = two.catalog.instance(Key("tls", "d1", CURATOR))
+        assert imported is not None
+        assert (imported.port, imported.secure) == (8443, True)
+        await call(client.send, requests.delete("/services/tls/d1"))
         client.stop()
 
     run(ensemble, main, "/services")

@@ -107,6 +107,11 @@ def _tagged(instance: Instance) -> JsonObject:
     return dict(sorted(found.items()))
 
 
+def service_meta(instance: Instance) -> dict[str, str]:
+    """Return the metadata. Spring Cloud Consul's ``secure`` is added for a TLS port that another API registered."""
+    return {**instance.meta, "secure": "true"} if instance.secure and instance.source != SOURCE else dict(instance.meta)
+
+
 def _weights(instance: Instance) -> JsonObject:
     return {"Passing": instance.weights[0], "Warning": instance.weights[1]}
 
@@ -124,7 +129,7 @@ def agent_service_json(instance: Instance) -> JsonObject:
         "ID": given_id(instance),
         "Service": instance.service,
         "Tags": list(instance.tags),
-        "Meta": dict(instance.meta),
+        "Meta": service_meta(instance),
         "Port": instance.port,
         "Address": given_address(instance),
     }
@@ -151,7 +156,7 @@ def service_json(instance: Instance) -> JsonObject:
     if tagged:
         entry["TaggedAddresses"] = tagged
     return entry | {
-        "Meta": dict(instance.meta) or None,
+        "Meta": service_meta(instance) or None,
         "Port": instance.port,
         "Weights": _weights(instance),
         "EnableTagOverride": bool(extra.get("EnableTagOverride")),
@@ -183,7 +188,7 @@ def catalog_service_json(instance: Instance, node: Node, datacenter: str) -> Jso
         entry["ServiceTaggedAddresses"] = of_service["TaggedAddresses"]
     entry |= {
         "ServiceWeights": of_service["Weights"],
-        "ServiceMeta": dict(instance.meta),
+        "ServiceMeta": service_meta(instance),
         "ServicePort": of_service["Port"],
         "ServiceEnableTagOverride": of_service["EnableTagOverride"],
         "ServiceProxy": of_service["Proxy"],

@@ -11,7 +11,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Auth
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list
-from quorate.consul.catalog.json import JsonObject, checks_of, health_json, node_checks
+from quorate.consul.catalog.json import JsonObject, checks_of, health_json, node_checks, service_meta
 from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
@@ -232,7 +232,7 @@ class QueryEndpoints:
             node, own = backend.node_of(instance), {tag.lower() for tag in instance.tags}
             if not has_meta(node, (service["NodeMeta"] or {}).items()):
                 continue
-            if any(instance.meta.get(key) != value for key, value in (service["ServiceMeta"] or {}).items()):
+            if any(service_meta(instance).get(key) != value for key, value in (service["ServiceMeta"] or {}).items()):
                 continue
             if any((tag[1:] in own) if tag[:1] == "!" else (tag not in own) for tag in tags):
                 continue

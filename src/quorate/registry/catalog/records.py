@@ -34,6 +34,9 @@ ALIAS: Final = "alias"
 SERF_HEALTH: Final = "serfHealth"
 """The ID of the node check that shows whether the node's agent is alive."""
 
+SECURE_TAG: Final = "secure=true"
+"""The tag of an instance whose port expects TLS. It is the convention of Spring Cloud Consul before version 3."""
+
 NEVER: Final = -1
 _VERSION: Final = 1
 
@@ -126,6 +129,11 @@ class Instance(NamedTuple):
     def health(self) -> str:
         """The worst status of the instance's own checks, or CRITICAL if an override takes it out of service."""
         return worst(self.checks) if self.override in ("", UP) else CRITICAL
+
+    @property
+    def secure(self) -> bool:
+        """Whether the port expects TLS, according to Spring Cloud Consul's metadata or its older tag."""
+        return SECURE_TAG in self.tags or self.meta.get("secure", "").lower() == "true"
 
     def check(self, id: str) -> Check | None:
         """Return the check with this ID, or None."""
