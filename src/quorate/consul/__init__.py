@@ -8,6 +8,8 @@
     services, health checks, events, prepared queries and DNS, which the registry serves;
 ``acl``, ``acl_api``
     authorization, and the ``/v1/acl`` endpoints;
+``config``, ``hcl``
+    the flags and files of ``quorate consul agent``, and their language;
 ``http``, ``errors``
     routing, parameters, JSON bodies, blocking queries and errors.
 

@@ -43,7 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
             "commands, which works with Quorate's agents"
         )
     if {"-h", "-help", "--help"} & set(argv):
-        output.print_text(f"usage: quorate consul {name} {_HELP[name]}")
+        output.print_text(f"usage: quorate consul {name} {_HELP[name]}\n")
         return 0
     try:
         return {"agent": _agent, "validate": _validate, "version": _version}[name](argv)
@@ -104,7 +104,7 @@ def _validate(argv: Sequence[str]) -> int:
     if not options.get("quiet"):
         for warning in config.warnings:
             sys.stderr.write(f"{warning}\n")
-        output.print_text("Configuration is valid!")
+        output.print_text("Configuration is valid!\n")
     return 0
 
 
@@ -115,7 +115,7 @@ def _version(argv: Sequence[str]) -> int:
         output.print_json({"Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "Quorate": __version__}, 3)
     elif style == "pretty":
         output.print_text(
-            f"Consul v{CONSUL_VERSION}\nThis is Quorate {__version__}, which implements the API of that version."
+            f"Consul v{CONSUL_VERSION}\nThis is Quorate {__version__}, which implements the API of that version.\n"
         )
     else:
         raise ConfigError("expected pretty or json", "-format")

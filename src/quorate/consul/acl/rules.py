@@ -13,9 +13,10 @@ Source: Consul's documentation ("ACL Rules") and the behavior of Consul 1.8.7.
 """
 
 import json
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
+
+from quorate.consul import hcl
 
 READ: Final = "read"
 WRITE: Final = "write"
@@ -27,7 +28,6 @@ GLOBAL_RESOURCES: Final = ("acl", "keyring", "operator")
 """The resource types that have no names."""
 _PRECEDENCE: Final = (READ, WRITE, DENY)
 """If several rules name the same resource, the policy that is last in this order wins."""
-_TOKEN: Final = re.compile(r'\s+|(?:#|//)[^\n]*|/\*.*?\*/|("(?:[^"\\\n]|\\.)*"|[A-Za-z_]\w*|[{}=,])', re.DOTALL)
 _IGNORED_SETTINGS: Final = ("intentions",)
 """The block settings that apply only to Consul's proxies."""
 
@@ -83,7 +83,7 @@ def parse(text: str) -> list[Rule]:
     """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected."""
     if text.lstrip().startswith("{"):
         return list(_parse_json(text))
-    return list(_HclParser(text))
+    return list(_parse_hcl(text))
 
 
 def _parse_json(text: str) -> Iterator[Rule]:
@@ -116,67 +116,22 @@ def _rule(kind: str, name: str | None, policy: Any) -> Rule:
     return Rule(plain, name or "", kind != plain, policy)
 
 
-class _HclParser:
-    """Iterates over the rules in HCL text. Iteration raises ValueError for invalid text."""
-
-    def __init__(self, text: str) -> None:
-        self._text = text
-        self._at = 0
-        self._end = False
-
-    def __iter__(self) -> Iterator[Rule]:
-        while kind := self._next():
-            where = self._line()
-            name: str | None = None
-            policy: str | None = None
-            after = self._next()
-            if after[:1] == '"':
-                name, after = _unquoted(after), self._next()
-            if after == "=" and name is None:
-                policy = _unquoted(self._expect("a quoted policy", '"'))
-            elif after == "{":
-                policy = self._block()
-            else:
-                raise self._syntax_error(f'{{ policy = "{READ}" }}', after)
-            try:
-                yield _rule(_unquoted(kind), name, policy)
-            except ValueError as error:
-                raise ValueError(f"line {where}: {error}") from None
-
-    def _block(self) -> str | None:
-        """Parse the rest of a block and return its policy."""
-        policy = None
-        while (setting := _unquoted(self._next())) != "}":
-            if setting != "policy" and setting not in _IGNORED_SETTINGS:
-                raise self._syntax_error("policy", setting)
-            self._expect("=", "=")
-            value = _unquoted(self._expect("a quoted string", '"'))
-            policy = value if setting == "policy" else policy
-        return policy
-
-    def _expect(self, what: str, first: str) -> str:
-        found = self._next()
-        if found[:1] != first:
-            raise self._syntax_error(what, found)
-        return found
-
-    def _next(self) -> str:
-        """Return the next word, string or symbol, or an empty string at the end. Raises ValueError."""
-        while self._at < len(self._text):
-            found = _TOKEN.match(self._text, self._at)
-            if found is None:
-                raise self._syntax_error("a rule", self._text[self._at])
-            self._at = found.end()
-            if found[1] and found[1] != ",":
-                return found[1]
-        return ""
-
-    def _line(self) -> int:
-        return self._text.count("\n", 0, self._at) + 1
-
-    def _syntax_error(self, expected: str, found: str) -> ValueError:
-        return ValueError(f"line {self._line()}: expected {expected}, found {found or 'the end'}")
+def _parse_hcl(text: str) -> Iterator[Rule]:
+    for kind, value, line in hcl.parse(text).entries:
+        named = value.entries if isinstance(value, hcl.Block) else []
+        if named and all(isinstance(entry.value, hcl.Block) for entry in named):
+            found = [(name, _policy(settings)) for name, settings, _ in named]
+        else:
+            found = [(None, value)]
+        try:
+            yield from [_rule(kind, name, policy) for name, policy in found]
+        except ValueError as error:
+            raise hcl.ParseError(str(error), line) from None
 
 
-def _unquoted(word: str) -> str:
-    return str(json.loads(word)) if word[:1] == '"' else word
+def _policy(settings: hcl.Block) -> Any:
+    """Return the policy in the block of a rule, or None."""
+    for setting, _, line in settings.entries:
+        if setting != "policy" and setting not in _IGNORED_SETTINGS:
+            raise hcl.ParseError(f"expected policy, found {setting}", line)
+    return {entry.key: entry.value for entry in settings.entries}.get("policy")

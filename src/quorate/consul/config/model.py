@@ -33,7 +33,7 @@ class AclConfig(NamedTuple):
     default_policy: str = "allow"
     """``allow`` or ``deny``."""
     down_policy: str = "extend-cache"
-    """The policy of a client while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
+    """The policy while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
     token_ttl: float = 30.0
     """The time for which a client caches a resolved token."""
     initial_management_token: str = ""
