@@ -54,6 +54,7 @@ nav:
       - Kafka settings: kafka-settings.md
       - Sentinel: sentinel.md
       - Service registry: registry.md
+      - Consul agent: consul-agent.md
       - Key-value store: kv.md
       - Web console: console.md
   - Libraries:
