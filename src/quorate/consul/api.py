@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 
+from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.acl_api import static_endpoints
 from quorate.consul.agent.status import AGENT_SELF
@@ -12,6 +13,7 @@ from quorate.net.http.message import Request, Response
 
 
 def create_router(
+    env: Environment,
     access: AclResolver,
     datacenter: str = DEFAULT_DATACENTER,
     *,
@@ -23,13 +25,14 @@ def create_router(
     Where both serve a path, the registry's endpoint is used, except that ``/v1/agent/self`` combines the two.
 
     Args:
+        env: The clock of blocking queries.
         access: Resolves the clients' tokens.
         datacenter: The only name that ``?dc=`` may have.
         store: The endpoints from ``store_endpoints``.
         registry: The endpoints from ``registry_endpoints``, and those from ``managed_endpoints`` if tokens can be
             created over HTTP.
     """
-    endpoints = {**static_endpoints.endpoints(access), **(store or {}), **(registry or {})}
+    endpoints = {**static_endpoints.endpoints(env, access), **(store or {}), **(registry or {})}
     if store and registry:
         endpoints[AGENT_SELF] = _combine_agent_self(store[AGENT_SELF], registry[AGENT_SELF])
     return Router(endpoints, access, datacenter)

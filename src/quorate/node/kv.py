@@ -125,7 +125,7 @@ class KvProcess:
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul)
         consul = create_router(
-            self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
+            env, self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
         )
 
         def route(request: Request) -> Response | Pending:

@@ -160,7 +160,7 @@ class RegistryProcess:
         self._tls = NodeTls(env, tls)
         backlog = Backlog(env)
         self._part = part = RegistryPart(env, self._tls.members, config, access, backlog)
-        consul = create_router(access, config.datacenter, registry=part.endpoints)
+        consul = create_router(env, access, config.datacenter, registry=part.endpoints)
 
         def route(request: Request) -> Response | Pending:
             return consul(request) if request.path.startswith("/v1/") else part.route(request)

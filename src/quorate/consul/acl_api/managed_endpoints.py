@@ -16,12 +16,13 @@ from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
-from quorate.consul.acl_api.token_store import GLOBAL_MANAGEMENT_ID, Edit, ObjectsById, TokenStore, digest
+from quorate.consul.acl_api.token_store import ACL_RECORD, GLOBAL_MANAGEMENT_ID, Edit, ObjectsById, TokenStore, digest
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import read_record
 from quorate.consul.catalog.json import JsonObject
-from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Done, EditRejectedError
@@ -79,13 +80,18 @@ class _Endpoints:
         self._backend = backend
         self._tokens = tokens
 
-    def _read(self, find: Callable[[], object]) -> Pending:
-        """Respond with the result of ``find`` once the catalog is up to date. ``find`` may raise HttpError."""
+    def _read(self, request: Request, find: Callable[[], object], *, own: bool = False) -> Pending:
+        """Serve a blocking query for the result of ``find``, which may raise HttpError.
 
-        def start(callback: Callable[[bool | HttpError], None]) -> None:
-            self._backend.registry.sync_read(lambda fresh: callback(fresh or HttpError(500, NO_LEADER)))
+        The client needs permission to read ACLs unless it reads its ``own`` token, also when its wait ends.
+        """
 
-        return respond_later(start, lambda _: json_response(find(), 1))
+        def respond(index: int) -> Response:
+            if not own:
+                request.authorizer.require("acl")
+            return json_response(find(), index)
+
+        return read_record(self._backend, request, ACL_RECORD, respond)
 
     def _write(self, edit: Edit, shown: Callable[[], object]) -> Pending:
         def start(done: Done) -> None:
@@ -103,12 +109,12 @@ class _PolicyEndpoints(_Endpoints):
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policies``."""
         request.authorizer.require("acl")
-        return self._read(lambda: [_policy_summary(one) for _, one in sorted(self._tokens.policies.items())])
+        return self._read(request, lambda: [_policy_summary(one) for _, one in sorted(self._tokens.policies.items())])
 
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policy/name/<name>``."""
         request.authorizer.require("acl")
-        return self._read(lambda: _policy_json(_with_name(self._tokens.policies, rest)))
+        return self._read(request, lambda: _policy_json(_with_name(self._tokens.policies, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/policy``."""
@@ -133,7 +139,7 @@ class _PolicyEndpoints(_Endpoints):
         if not _is_id(rest):
             raise HttpError(500, f"failed acl policy lookup: {_NO_ID}")
         if request.method == "GET":
-            return self._read(lambda: _policy_json(self._tokens.policies.get(rest)))
+            return self._read(request, lambda: _policy_json(self._tokens.policies.get(rest)))
         return self._delete(rest) if request.method == "DELETE" else self._update(rest, request.body)
 
     def _update(self, id_: str, body: bytes) -> Pending:
@@ -189,11 +195,13 @@ class _TokenEndpoints(_Endpoints):
             ]
             return [{name: value for name, value in one.items() if name != "SecretID"} for one in found]
 
-        return self._read(find)
+        return self._read(request, find)
 
     def read_self(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/token/self``."""
-        return self._read(lambda: self._token_json(self._own_accessor_id(request), token_of(request)))
+        return self._read(
+            request, lambda: self._token_json(self._own_accessor_id(request), token_of(request)), own=True
+        )
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/token``."""
@@ -243,7 +251,7 @@ class _TokenEndpoints(_Endpoints):
                 500, lookup if request.method == "GET" else f"Failed acl token lookup by accessor: {lookup}"
             )
         if request.method == "GET":
-            return self._read(lambda: self._token_json(id_))
+            return self._read(request, lambda: self._token_json(id_))
         given = _parse_token(request.body)
         if not clone:
             return self._update(id_, given)

@@ -7,6 +7,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any, Final
 
+from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import (
     MANAGEMENT,
     MANAGEMENT_POLICY,
@@ -17,9 +18,10 @@ from quorate.consul.acl.resolver import (
     denied,
 )
 from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
-from quorate.net.http.message import Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 _REPLICATION: Final = {
     "Enabled": False,
@@ -38,7 +40,7 @@ _READ_ONLY: Final = (
 )
 
 
-def endpoints(access: AclResolver) -> dict[str, Endpoint]:
+def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
     """Return the endpoints by path. If ACLs are disabled, they all respond with 401."""
     if not access.enabled:
         return {
@@ -52,13 +54,17 @@ def endpoints(access: AclResolver) -> dict[str, Endpoint]:
         "auth-methods": acl.empty_list,
         "binding-rules": acl.empty_list,
     }
+
+    def blocking(handler: Callable[[Request, str], Response]) -> Callable[[Request, str], Pending]:
+        return lambda request, rest: ConstantQuery(env, request, handler(request, rest)).start()
+
     return {
         "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", acl.reject),
         "/v1/acl/token/self": Endpoint("GET", acl.read_self),
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", acl.token),
         "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), public=True),
         "/v1/agent/token/": Endpoint("PUT", acl.reject),
-        **{f"/v1/acl/{name}": Endpoint("GET", call) for name, call in lists.items()},
+        **{f"/v1/acl/{name}": Endpoint("GET", blocking(call)) for name, call in lists.items()},
     }
 
 

@@ -1,14 +1,14 @@
 """``/v1/event``: user events. The latest are stored on the ensemble, so that all members list the same ones."""
 
 from base64 import b64encode
-from collections.abc import Callable
 from typing import Any, Final
 from uuid import UUID
 
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import read_list
+from quorate.consul.catalog.blocking_queries import RecordQuery
 from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.records import Node
@@ -57,16 +57,29 @@ class EventEndpoints:
         )
 
     def list(self, request: Request, rest: str) -> Pending:
-        """Handle ``GET /v1/event/list``. A new event wakes all blocking queries, whatever name they filter by."""
+        """Handle ``GET /v1/event/list``. The index identifies the last event that is listed."""
         name = request.argument("name")
 
-        def reader() -> tuple[int, Callable[[], bytes]]:
+        def reader() -> QueryResult:
             place = self._backend.catalog.nodes().get(EVENTS)
             found = [] if place is None else _events(place)
-            index = self._backend.catalog.index_of_node(EVENTS)
-            return index, lambda: encode_json([event for event in found if not name or event.get("Name") == name])
+            found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
+            index = _index_of(found[-1]) if found else 1
+            return index, lambda: self._backend.response(index, encode_json(found), ())
 
-        return read_list(self._backend, request, None, reader, acl_filter.events)
+        return _EventQuery(self._backend, request, EVENTS, reader).start()
+
+
+class _EventQuery(RecordQuery):
+    def is_satisfied_by(self, index: int) -> bool:
+        """Return whether the index differs from the client's. Event indexes have no order."""
+        return index != self._index
+
+
+def _index_of(event: dict[str, Any]) -> int:
+    """Return the XOR of the two halves of the event's ID. ``consul watch`` finds its last event by this number."""
+    high, low = divmod(UUID(event["ID"]).int, 1 << 64)
+    return high ^ low or 1
 
 
 def _events(place: Node) -> list[dict[str, Any]]:

@@ -6,8 +6,9 @@ from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import NODE_ID
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import VERSION, json_response
-from quorate.net.http.message import Request, Response
+from quorate.consul.http.blocking_query import ConstantQuery
+from quorate.consul.http.responses import VERSION, headers, json_response
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import OWN_NODE
 
 
@@ -58,18 +59,18 @@ class RegistryStatus:
         shown = not request.argument("wan") and request.authorizer.allows("node", OWN_NODE)
         return json_response([_member(address, self._backend.datacenter) for address in self.peers()] if shown else [])
 
-    def empty(self, request: Request, rest: str) -> Response:
-        """Respond with an empty list."""
-        return json_response([], 1)
+    def empty(self, request: Request, rest: str) -> Pending:
+        """Respond with an empty list, as a blocking query."""
+        return ConstantQuery(self._backend.env, request, json_response([], 1)).start()
 
     def no_op(self, request: Request, rest: str) -> Response:
         """Handle a join or a reload by doing nothing: members discover each other. Raises HttpError."""
         request.authorizer.require("agent", OWN_NODE, write=True)
         return Response(200)
 
-    def not_found(self, request: Request, rest: str) -> Response:
-        """Respond with 404."""
-        return Response(404)
+    def not_found(self, request: Request, rest: str) -> Pending:
+        """Respond with 404, as a blocking query."""
+        return ConstantQuery(self._backend.env, request, Response(404, headers=headers(1))).start()
 
     def force_leave(self, request: Request, rest: str) -> Response:
         """Handle ``PUT /v1/agent/force-leave/<node>``, which never finds the node."""

@@ -12,6 +12,7 @@ from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import given_id, host_of, id_on_host, node_check_id
+from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
@@ -81,6 +82,7 @@ class CatalogBackend:
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
+        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX)
         for service in self.catalog.services().values():
             for instance in service.instances:
                 self._changed(instance.key, None, instance)

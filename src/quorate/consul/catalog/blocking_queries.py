@@ -7,8 +7,9 @@ from typing import Final
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.acl_filter import AclFilter
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
-from quorate.consul.http.parameters import STALE, has
+from quorate.consul.catalog.topics import Topic, record
+from quorate.consul.http.blocking_query import BlockingQuery, ComparingQuery, QueryResult
+from quorate.consul.http.parameters import has
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.catalog.catalog import Watch
 
@@ -33,11 +34,8 @@ class CatalogQuery(BlockingQuery):
         self._consistent = has(request, "consistent")
         self._watch: Watch | None = None
 
-    def start(self) -> Pending:
-        if self._staleness == STALE and not self._backend.registry.loaded:
-            # There is no data yet, not even stale data.
-            self._staleness = 0
-        return super().start()
+    def has_data(self) -> bool:
+        return self._backend.registry.loaded
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         self._backend.registry.sync_read(callback, staleness, self._consistent)
@@ -71,27 +69,59 @@ class CatalogQuery(BlockingQuery):
             self._watch = None
 
 
+class RecordQuery(CatalogQuery):
+    """A blocking query on the internal record ``name``."""
+
+    __slots__ = ("_topics",)
+
+    def __init__(self, backend: CatalogBackend, request: Request, name: str, reader: Callable[[], QueryResult]) -> None:
+        super().__init__(backend, request, reader)
+        self._topics = [record(name)]
+
+    def watch(self) -> None:
+        self._backend.watches.add(self._topics, self.changed)
+
+    def unwatch(self) -> None:
+        self._backend.watches.remove(self._topics, self.changed)
+
+
+def read_record(backend: CatalogBackend, request: Request, name: str, respond: Callable[[int], Response]) -> Pending:
+    """Serve a blocking query on a part of an internal record.
+
+    ``respond`` builds the response for an index, and may raise HttpError.
+    """
+
+    def reader() -> QueryResult:
+        index = backend.catalog.index_of_node(name)
+        return index, lambda: respond(index)
+
+    return _RecordPartQuery(backend, request, name, reader).start()
+
+
+class _RecordPartQuery(ComparingQuery, RecordQuery):
+    """A query that waits until its own part of the record changes."""
+
+
 class SharedQuery:
     """A list for which many clients can wait with one watch.
 
     Args:
         backend: The catalog to read.
-        service: The service whose changes wake the clients, or None for any change.
+        topics: The changes that wake the clients.
         reader: Reads the list.
         parts: Prepares a large body in time slices.
     """
 
-    __slots__ = ("_waiting", "_watch", "backend", "parts", "reader", "service")
+    __slots__ = ("_waiting", "backend", "parts", "reader", "topics")
 
     def __init__(
-        self, backend: CatalogBackend, service: str | None, reader: ListReader, parts: Preparation = lambda: None
+        self, backend: CatalogBackend, topics: Sequence[Topic], reader: ListReader, parts: Preparation = lambda: None
     ) -> None:
         self.backend = backend
-        self.service = service
+        self.topics = topics
         self.reader = reader
         self.parts = parts
         self._waiting: dict[_ListQuery, None] = {}
-        self._watch: Watch | None = None
 
     def read(self, request: Request, acl_filter: AclFilter | None) -> Pending:
         """Serve one client. ``acl_filter`` is None if every client may see the whole list. Raises HttpError."""
@@ -99,21 +129,19 @@ class SharedQuery:
 
     def join(self, read: "_ListQuery") -> None:
         """Add a waiting client. The caller has just read the catalog."""
+        if not self._waiting:
+            self.backend.watches.add(self.topics, self._changed)
         self._waiting[read] = None
-        if self._watch is None:
-            catalog = self.backend.catalog
-            index = catalog.index if self.service is None else catalog.index_of(self.service)
-            self._watch = catalog.watch(self.service, index, self._changed)
 
     def leave(self, read: "_ListQuery") -> None:
         """Remove a waiting client."""
         self._waiting.pop(read, None)
-        if self._watch is not None and not self._waiting:
-            self._watch.cancel()
-            self._watch = None
+        if not self._waiting:
+            self.backend.watches.remove(self.topics, self._changed)
 
     def _changed(self) -> None:
-        waiting, self._waiting, self._watch = self._waiting, {}, None
+        waiting, self._waiting = self._waiting, {}
+        self.backend.watches.remove(self.topics, self._changed)
         self.backend.backlog.run_parts(self._respond_in_batches(list(waiting)))
 
     def _respond_in_batches(self, reads: Sequence["_ListQuery"]) -> Iterator[None]:
@@ -133,7 +161,7 @@ class SharedQuery:
                     body = make() if body is None else body
                     read.respond(read.response(index, body))
                 else:
-                    self.join(read)
+                    read.wait_after(index)
         except Exception:
             log.exception("requests failed")
             for read in reads:
@@ -142,14 +170,14 @@ class SharedQuery:
 
 
 def read_list(
-    backend: CatalogBackend, request: Request, service: str | None, reader: ListReader, acl_filter: AclFilter | None
+    backend: CatalogBackend, request: Request, topics: Sequence[Topic], reader: ListReader, acl_filter: AclFilter | None
 ) -> Pending:
     """Serve a blocking query that no other client shares. The arguments are those of ``SharedQuery``."""
-    return SharedQuery(backend, service, reader).read(request, acl_filter)
+    return SharedQuery(backend, topics, reader).read(request, acl_filter)
 
 
 class _ListQuery(CatalogQuery):
-    __slots__ = ("_acl_filter", "_authorizer", "_extra", "_shared")
+    __slots__ = ("_acl_filter", "_ahead", "_authorizer", "_extra", "_shared")
 
     def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
         backend = shared.backend
@@ -157,12 +185,15 @@ class _ListQuery(CatalogQuery):
         mode = "stale" if self._staleness else "consistent" if self._consistent else "leader"
         self._extra = _EXTRA[mode, has(request, "cached")]
         self._shared = shared
+        self._ahead = False
+        """True if the client has seen a higher index than this member, and so perhaps another result."""
         self._authorizer: Authorizer = request.authorizer
         self._acl_filter = acl_filter
 
     def read(self) -> None:
         shared = self._shared
         index, body = shared.reader()
+        self._ahead = self._index > index
         parts = shared.parts() if self.is_satisfied_by(index) else None
         if parts is None:
             self.found(index, lambda: self.response(index, body()))
@@ -175,10 +206,20 @@ class _ListQuery(CatalogQuery):
             body = self._backend.acl_filter_cache.part(self._authorizer, self._acl_filter, body)
         return self._backend.response(index, body, self._extra)
 
+    def wait_after(self, index: int) -> None:
+        """Wait again, because the list's ``index`` is still too low."""
+        self._ahead = self._index > index
+        self.watch()
+
     def watch(self) -> None:
-        self._shared.join(self)
+        if self._ahead:
+            # Any change may raise the index, also one of the offset after the ensemble was restored.
+            super().watch()
+        else:
+            self._shared.join(self)
 
     def unwatch(self) -> None:
+        super().unwatch()
         self._shared.leave(self)
 
 

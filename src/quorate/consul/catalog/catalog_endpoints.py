@@ -5,7 +5,7 @@ from functools import partial
 
 from quorate.common.callbacks import recursive
 from quorate.consul.acl.resolver import DENIED, Authorizer, denied
-from quorate.consul.catalog import acl_filter, selectors
+from quorate.consul.catalog import acl_filter, selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
 from quorate.consul.catalog.json import JsonObject, catalog_service_json, host_of, node_json, service_json
@@ -50,7 +50,7 @@ class CatalogEndpoints:
             ]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
-        return read_list(backend, request, None, lambda: (backend.catalog.index, body), acl_filter.nodes)
+        return read_list(backend, request, [topics.NODES], lambda: (backend.catalog.index, body), acl_filter.nodes)
 
     def services(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/services``."""
@@ -70,7 +70,9 @@ class CatalogEndpoints:
                 return index, lambda: backend.cached(("services",), index, lambda: encode_json(entry()))
             return index, lambda: encode_json(entry())
 
-        return read_list(backend, request, None, reader, acl_filter.services)
+        # As in Consul, any change of an instance wakes this query. Clients use it to notice new instances.
+        wake = [topics.SERVICES, *topics.node_meta(meta)]
+        return read_list(backend, request, wake, reader, acl_filter.services)
 
     def service(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/service/<name>``."""
@@ -90,7 +92,10 @@ class CatalogEndpoints:
             return found if predicate is None else [entry for entry in found if predicate(entry)]
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            index = backend.catalog.index_of(service)
+            nonlocal service, key
+            # The service may appear, with another spelling, while the query waits.
+            service = backend.service_name(rest)
+            index, key = backend.catalog.index_of(service), ("catalog", service)
             if plain:
                 instances = backend.catalog.instances(service)
                 return index, lambda: backend.cached(key, index, lambda: self._entries.body(instances))
@@ -100,7 +105,7 @@ class CatalogEndpoints:
             ready = not plain or backend.is_cached(key, backend.catalog.index_of(service))
             return None if ready else self._entries.parts(backend.catalog.instances(service))
 
-        return SharedQuery(backend, service, reader, parts).read(request, acl_filter.catalog_services)
+        return SharedQuery(backend, [topics.service(service)], reader, parts).read(request, acl_filter.catalog_services)
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/node/<name>``."""
@@ -134,7 +139,9 @@ class CatalogEndpoints:
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
             return encode_json(entry(node_json(node, backend.host, backend.datacenter), found))
 
-        return read_list(backend, request, None, lambda: (backend.catalog.index, body), acl_filter.services_of_node)
+        return read_list(
+            backend, request, [topics.node(name)], lambda: (backend.catalog.index, body), acl_filter.services_of_node
+        )
 
     # ---- writes
 

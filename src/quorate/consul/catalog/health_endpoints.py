@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from quorate.consul.catalog import acl_filter, selectors
+from quorate.consul.catalog import acl_filter, selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
 from quorate.consul.catalog.filters import Predicate
@@ -49,9 +49,13 @@ class HealthEndpoints:
 
     def _shared_query(self, service: str, passing: bool) -> SharedQuery:
         """Return the unfiltered query for a service, which thousands of waiting clients may share."""
-        catalog, key = self._backend.catalog, ("health", service, str(passing))
+        catalog, name, key = self._backend.catalog, service, ("health", service, str(passing))
 
         def reader() -> tuple[int, Callable[[], bytes]]:
+            nonlocal service, key
+            # The service may appear, with another spelling, while the query waits.
+            service = self._backend.service_name(name)
+            key = ("health", service, str(passing))
             index, instances = catalog.index_of(service), catalog.instances(service)
             return index, lambda: self._backend.cached(key, index, lambda: self._entries.body(instances, passing))
 
@@ -59,7 +63,7 @@ class HealthEndpoints:
             cached = self._backend.is_cached(key, catalog.index_of(service))
             return None if cached else self._entries.parts(catalog.instances(service))
 
-        return SharedQuery(self._backend, service, reader, parts)
+        return SharedQuery(self._backend, [topics.service_health(service)], reader, parts)
 
     def _filtered_query(
         self,
@@ -75,7 +79,7 @@ class HealthEndpoints:
         def entries() -> list[JsonObject]:
             found = [
                 health_json(instance, node, backend.datacenter)
-                for instance in backend.instances(service)
+                for instance in backend.instances(backend.service_name(service))
                 if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
             ]
             if passing:
@@ -83,14 +87,14 @@ class HealthEndpoints:
             return found if predicate is None else [entry for entry in found if predicate(entry)]
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            return backend.catalog.index_of(service), lambda: encode_json(entries())
+            return backend.catalog.index_of(backend.service_name(service)), lambda: encode_json(entries())
 
-        return read_list(backend, request, service, reader, acl_filter.instances)
+        return read_list(backend, request, [topics.service_health(service)], reader, acl_filter.instances)
 
     def proxies(self, request: Request, rest: str) -> Pending:
         """List a service's Connect proxies or ingress gateways. The registry runs none."""
         require_name(rest, "service name")
-        return read_list(self._backend, request, None, lambda: (self._backend.catalog.index, lambda: b"[]"), None)
+        return read_list(self._backend, request, [], lambda: (self._backend.catalog.index, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/checks/<service>``."""
@@ -98,11 +102,11 @@ class HealthEndpoints:
 
         def entries() -> list[JsonObject]:
             found: list[JsonObject] = []
-            for instance in self._backend.instances(service):
+            for instance in self._backend.instances(self._backend.service_name(service)):
                 found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, service, entries)
+        return self._list(request, topics.service_checks(service), entries, service)
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/node/<name>``."""
@@ -118,7 +122,7 @@ class HealthEndpoints:
                 found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, None, entries)
+        return self._list(request, topics.node_checks(name), entries)
 
     def state(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/health/state/<state>``."""
@@ -134,10 +138,12 @@ class HealthEndpoints:
                     found += instance_checks_json(instance)
             return sorted([entry for entry in found if state in ("any", entry["Status"])], key=_by_id)
 
-        return self._list(request, None, entries)
+        return self._list(request, topics.checks_in(state), entries)
 
-    def _list(self, request: Request, service: str | None, entries: Callable[[], list[JsonObject]]) -> Pending:
-        """Respond with the checks that match ``?filter=`` and ``?node-meta=``."""
+    def _list(
+        self, request: Request, topic: topics.Topic, entries: Callable[[], list[JsonObject]], service: str = ""
+    ) -> Pending:
+        """Respond with the checks that match ``?filter=`` and ``?node-meta=``, at the index of ``service``."""
         backend, meta = self._backend, node_meta(request)
         predicate = filter_of(request, selectors.CHECK)
 
@@ -148,9 +154,9 @@ class HealthEndpoints:
 
         def reader() -> tuple[int, Callable[[], bytes]]:
             catalog = backend.catalog
-            return (catalog.index if service is None else catalog.index_of(service)), body
+            return (catalog.index_of(backend.service_name(service)) if service else catalog.index), body
 
-        return read_list(backend, request, service, reader, acl_filter.checks)
+        return read_list(backend, request, [topic, *topics.node_meta(meta)], reader, acl_filter.checks)
 
 
 def _by_id(entry: JsonObject) -> tuple[str, str]:

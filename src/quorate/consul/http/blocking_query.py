@@ -59,9 +59,11 @@ class BlockingQuery:
 
     def start(self) -> Pending:
         """Start the query and return its pending response."""
-        if self._staleness == STALE:
+        if self._staleness == STALE and self.has_data():
             # Any member may serve a stale read, even without a leader.
             self._ready(True)
+        elif self._staleness == STALE:
+            self.sync_read(self._ready)
         else:
             self.sync_read(self._ready, self._staleness)
         return self._pending
@@ -71,6 +73,10 @@ class BlockingQuery:
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Call ``callback`` once the data is at most ``staleness`` nanoseconds old, or with False without a leader."""
         raise NotImplementedError
+
+    def has_data(self) -> bool:
+        """Return whether this member has any data yet. Until then, even a stale read waits for a leader."""
+        return True
 
     def watch(self) -> None:
         """Arrange for ``changed`` to be called when the data changes, or if it has changed since the last read."""
@@ -165,3 +171,39 @@ class BlockingQuery:
         if self._timer is not None:
             self._timer.cancel()
         self.unwatch()
+
+
+class ComparingQuery(BlockingQuery):
+    """A query for a small result whose index also counts other data. It waits until the result itself changes."""
+
+    _seen: tuple[int, bytes] | None = None
+    """The status and the body at the client's index, if this member has had that index."""
+
+    def found(self, index: int, response: Callable[[], Response]) -> None:
+        try:
+            result = response()
+        except HttpError as error:
+            self.respond(error.response())
+            return
+        content = result.status, result.body
+        if self._index and (index == self._index or content == self._seen):
+            self._index, self._seen = max(index, self._index), content
+        super().found(index, lambda: result)
+
+
+class ConstantQuery(BlockingQuery):
+    """A query for a result that never changes, at index 1. It blocks, so that a client's watch does not spin."""
+
+    __slots__ = ()
+
+    def __init__(self, env: Environment, request: Request, response: Response) -> None:
+        super().__init__(env, request, lambda: (1, lambda: response))
+
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        callback(True)
+
+    def watch(self) -> None:
+        """Do nothing: only the timeout ends the wait."""
+
+    def unwatch(self) -> None:
+        """Do nothing."""

@@ -12,7 +12,7 @@ from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Callback, IntentResolver, locked, result_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
-from quorate.kv.protocol.commands import LOCKED
+from quorate.kv.protocol.commands import LOCKED, Condition, Write
 from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
@@ -65,6 +65,31 @@ class KvBackend:
             for service in self.front.shards.services
             if (not end or service.start < end) and (not service.end or start < service.end)
         ]
+
+    def sync_read(self, service: KvService, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        """Like ``KvService.read``, but first advance a new shard to revision 1.
+
+        Index 0 means "do not block", and an empty shard that reported 1 would hide its first write. A shard cannot
+        simply start at 1, because existing logs must replay to the same revisions.
+        """
+
+        def ready(fresh: bool) -> None:
+            if not fresh or service.machine.store.revision:
+                callback(fresh)
+                return
+            key = service.start or b"\0"
+            put = commands.commit_body([Condition(commands.ABSENT, key)], [Write(commands.PUT, key)])
+            # The two writes cancel out: they take a revision and leave no trace.
+            body = commands.sequence_body([put, commands.commit_body([], [Write(commands.DELETE, key)])])
+            self.command(service, commands.SEQUENCE, body, advanced)
+
+        def advanced(result: Result | HttpError) -> None:
+            if isinstance(result, HttpError):
+                callback(False)
+            else:
+                service.read(callback)
+
+        service.read(ready, staleness)
 
     # ---- commands
 
@@ -172,7 +197,7 @@ class KeyQuery(BlockingQuery):
         self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
     ) -> None:
         super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.front.backlog)
-        self._resolver = backend.resolver
+        self._backend = backend
         self._range = start, end
         self._services = backend.shards(start, end)
         self._revisions: list[int] = []
@@ -182,9 +207,12 @@ class KeyQuery(BlockingQuery):
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         def start(service: KvService, one: Callable[[bool], None]) -> None:
-            service.read(one, staleness)
+            self._backend.sync_read(service, one, staleness)
 
         gather(self._services, start, lambda fresh: callback(all(fresh)))
+
+    def has_data(self) -> bool:
+        return all(service.machine.store.revision for service in self._services)
 
     def watch(self) -> None:
         for service, revision in zip(self._services, self._revisions, strict=True):
@@ -239,4 +267,4 @@ class KeyQuery(BlockingQuery):
             else:
                 self.respond(locked([intent for _, intent in intents]).response())
 
-        self._resolver.settle(intents, settled)
+        self._backend.resolver.settle(intents, settled)

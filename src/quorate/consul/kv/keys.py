@@ -93,7 +93,8 @@ class KvEndpoint:
             found += [(item, service) for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
             newest = max((item.modified for item in items), default=0)
             changed = store.changed_after(start, end, newest)
-            index += changed.modified if changed is not None else newest or store.revision
+            # Compaction drops tombstones, so any compacted revision may have been a deletion.
+            index += changed.modified if changed is not None else max(newest or store.revision, store.compacted)
             leaderless_ms = max(leaderless_ms, service.leaderless_ms)
         index = max(index, 1)
         # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.

@@ -8,9 +8,9 @@ from uuid import UUID
 
 from quorate.common.go_duration import parse_duration
 from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
-from quorate.consul.catalog import acl_filter
+from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import read_list
+from quorate.consul.catalog.blocking_queries import read_list, read_record
 from quorate.consul.catalog.json import JsonObject, checks_of, health_json, node_checks, service_meta
 from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
@@ -60,7 +60,7 @@ class QueryEndpoints:
                 [found[id_] for id_ in sorted(found)]
             )
 
-        return read_list(self._backend, request, None, reader, _readable)
+        return read_list(self._backend, request, [topics.record(QUERIES)], reader, _readable)
 
     def by_id(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``/v1/query/<id>``, and ``/execute`` and ``/explain`` with an ID or a name. Raises HttpError."""
@@ -72,20 +72,25 @@ class QueryEndpoints:
         changes = request.method != "GET"
         if len(rest) != _ID_SIZE:
             raise HttpError(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
-        found = self._known().get(rest)
-        if found is None and changes:
-            raise HttpError(500, _CANNOT_MODIFY.format(rest))
-        if found is None:
-            raise HttpError(*_NOT_FOUND)
-        _require(request.authorizer, found, write=changes)
         if not changes:
-            return self._respond(request, [_redacted(request.authorizer, found)])
+            return read_record(self._backend, request, QUERIES, partial(self._show, request, rest))
+        found = self._known().get(rest)
+        if found is None:
+            raise HttpError(500, _CANNOT_MODIFY.format(rest))
+        _require(request.authorizer, found, write=True)
         if request.method == "DELETE":
             return self._change(rest, None, lambda: Response(200))
         query = _parse(request.body)
         _require(request.authorizer, query, write=True)
         _check(query)
         return self._change(rest, query, lambda: Response(200))
+
+    def _show(self, request: Request, id_: str, index: int) -> Response:
+        found = self._known().get(id_)
+        if found is None:
+            raise HttpError(*_NOT_FOUND)
+        _require(request.authorizer, found)
+        return self._respond(request, [_redacted(request.authorizer, found)], index)
 
     # ---- storage
 
@@ -242,8 +247,8 @@ class QueryEndpoints:
                 found.append(instance)
         return found
 
-    def _respond(self, request: Request, value: object) -> Response:
-        response = json_response(value, 1)
+    def _respond(self, request: Request, value: object, index: int = 1) -> Response:
+        response = json_response(value, index)
         mode = _meta(request)["ConsistencyLevel"]
         response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
         return response

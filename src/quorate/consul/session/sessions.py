@@ -10,11 +10,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from quorate.common.environment import Environment
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.errors import DECODE_FAILED, HttpError
-from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
+from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.kv.backend import KvBackend
@@ -170,18 +169,22 @@ class SessionEndpoints:
             index = max(machine.lease_revision, 1)
             return index, lambda: json_response([session_json(lease) for lease in found], index, service.leaderless_ms)
 
-        return _SessionQuery(self._backend.env, request, service, reader).start()
+        return _SessionQuery(self._backend, request, service, reader).start()
 
 
-class _SessionQuery(BlockingQuery):
+class _SessionQuery(ComparingQuery):
     def __init__(
-        self, env: Environment, request: Request, service: KvService, reader: Callable[[], QueryResult]
+        self, backend: KvBackend, request: Request, service: KvService, reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(env, request, reader)
+        super().__init__(backend.env, request, reader)
+        self._backend = backend
         self._service = service
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        self._service.read(callback, staleness)
+        self._backend.sync_read(self._service, callback, staleness)
+
+    def has_data(self) -> bool:
+        return self._service.machine.store.revision > 0
 
     def watch(self) -> None:
         self._service.lease_waiters[self] = self.changed

@@ -69,8 +69,8 @@ class Catalog:
     """All instances and nodes. The APIs read it; only code that follows the ensemble calls ``begin`` to ``reached``."""
 
     def __init__(self) -> None:
-        self.index = 1
-        """The index of the last change. It is never 0, which means "do not wait" in a blocking query."""
+        self.index = 2
+        """The index of the last change. It starts at 2, because Consul's test tools take 1 for "not ready"."""
         self.offset = 0
         """The number that is added to a zxid to get an index."""
         self._floor = 1

@@ -1,0 +1,145 @@
+"""The parts of the catalog that blocking queries wait for.
+
+A query waits on the topics that its result depends on, so a change neither wakes nor recomputes any other query. Topics
+decide only who wakes. As in Consul, the index of a response may also count changes that its result does not show.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple, TypeVar
+
+from quorate.consul.catalog.json import checks_of
+from quorate.registry.catalog.catalog import Catalog
+from quorate.registry.catalog.records import Check, Instance, Key, Node
+
+_Record = TypeVar("_Record", Instance, Node)
+
+
+class Topic(NamedTuple):
+    """A kind of change, and the lower-case name of the service, node or status that it concerns."""
+
+    kind: str
+    name: str = ""
+
+
+NODES: Final = Topic("nodes")
+"""Any node, without its checks."""
+SERVICES: Final = Topic("services")
+"""Any instance, without its checks."""
+
+
+def service(name: str) -> Topic:
+    """Return the topic of a service's instances and their nodes, without checks."""
+    return Topic("service", name.lower())
+
+
+def service_checks(name: str) -> Topic:
+    """Return the topic of the checks of a service's instances."""
+    return Topic("service checks", name.lower())
+
+
+def service_health(name: str) -> Topic:
+    """Return the topic of a service's instances, their nodes, and the checks of both."""
+    return Topic("service health", name.lower())
+
+
+def node(name: str) -> Topic:
+    """Return the topic of a node and its instances, without checks."""
+    return Topic("node", name.lower())
+
+
+def node_meta(pairs: Iterable[tuple[str, str]]) -> list[Topic]:
+    """Return the topics of a node that gains or loses one of these metadata entries."""
+    return [Topic("node meta", f"{key}:{value}".lower()) for key, value in pairs]
+
+
+def node_checks(name: str) -> Topic:
+    """Return the topic of the checks of a node and of its instances."""
+    return Topic("node checks", name.lower())
+
+
+def checks_in(status: str) -> Topic:
+    """Return the topic of the checks that have or had this status. The status "any" matches all."""
+    return Topic("status", status)
+
+
+def record(name: str) -> Topic:
+    """Return the topic of an internal record, such as that of the events."""
+    return Topic("record", name)
+
+
+class TopicWatches:
+    """Turns the catalog's changes into topics. The names of internal records start with ``internal_prefix``."""
+
+    def __init__(self, catalog: Catalog, internal_prefix: str) -> None:
+        self._catalog = catalog
+        self._internal_prefix = internal_prefix
+        self._callbacks: dict[Topic, dict[Callable[[], None], None]] = {}
+        catalog.listeners.append(self._instance_changed)
+        catalog.node_listeners.append(self._node_changed)
+
+    def add(self, topics: Iterable[Topic], changed: Callable[[], None]) -> None:
+        """Call ``changed`` in the middle of each change of a topic, until ``remove``. It must defer its reads."""
+        for topic in topics:
+            self._callbacks.setdefault(topic, {})[changed] = None
+
+    def remove(self, topics: Iterable[Topic], changed: Callable[[], None]) -> None:
+        """Undo ``add``, if it was called."""
+        for topic in topics:
+            callbacks = self._callbacks.get(topic, {})
+            callbacks.pop(changed, None)
+            if not callbacks:
+                self._callbacks.pop(topic, None)
+
+    def _instance_changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
+        if self._callbacks:
+            self._notify(_instance_topics(key, before, after))
+
+    def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
+        if name.startswith(self._internal_prefix):
+            self._notify([record(name)])
+        elif self._callbacks:
+            services = dict.fromkeys(instance.service for instance in self._catalog.on_node(name))
+            self._notify(_node_topics(name, services, before, after))
+
+    def _notify(self, topics: Iterable[Topic]) -> None:
+        for changed in {changed: None for topic in topics for changed in self._callbacks.get(topic, ())}:
+            changed()
+
+
+def _instance_topics(key: Key, before: Instance | None, after: Instance | None) -> Iterator[Topic]:
+    plain = [None if one is None else _definition(one)._replace(override="", reason="") for one in (before, after)]
+    if plain[0] != plain[1]:
+        yield from (SERVICES, service(key.service), service_health(key.service), node(key.node))
+    old, new = ([] if one is None else checks_of(one) for one in (before, after))
+    # A check shows the tags of its service.
+    retagged = before is not None and after is not None and before.tags != after.tags
+    changed = [*old, *new] if retagged else _changed_checks(old, new)
+    if changed:
+        yield from (service_checks(key.service), service_health(key.service), *_check_topics(key.node, changed))
+
+
+def _node_topics(name: str, services: Iterable[str], before: Node | None, after: Node | None) -> Iterator[Topic]:
+    if before is None or after is None or _definition(before) != _definition(after):
+        yield from (NODES, node(name), *map(service, services), *map(service_health, services))
+        old, new = (set() if one is None else set(one.meta.items()) for one in (before, after))
+        yield from node_meta(sorted(old ^ new))
+    changed = _changed_checks(() if before is None else before.checks, () if after is None else after.checks)
+    if changed:
+        yield from (*map(service_health, services), *_check_topics(name, changed))
+
+
+def _check_topics(node_name: str, changed: list[Check]) -> list[Topic]:
+    return [node_checks(node_name), checks_in("any"), *[checks_in(check.status) for check in changed]]
+
+
+def _definition(found: _Record) -> _Record:
+    """Return the record without its checks, and without the fields that every write changes."""
+    return found._replace(checks=(), owner="", modified=0, modified_ms=0, version=0)
+
+
+def _changed_checks(before: Iterable[Check], after: Iterable[Check]) -> list[Check]:
+    """Return the old and new form of the checks that differ. A written heartbeat changes only the stamp."""
+    old, new = ({check.id: check._replace(stamp=0) for check in checks} for checks in (before, after))
+    return [
+        check for checks, other in ((old, new), (new, old)) for check in checks.values() if other.get(check.id) != check
+    ]
