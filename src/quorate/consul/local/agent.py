@@ -54,7 +54,7 @@ class LocalAgent:
         self._tokens = AgentTokens(config, journal, self._tokens_changed)
         self.config = config = self._tokens.config
         self.state = LocalState(env, config, journal)
-        self._health = LocalHealth(env, self.state, secured, script)
+        self._health = LocalHealth(env, self.state, secured, script, config.check_output_max_size)
         self._aliases = AliasChecks(env, self.state, lambda request: self.upstream(request))
         self.state.restore(*definitions)
         self.upstream: Upstream = lambda request: HttpError(500, "No known Consul servers").response()

@@ -5,7 +5,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.local.state import LocalState, Record
-from quorate.registry.catalog.records import CRITICAL, Key
+from quorate.registry.catalog.records import CRITICAL, Check, Key
 from quorate.registry.health.checks import KINDS, CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
 
@@ -17,7 +17,11 @@ _NO_CHECKS: Final = ()
 class LocalHealth:
     """Follows ``state``, which must still be empty, and reports the results of its checks to it."""
 
-    def __init__(self, env: Environment, state: LocalState, secured: Secured, script: RunScript | None) -> None:
+    def __init__(
+        self, env: Environment, state: LocalState, secured: Secured, script: RunScript | None, output_max: int
+    ) -> None:
+        """``output_max`` is the most bytes of output that a check keeps."""
+        self._output_max = output_max
         self._env = env
         self._state = state
         self._runner = CheckRunner(env, secured, self._report, script)
@@ -34,9 +38,13 @@ class LocalHealth:
     def _report(self, key: Key, id_: str, status: str, output: str) -> None:
         self._state.report(id_, status, output)
 
+    def _limited(self, check: Check) -> Check:
+        limit = min(check.definition.get("output_max", self._output_max), self._output_max)
+        return check._replace(definition={**check.definition, "output_max": limit})
+
     def _changed(self, id_: str, before: Record | None, after: Record | None) -> None:
         checks = _NO_CHECKS if after is None else after.checks
-        self._runner.set(Key("", id_, ""), [check for check in checks if check.kind in KINDS])
+        self._runner.set(Key("", id_, ""), [self._limited(check) for check in checks if check.kind in KINDS])
         failing = {one.id: one.remove_after_ms for one in checks if one.status == CRITICAL and one.remove_after_ms > 0}
         for check in _NO_CHECKS if before is None else before.checks:
             if failing.get(check.id) != check.remove_after_ms:

@@ -87,7 +87,7 @@ class Journal:
 
     def commit(self, done: Done) -> None:
         """Call ``done`` once all changes so far are durable."""
-        if self._error or not (self._changes or self._busy):
+        if self._error or self._disk is None or not (self._is_dirty or self._busy):
             done(self._error)
             return
         self._waiting.append(done)
@@ -95,12 +95,18 @@ class Journal:
             self._busy = True
             self._env.call_soon(self._write)
 
+    @property
+    def _is_dirty(self) -> bool:
+        # A killed process may have left its last line unsynced, so nothing counts as durable before the first commit.
+        return bool(self._changes) or self._size < 0
+
     def _commit_lazily(self) -> None:
         self._timer = None
         self.commit(lambda error: None)
 
     def _write(self) -> None:
         assert self._disk is not None
+        is_dirty = self._is_dirty
         changes, self._changes = self._changes, {}
         waiting, self._waiting = self._waiting, []
 
@@ -114,7 +120,7 @@ class Journal:
             for done in waiting:
                 done(self._error)
 
-        if changes:
+        if is_dirty:
             self._disk.submit(self._operations(changes.values()), written)
         else:
             written(None)
