@@ -1,0 +1,128 @@
+"""Consul 1.8.7 and Quorate accept the same configurations, and resolve them to the same values."""
+
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support import consul, consul_configs
+from tests.support.consul_agents import CONSUL, TIMEOUT_S, Agent, Agents
+
+from quorate.common.go_duration import parse_duration
+from quorate.consul.config import AgentConfig, load
+
+pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
+
+
+def is_valid_in_consul(directory: Path) -> bool:
+    result = subprocess.run([consul.program(), "validate", directory], capture_output=True, timeout=TIMEOUT_S)
+    assert result.returncode in (0, 1), result.stderr
+    return result.returncode == 0
+
+
+@pytest.mark.parametrize("text", consul_configs.VALID)
+def test_both_accept(tmp_path: Path, text: str) -> None:
+    directory = consul_configs.write(tmp_path, {"a.hcl": text})
+    assert is_valid_in_consul(directory)
+    load([f"-config-dir={directory}"])
+
+
+@pytest.mark.parametrize("text", [*consul_configs.INVALID, *consul_configs.REFUSED])
+def test_consul_agrees_about_what_is_invalid(tmp_path: Path, text: str) -> None:
+    assert is_valid_in_consul(consul_configs.write(tmp_path, {"a.hcl": text})) == (text in consul_configs.REFUSED)
+
+
+def as_debug_config(config: AgentConfig) -> dict[str, Any]:
+    """Return the settings under the names of Consul's ``DebugConfig``. Durations are floats."""
+    return {
+        "NodeName": config.node_name,
+        "NodeMeta": config.node_meta,
+        "Datacenter": config.datacenter,
+        "DataDir": config.data_dir,
+        "DevMode": config.dev,
+        "ServerMode": config.server,
+        "BindAddr": config.bind_addr,
+        "AdvertiseAddrLAN": config.advertise_addr,
+        "TaggedAddresses": config.tagged_addresses,
+        "SerfPortLAN": config.serf_lan_port,
+        "SerfPortWAN": config.serf_wan_port,
+        "ServerPort": config.server_port,
+        "HTTPAddrs": [f"tcp://{host}:{port}" for host, port in config.http_addresses],
+        "HTTPSAddrs": list(config.https_addresses),
+        "DNSAddrs": [f"{kind}://{host}:{port}" for kind in ("tcp", "udp") for host, port in config.dns_addresses],
+        "RetryJoinIntervalLAN": config.retry_interval,
+        "RetryJoinMaxAttemptsLAN": config.retry_max,
+        "LeaveOnTerm": config.leave_on_terminate,
+        "SkipLeaveOnInt": config.skip_leave_on_interrupt,
+        "EnableLocalScriptChecks": config.enable_local_script_checks,
+        "EnableRemoteScriptChecks": config.enable_script_checks,
+        "CheckUpdateInterval": config.check_update_interval,
+        "CheckOutputMaxSize": config.check_output_max_size,
+        "RPCHoldTimeout": config.rpc_hold_timeout,
+        "ACLsEnabled": config.acl.enabled,
+        "ACLDefaultPolicy": config.acl.default_policy,
+        "ACLDownPolicy": config.acl.down_policy,
+        "ACLTokenTTL": config.acl.token_ttl,
+        "DNSAltDomain": config.dns.alt_domain,
+        "DNSRecursorTimeout": config.dns.recursor_timeout,
+        "DNSNodeTTL": config.dns.node_ttl,
+        "DNSOnlyPassing": config.dns.only_passing,
+        "DNSEnableTruncate": config.dns.enable_truncate,
+        "DNSUDPAnswerLimit": config.dns.udp_answer_limit,
+        "DNSARecordLimit": config.dns.a_record_limit,
+        "HTTPResponseHeaders": config.http.response_headers,
+        "HTTPBlockEndpoints": list(config.http.block_endpoints),
+        "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
+        "KVMaxValueSize": config.limits.kv_max_value_size,
+        "TxnMaxReqLen": config.limits.txn_max_req_len,
+    }
+
+
+def seconds(text: str) -> float:
+    return parse_duration(text) / 1e9
+
+
+def with_ports(hosts: list[str], default: int) -> list[tuple[str, int]]:
+    parts = [host.rpartition(":") if ":" in host else (host, "", default) for host in hosts]
+    return [(host.strip("[]"), int(port)) for host, _, port in parts]
+
+
+def assert_same_definition(ours: Any, theirs: dict[str, Any]) -> None:
+    for name, value in ours.items():
+        found = theirs[{"Args": "ScriptArgs"}.get(name, name)]
+        if name == "Checks":
+            for our_check, their_check in zip(value, found, strict=True):
+                assert_same_definition(our_check, their_check)
+        elif name in ("TTL", "Interval", "DeregisterCriticalServiceAfter"):
+            assert seconds(value) == seconds(found)
+        else:
+            assert value == (found or theirs["ID"] if name == "Name" else found), name
+
+
+def start(agents: Agents, folder: Path, name: str) -> tuple[Agent, list[str]]:
+    """Start Consul with the deployment ``name``, and return it and its flags."""
+    flags = (
+        ["-dev"] if name == "dev" else [f"-config-dir={consul_configs.write(folder, consul_configs.DEPLOYMENTS[name])}"]
+    )
+    flags += [] if name == "dev" else [f"-data-dir={folder / 'data'}"]
+    agent = agents.start("a", *flags, token=consul_configs.RECOVERY_TOKEN)
+    return agent, [f"-config-dir={agent.config_dir}", *flags]
+
+
+@pytest.mark.parametrize("name", ["dev", *consul_configs.DEPLOYMENTS])
+def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
+    with Agents(tmp_path, CONSUL) as agents:
+        agent, flags = start(agents, tmp_path, name)
+        theirs = agent.get("/v1/agent/self")["DebugConfig"]
+    config = load(flags)
+    ours = as_debug_config(config)
+    assert ours == {key: seconds(theirs[key]) if type(ours[key]) is float else theirs[key] for key in ours}
+    assert config.node_id in ("", theirs["NodeID"])
+    assert config.domain == theirs["DNSDomain"].lower().strip(".")
+    assert config.bootstrap_expect == (1 if theirs["Bootstrap"] or theirs["DevMode"] else theirs["BootstrapExpect"])
+    assert config.session_ttl_min == (seconds(theirs["SessionTTLMin"]) or 10)
+    assert list(config.retry_join) == with_ports(theirs["RetryJoinLAN"], config.serf_lan_port)
+    assert list(config.dns.recursors) == with_ports(theirs["DNSRecursors"], 53)
+    assert config.dns.service_ttl == {name: seconds(ttl) for name, ttl in theirs["DNSServiceTTL"].items()}
+    for definition, found in zip(config.services + config.checks, theirs["Services"] + theirs["Checks"], strict=True):
+        assert_same_definition(definition.body, found)
