@@ -1,12 +1,16 @@
 """Consul 1.8.7 and Quorate accept the same configurations, and resolve them to the same values."""
 
+import json
+import os
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support import consul, consul_configs
-from tests.support.consul_agents import CONSUL, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, KINDS, TIMEOUT_S, Agent, Agents
+from tests.support.processes import wait_until
 
 from quorate.common.go_duration import parse_duration
 from quorate.consul.config import AgentConfig, load
@@ -126,3 +130,37 @@ def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
     assert config.dns.service_ttl == {name: seconds(ttl) for name, ttl in theirs["DNSServiceTTL"].items()}
     for definition, found in zip(config.services + config.checks, theirs["Services"] + theirs["Checks"], strict=True):
         assert_same_definition(definition.body, found)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_pid_file_and_json_log_file(tmp_path: Path, kind: str) -> None:
+    pid_file = tmp_path / "consul.pid"
+    with Agents(tmp_path, kind) as agents:
+        agent = agents.start("a", f"-pid-file={pid_file}", "-log-json", f"-log-file={tmp_path}/agent.log")
+        wait_until(lambda: pid_file.exists() and pid_file.read_text() == str(agent.pid), TIMEOUT_S, "the PID file")
+        program = [consul.program()] if kind == CONSUL else [sys.executable, "-m", "quorate", "consul"]
+        second = [*program, "agent", f"-config-dir={agent.config_dir}", f"-pid-file={pid_file}"]
+        assert subprocess.run(second, capture_output=True, timeout=TIMEOUT_S).returncode != 0
+        assert pid_file.read_text() == str(agent.pid)
+        agent.put("/v1/agent/reload")
+        agent.stop()
+    assert not pid_file.exists()
+    (log,) = tmp_path.glob("agent-*.log")
+    lines = [json.loads(line) for line in log.read_text().splitlines()]
+    assert lines
+    assert all({"@level", "@message", "@timestamp"} <= line.keys() for line in lines)
+
+
+def test_wrapper_script_runs_the_command(tmp_path: Path) -> None:
+    wrapper = tmp_path / "consul"
+    wrapper.write_text('#!/bin/sh\nexec quorate consul "$@"\n')
+    wrapper.chmod(0o755)
+    path = os.pathsep.join([str(tmp_path), os.path.dirname(sys.executable), os.defpath])
+    command = ["consul", "agent", "-dev", "-hcl", "retry_joins = []"]
+    result = subprocess.run(
+        command, env={**os.environ, "PATH": path}, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    assert (result.returncode, result.stderr) == (
+        1,
+        "quorate: -hcl:1: retry_joins: unknown key; did you mean retry_join?\n",
+    )

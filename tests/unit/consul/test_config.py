@@ -1,6 +1,7 @@
 """The agent's flags and files. tests/compat/consul/test_config.py compares the same corpus with Consul."""
 
 import fnmatch
+import logging
 import re
 from collections.abc import Iterator
 from ipaddress import ip_interface
@@ -16,6 +17,7 @@ from quorate.consul.config.keys import KEYS
 from quorate.consul.config.model import TlsConfig
 from quorate.consul.config.sockaddr import Interface
 from quorate.errors import ConfigError
+from quorate.node.consul_agent.log_output import RotatingFile
 
 LOOPBACK = Interface("lo", ip_interface("127.0.0.1/8"))
 DOCKER = Interface("docker0", ip_interface("172.17.0.1/16"))
@@ -123,6 +125,23 @@ def test_only_a_value_that_differs_from_our_behavior_warns() -> None:
     )
 
 
+def test_secret_in_a_file_that_all_users_may_read_warns(tmp_path: Path) -> None:
+    file = tmp_path / "a.hcl"
+    file.write_text('acl { tokens { agent = "s3cret" } }')
+    for mode, warnings in ((0o644, 1), (0o640, 0)):
+        file.chmod(mode)
+        assert len(load(["-dev", f"-config-file={file}"]).warnings) == warnings
+
+
+def test_log_file_rotates_by_size_and_age(tmp_path: Path) -> None:
+    config = load(["-dev", f"-log-file={tmp_path}/", "-log-rotate-bytes=4", "-log-rotate-max-files=2"])
+    (tmp_path / "consul-other.log").write_text("kept")
+    handler = RotatingFile(config.log)
+    for message, created in (("removed", 0), ("a", 0), ("b", 1), ("c", 2), ("d", 2 + 24 * 3600)):
+        handler.emit(logging.makeLogRecord({"msg": message, "created": created}))
+    assert [file.read_text() for file in sorted(tmp_path.iterdir())] == ["a\nb\n", "c\n", "d\n", "kept"]
+
+
 def test_hcl_limits_nesting() -> None:
     for text in ("a = " + "[" * 100, "a {" * 100, "a " * 100):
         with pytest.raises(hcl.ParseError, match="nested too deeply"):
@@ -160,11 +179,11 @@ def test_documentation_lists_every_key_under_its_policy() -> None:
 
 
 def test_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    directory = str(consul_configs.write(tmp_path, {"a.hcl": "log_json = true"}))
+    directory = str(consul_configs.write(tmp_path, {"a.hcl": "protocol = 3"}))
     assert main(["consul", "validate", directory]) == 0
     out, err = capsys.readouterr()
     assert out == "Configuration is valid!\n"
-    assert "a.hcl:1: log_json: no effect" in err
+    assert "a.hcl:1: protocol: no effect" in err
     assert main(["consul", "validate", "-config-format=json", directory]) == 1
     assert main(["consul", "members"]) == 2
     assert "use Consul's own CLI" in capsys.readouterr().err

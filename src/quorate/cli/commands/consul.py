@@ -1,11 +1,9 @@
 """``quorate consul agent``, ``validate`` and ``version``, which take the arguments of Consul's commands."""
 
 import argparse
-import contextlib
 import logging
-import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from quorate import __version__
 from quorate.cli import logs, output
@@ -59,14 +57,14 @@ def _agent(argv: Sequence[str]) -> int:
     if secrets := _secret_arguments(argv):
         hide_arguments(secrets)
     logs.configure(config.log_level, None)
+    restrict_umask()
+    # Imported late, so that configuration errors are reported without loading the agent.
+    from quorate.node.consul_agent import log_output, process
+
+    log_output.configure(config.log)
     for warning in config.warnings:
         logging.getLogger(__name__).warning("%s", warning)
-    # Imported late, so that configuration errors are reported without loading the agent.
-    from quorate.node import consul_agent
-
-    with _pid_file(config.pid_file):
-        restrict_umask()
-        return consul_agent.run(config)
+    return process.run(config)
 
 
 def _secret_arguments(argv: Sequence[str]) -> list[str]:
@@ -76,23 +74,6 @@ def _secret_arguments(argv: Sequence[str]) -> list[str]:
         word for before, word in zip(["", *argv], argv, strict=False)
         if before in names or ("=" in word and word.partition("=")[0] in names)
     ]  # fmt: skip
-
-
-@contextlib.contextmanager
-def _pid_file(path: str) -> Iterator[None]:
-    if not path:
-        yield
-        return
-    try:
-        with open(path, "w") as file:
-            file.write(str(os.getpid()))
-    except OSError as error:
-        raise ConfigError(f"pid_file: {path} cannot be written: {(error.strerror or '').lower()}") from None
-    try:
-        yield
-    finally:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
 
 
 def _validate(argv: Sequence[str]) -> int:

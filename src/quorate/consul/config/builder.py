@@ -18,6 +18,7 @@ from quorate.consul.config.model import (
     DnsConfig,
     HttpConfig,
     Limits,
+    LogConfig,
     TlsConfig,
     UnixSockets,
     ZooKeeperConfig,
@@ -39,6 +40,8 @@ _TLS_VERSIONS: Final = {
     **dict.fromkeys(("tls13", "tlsv1_3"), "TLSv1_3"),
 }
 """Versions before 1.2 are never offered (RFC 8996)."""
+_FACILITIES: Final = ("user", "daemon", "auth", "syslog", *(f"local{number}" for number in range(8)))
+_SECRET_KEY: Final = re.compile(r"encrypt|acl\.tokens\.\w+|acl_\w*token|zookeeper\.credentials")
 _UUID: Final = r"([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?"
 _META_MAX, _META_VALUE_MAX = 64, 512
 
@@ -55,6 +58,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
     """
     settings = from_arguments(argv)
     _apply_policies(settings)
+    _warn_of_readable_secrets(settings)
     addresses = Addresses(settings, interfaces)
     get = settings.get
     server = get("server", default=settings.dev)
@@ -113,6 +117,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         limits=Limits(*(_at_least(settings, f"limits.{name}", 0, value) for name, value in Limits()._asdict().items())),
         zookeeper=ZooKeeperConfig(*(get(f"zookeeper.{name}") for name in ZooKeeperConfig._fields)),
         log_level=_LOG_LEVELS[_choice(settings, ["log_level"], _LOG_LEVELS, "debug" if settings.dev else "info")],
+        log=_log(settings),
         pid_file=get("pid_file"),
         argv=tuple(argv),
     )
@@ -134,6 +139,12 @@ def _apply_policies(settings: Settings) -> None:
         if key.refused:
             raise value.error(f"not supported: {key.reason}")
         settings.warn(value, f"no effect: {key.reason}")
+
+
+def _warn_of_readable_secrets(settings: Settings) -> None:
+    files = {value.source for name, value in settings.values.items() if _SECRET_KEY.fullmatch(name) and value.value}
+    for file in sorted(files & settings.public_files):
+        settings.warnings.append(f"{file} contains secrets, and all users may read it: chmod o-r {file}")
 
 
 def _at_least(settings: Settings, key: str, least: int, default: float) -> Any:
@@ -215,8 +226,20 @@ def _gossip_key(settings: Settings) -> bytes:
     return key
 
 
+def _log(settings: Settings) -> LogConfig:
+    syslog = settings.get("enable_syslog", default=False)
+    return LogConfig(
+        settings.get("log_json", default=False),
+        settings.get("log_file"),
+        _at_least(settings, "log_rotate_duration", 0, 0) or _DEFAULT.log.rotate_duration,
+        _at_least(settings, "log_rotate_bytes", 0, 0),
+        _at_least(settings, "log_rotate_max_files", -1, 0),
+        _choice(settings, ["syslog_facility"], _FACILITIES, "local0").upper() if syslog else "",
+    )
+
+
 def _definitions(settings: Settings) -> tuple[tuple[Definition, ...], tuple[Definition, ...]]:
-    # Imported late, because the other subcommands do not need the catalog's records.
+    # Imported late, because `quorate consul version` does not need the catalog's records.
     from quorate.consul.config import definitions
 
     return (
@@ -287,7 +310,9 @@ def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsConfig
         alt_domain.partition(".")[0] in ("service", "connect", "node", "query", "addr", datacenter)
         and "." in alt_domain
     ):
-        raise settings.values["alt_domain"].error("must not start with service, connect, node, query, addr or the dc")
+        raise settings.values["alt_domain"].error(
+            f"must not start with service, connect, node, query, addr or {datacenter}"
+        )
     recursors = addresses.remote("recursors", 53)
     if any(host in ("0.0.0.0", "::") for host, _ in recursors):
         raise settings.values["recursors"].error("expected the address of a DNS server, found a wildcard")

@@ -54,7 +54,7 @@ ENTERPRISE: Final = "it belongs to Consul Enterprise"
 _CARRIED_OUT: Final = _keys({
     STRING: f"""
         node_name node_id datacenter primary_datacenter domain alt_domain data_dir pid_file log_level encrypt
-        bind_addr serf_lan client_addr {_each("addresses", "dns http https")}
+        log_file syslog_facility bind_addr serf_lan client_addr {_each("addresses", "dns http https")}
         {_each("unix_sockets", "user group mode")}
         advertise_addr advertise_addr_ipv4 advertise_addr_ipv6
         advertise_addr_wan advertise_addr_wan_ipv4 advertise_addr_wan_ipv6
@@ -71,14 +71,14 @@ _CARRIED_OUT: Final = _keys({
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
-        dns_config.only_passing dns_config.enable_truncate""",
+        log_json enable_syslog dns_config.only_passing dns_config.enable_truncate""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan serf_wan server")}
-        dns_config.udp_answer_limit dns_config.a_record_limit
+        log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
         retry_interval check_update_interval session_ttl_min acl_ttl acl.token_ttl performance.rpc_hold_timeout
-        dns_config.node_ttl dns_config.recursor_timeout""",
+        log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout""",
     STRINGS: "start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from",
     MAP: "node_meta tagged_addresses dns_config.service_ttl http_config.response_headers",
     BLOCK: "service check",
@@ -135,12 +135,6 @@ _WARNED: Final = {
         DURATION: "telemetry.prometheus_retention_time",
         STRINGS: "telemetry.dogstatsd_tags telemetry.prefix_filter",
     }, "the agent serves its metrics only at /v1/agent/metrics, in both formats"),
-    **_keys({
-        STRING: "log_file syslog_facility",
-        BOOL: "log_json enable_syslog",
-        INT: "log_rotate_bytes log_rotate_max_files",
-        DURATION: "log_rotate_duration",
-    }, "the agent logs text to standard error"),
     **_keys({
         STRING: "ui_dir ui_content_path",
         BOOL: "ui",

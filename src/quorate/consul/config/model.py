@@ -113,6 +113,21 @@ class Limits(NamedTuple):
     txn_max_req_len: int = 512 << 10
 
 
+class LogConfig(NamedTuple):
+    """The format and the further destinations of the log, which always goes to standard error too."""
+
+    json: bool = False
+    file: str = ""
+    """A path, whose name gets a timestamp. A path that ends in ``/`` stands for ``consul.log`` in that directory."""
+    rotate_duration: float = 86_400.0
+    rotate_bytes: int = 0
+    """0 means no limit."""
+    rotate_max_files: int = 0
+    """The number of older files to keep. 0 keeps all, and -1 none."""
+    syslog_facility: str = ""
+    """A name such as ``LOCAL0``, or empty without ``enable_syslog``."""
+
+
 class ZooKeeperConfig(NamedTuple):
     """The ``zookeeper`` block, which Consul does not have. Only servers use it."""
 
@@ -200,7 +215,8 @@ class AgentConfig(NamedTuple):
     zookeeper: ZooKeeperConfig = ZooKeeperConfig()
 
     log_level: str = "info"
-    """One of ``debug``, ``info``, ``warning`` and ``error``. The command applies it and the next two fields."""
+    """One of ``debug``, ``info``, ``warning`` and ``error``."""
+    log: LogConfig = LogConfig()
     pid_file: str = ""
     warnings: tuple[str, ...] = ()
     """A sentence for each setting that has no effect."""

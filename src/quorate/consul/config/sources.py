@@ -5,6 +5,7 @@ and ``-hcl`` overrides flags. A later value replaces an earlier one, but lists a
 """
 
 import os
+import stat
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -95,12 +96,14 @@ class Settings:
 
     Attributes:
         dev: Whether ``-dev`` was given.
+        public_files: The files that all users may read.
         warnings: One line for each file that was skipped and each setting that has no effect.
     """
 
     def __init__(self) -> None:
         self.values: dict[str, Value] = {}
         self.dev = False
+        self.public_files: set[str] = set()
         self.warnings: list[str] = []
 
     def find(self, *keys: str) -> Value | None:
@@ -155,6 +158,8 @@ class Settings:
                     self.warnings.append(f"{file}: skipped, expected the extension .hcl or .json, or -config-format")
                     continue
                 with open(file, encoding="utf-8", errors="replace") as opened:
+                    if os.fstat(opened.fileno()).st_mode & stat.S_IROTH:
+                        self.public_files.add(file)
                     self.add_text(opened.read(), file, chosen == "json")
         except OSError as error:
             raise ConfigError(f"cannot be read: {(error.strerror or '').lower()}", error.filename or path) from None

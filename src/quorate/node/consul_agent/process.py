@@ -22,6 +22,7 @@ from quorate.net.http.message import Request, Response
 from quorate.node import open_ports
 from quorate.node.consul_agent import unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
+from quorate.node.consul_agent.pid_file import pid_file
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
 from quorate.node.http_server import create_http_server
@@ -65,9 +66,13 @@ class AgentProcess:
                 env, config, definitions, self._data.journal, self._tls.for_check, script, endpoints
             )
             self._listen(config, ports)
+            # Last, so that a second agent that fails to start leaves the first one's file alone.
+            if config.pid_file:
+                resources.enter_context(pid_file(config.pid_file))
             self._resources, self._ports = resources.pop_all(), ports.pop_all()
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
-        print(_banner(config), flush=True)  # noqa: T201
+        if not config.log.json:
+            print(_banner(config), flush=True)  # noqa: T201
         env.report_role("server" if config.server else "client")
 
     def _listen(self, config: AgentConfig, ports: ExitStack) -> None:

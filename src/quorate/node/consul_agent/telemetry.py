@@ -1,7 +1,6 @@
 """The endpoints that describe an agent's process and host: ``/v1/agent/metrics``, ``host`` and ``monitor``."""
 
 import gc
-import json
 import logging
 import os
 import sys
@@ -15,6 +14,7 @@ from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Request, Response, StreamingResponse
+from quorate.node.consul_agent.log_output import format_line
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 
@@ -24,7 +24,6 @@ _LEVELS: Final = {
     "WARN": logging.WARNING,
     **dict.fromkeys(("ERR", "ERROR"), logging.ERROR),
 }
-_LEVEL_NAMES: Final = {number: name for name, number in _LEVELS.items()}
 
 Gauge = tuple[str, str, float]
 """A name with dots and without the prefix ``consul``, a help text, and a value."""
@@ -74,12 +73,9 @@ class LogMonitor(logging.Handler):
             self._loop.call_soon_threadsafe(self._send, record, self.format(record))
 
     def _send(self, record: logging.LogRecord, message: str) -> None:
-        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        name = _LEVEL_NAMES.get(record.levelno, "ERROR")
-        fields = {"@level": name.lower(), "@message": message, "@module": record.name, "@timestamp": time}
         for send, (level, as_json) in list(self._clients.items()):
             if record.levelno >= level:
-                line = json.dumps(fields) if as_json else f"{time} {f'[{name}]':7} {record.name}: {message}"
+                line = format_line(record, message, as_json)
                 send(f"{line}\n".encode(errors="replace"))
 
 
