@@ -32,3 +32,8 @@ def is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def join_host_port(host: str, port: int) -> str:
+    """Return ``host:port``, or ``[host]:port`` for an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

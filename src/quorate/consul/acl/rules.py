@@ -46,7 +46,8 @@ class Rules:
     """The rules of one token. ``allowed`` is the result where no rule matches."""
 
     def __init__(self, rules: Sequence[Rule], allowed: bool) -> None:
-        self._default_allow = allowed
+        self.rules = rules
+        self.default_allow = allowed
         self._exact: dict[tuple[str, str], str] = {}
         self._prefixes: dict[str, dict[str, str]] = {}
         for rule in sorted(rules, key=lambda rule: _PRECEDENCE.index(rule.policy)):
@@ -75,7 +76,7 @@ class Rules:
     def _permits(self, policy: str, kind: str, write: bool) -> bool:
         if not policy:
             # The default policy "allow" does not grant access to the ACL system itself.
-            return self._default_allow and kind != "acl"
+            return self.default_allow and kind != "acl"
         return policy == WRITE or (policy == READ and not write)
 
 

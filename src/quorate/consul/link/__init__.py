@@ -1,14 +1,13 @@
 """Everything between an agent and the servers. It takes the place of Consul's gossip and RPC.
 
-An agent's process creates one ``agent_link.AgentLink``, which connects the agent's side::
-
-    link = AgentLink(env, config, state, changed_servers, exit)   # state: an ``interfaces.SyncSource``
-    link.start(saved_servers)       # a client; a server calls link.start_local(its router) instead
-    link.forward(request)           # for every request that the agent does not serve itself
-    link.endpoints()                # /v1/agent/members, join, leave and force-leave
-    link.access                     # the AclResolver for the agent's Router, which link.access.guard(router) wraps
-    link.syncer.flush(callback)     # after a registration, so that the next read of the catalog shows it
-    link.leave(callback), link.stop()
-
-A server serves ``server_endpoints.AgentEndpoints``, on a port that ``authentication.with_key`` protects.
+``agent_link``
+    the agent's side, which connects the next two groups;
+``server_pool``, ``forwarder``, ``transport``
+    heartbeats, the choice of a server, and requests with failover;
+``syncer``, ``token_cache``
+    anti-entropy, and the ACL tokens of local requests;
+``server_endpoints``, ``membership``
+    the servers' side;
+``protocol``, ``authentication``, ``interfaces``
+    the requests between the two, the gossip key, and what the agent provides.
 """

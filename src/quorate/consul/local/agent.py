@@ -2,14 +2,14 @@
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.config.model import AgentConfig
-from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.link.agent_link import AgentLink
 from quorate.consul.link.interfaces import Upstream
 from quorate.consul.local.aliases import AliasChecks
 from quorate.consul.local.debug_config import debug_config
@@ -27,7 +27,7 @@ _LOCAL: Final = "/v1/agent/"
 
 
 class LocalAgent:
-    """Serves ``/v1/agent`` itself, and passes every other request to ``upstream``.
+    """Serves ``/v1/agent`` itself, and passes every other request to the servers.
 
     Args:
         config: The settings, with ``node_id`` resolved.
@@ -36,6 +36,8 @@ class LocalAgent:
         secured: Provides the TLS connections of checks.
         script: Runs script checks.
         endpoints: Further local endpoints, which need the process.
+        servers_env: Opens the connections to the servers, with TLS if it is configured.
+        end: Ends the process with an exit status.
 
     Raises:
         ConfigError: A check's definition names an unknown service.
@@ -50,24 +52,36 @@ class LocalAgent:
         secured: Secured,
         script: RunScript | None,
         endpoints: Mapping[str, Endpoint],
+        servers_env: Environment,
+        end: Callable[[int], None],
     ) -> None:
         self._tokens = AgentTokens(config, journal, self._tokens_changed)
         self.config = config = self._tokens.config
         self.state = LocalState(env, config, journal)
         self._health = LocalHealth(env, self.state, secured, script, config.check_output_max_size)
-        self._aliases = AliasChecks(env, self.state, lambda request: self.upstream(request))
+        self.link = AgentLink(servers_env, config, self.state, partial(journal.put, "link/servers"), end)
+        self._known_servers = journal.take("link/").get("servers")
+        self.state.sync = self.link.syncer.flush
+        self._aliases = AliasChecks(env, self.state, self.link.forward)
         self.state.restore(*definitions)
-        self.upstream: Upstream = lambda request: HttpError(500, "No known Consul servers").response()
         own = {
             "/v1/agent/self": Endpoint("GET", self._describe),
             "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
         }
-        self.router = Router({**own, **endpoints}, ACLS_DISABLED, config.datacenter)
+        self.router = Router({**own, **self.link.endpoints(), **endpoints}, self.link.access, config.datacenter)
+        self._authorized = self.link.access.guard(self.router)
         self.max_body = self.router.max_body
+
+    def start(self, server: Upstream | None = None) -> None:
+        """Join the cluster. A server's agent passes ``server``, the router of the agent port in its process."""
+        if server is None:
+            self.link.start(self._known_servers)
+        else:
+            self.link.start_local(server)
 
     def route(self, request: Request) -> Response | Pending:
         """Handle any request to the agent's HTTP API."""
-        return self.router(request) if request.path.startswith(_LOCAL) else self.upstream(request)
+        return self._authorized(request) if request.path.startswith(_LOCAL) else self.link.forward(request)
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response for a body above ``max_body`` that no server would accept, or None."""
@@ -84,13 +98,18 @@ class LocalAgent:
 
     def _tokens_changed(self) -> None:
         self.config = self._tokens.config
+        self.link.reload(self.config)
 
     def stop(self, leave: bool, stopped: Callable[[], None]) -> None:
         """Stop the checks. With ``leave``, the node is first removed from the catalog."""
         self._health.stop()
         self._aliases.stop()
         self.state.stop()
-        stopped()
+        if leave:
+            self.link.leave(stopped)
+        else:
+            self.link.stop()
+            stopped()
 
     def _describe(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/self``."""
@@ -109,12 +128,13 @@ class LocalAgent:
                 },
                 "DebugConfig": debug_config(config),
                 "Coord": None,
-                "Member": {"Name": config.node_name, "Addr": config.advertise_addr, "Port": config.serf_lan_port},
+                "Member": self.link.describe_member(),
                 "Stats": {
                     "agent": {"checks": str(checks), "services": str(services)},
                     "build": {"prerelease": "", "revision": "", "version": VERSION},
                     "consul": {
-                        "acl": "enabled" if config.acl.enabled else "disabled",
+                        "acl": "enabled" if self.link.access.enabled else "disabled",
+                        "known_servers": str(len(self.link.pool.known)),
                         "server": str(config.server).lower(),
                     },
                 },

@@ -63,12 +63,21 @@ class AgentProcess:
             endpoints["/v1/agent/reload"] = Endpoint("PUT", self._handle_reload)
             script = partial(Script, env.loop) if config.enable_local_script_checks else None
             self.agent = LocalAgent(
-                env, config, definitions, self._data.journal, self._tls.for_check, script, endpoints
+                env,
+                config,
+                definitions,
+                self._data.journal,
+                self._tls.for_check,
+                script,
+                endpoints,
+                self._tls.internal,
+                env.end,
             )
             self._listen(config, ports)
             # Last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:
                 resources.enter_context(pid_file(config.pid_file))
+            self.agent.start()
             self._resources, self._ports = resources.pop_all(), ports.pop_all()
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         if not config.log.json:

@@ -19,7 +19,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, TTL, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node
 from quorate.registry.catalog.writer import Done
 from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
@@ -30,6 +30,8 @@ from quorate.registry.health.witnesses import Witnesses
 log = logging.getLogger(__name__)
 
 EXPIRED: Final = "TTL expired"
+_AGENT_FAILED: Final = "Agent not live or unreachable"
+"""Consul's output for a critical ``serfHealth``."""
 _OWNER_DELAY: Final = 20 * MILLISECOND
 """The owner requests votes this long after the TTL, because the others received the heartbeat slightly later."""
 _NON_OWNER_DELAY: Final = 250 * MILLISECOND
@@ -349,5 +351,7 @@ class HealthMonitor:
             return before
         if timeout.kind == _REMOVAL or check.remove_after_ms == 0:
             return None if isinstance(before, Instance) else before
+        if isinstance(before, Node) and before.agent and check.id == SERF_HEALTH:
+            return before.with_check(check._replace(status=CRITICAL, output=_AGENT_FAILED))
         last = f" (last output before timeout follows): {check.output}" if check.output else ""
         return before.with_check(check._replace(status=CRITICAL, output=f"{EXPIRED}{last}"))

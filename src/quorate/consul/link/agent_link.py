@@ -1,0 +1,227 @@
+"""Connects the parts of an agent's side, and serves the endpoints for membership."""
+
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from quorate.common.address import is_address, is_host_port, join_host_port
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consul.acl.resolver import token_of
+from quorate.consul.config import AgentConfig
+from quorate.consul.errors import HttpError
+from quorate.consul.http.parameters import BOOLEANS
+from quorate.consul.http.responses import json_response
+from quorate.consul.http.router import Endpoint
+from quorate.consul.link import protocol
+from quorate.consul.link.authentication import with_key
+from quorate.consul.link.forwarder import Forwarder
+from quorate.consul.link.interfaces import SyncSource, Upstream
+from quorate.consul.link.protocol import ALIVE, NODE_HEADER, TOKEN_HEADER, Member
+from quorate.consul.link.server_pool import ServerPool
+from quorate.consul.link.syncer import Syncer
+from quorate.consul.link.token_cache import TokenCache
+from quorate.consul.link.transport import LocalTransport
+from quorate.net.http.message import Pending, Request, Response
+
+log = logging.getLogger(__name__)
+
+_AGENT_PORT: Final = 8301
+_LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
+
+
+class AgentLink:
+    """An agent's connection to its cluster.
+
+    Args:
+        env: The clock, and the connections to the servers, with TLS if it is configured. This class adds ``encrypt``.
+        config: The agent's settings. The node's ID is taken from ``state``.
+        state: The local services and checks.
+        save: Receives a JSON object to keep for ``start`` after a restart, whenever that changes.
+        end: Ends the process with an exit status: 0 after ``/v1/agent/leave``, and 1 if joining has failed for good.
+
+    Attributes:
+        access: The resolver for the agent's router.
+        syncer: Anti-entropy.
+        join_as_server: Handles ``/v1/agent/join`` on a server, given "host:port" and a callback for an error text.
+        leave_as_server: Runs in ``leave`` after the node is removed, and calls its argument when it has finished.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        config: AgentConfig,
+        state: SyncSource,
+        save: Callable[[dict[str, Any]], None],
+        end: Callable[[int], None],
+    ) -> None:
+        config = self._config = config._replace(node_id=state.node().id)
+        self.member = Member(
+            config.node_name, config.node_id, config.advertise_addr, config.serf_lan_port, config.server
+        )
+        self._env = env
+        self._end = end
+        self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
+        self._forwarder = Forwarder(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
+        self._upstream: Upstream = self._forwarder
+        self.syncer = Syncer(env, config, state, self.pool, self._forwarder)
+        self.access = TokenCache(env, config, self.pool, self._forwarder)
+        self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
+        self.leave_as_server: Callable[[Callable[[], None]], None] = lambda finished: finished()
+        self._process = env.secret(8).hex()
+        self._members: list[dict[str, Any]] = []
+        """The last member list, which is served while no server responds."""
+        self._leaving: list[Callable[[], None]] = []
+        self._stopped = False
+
+    def start(self, saved: Mapping[str, Any] | None = None) -> None:
+        """Start a client agent, with the object that ``save`` received last."""
+        config = self._config
+        start_join = [join_host_port(*address) for address in config.start_join]
+        self.pool.start([*start_join, *[join_host_port(*address) for address in config.retry_join]], saved or {})
+        errors: list[str] = []
+
+        def joined(address: str, error: str) -> None:
+            errors.extend([f"{address}: {error}"] if error else [])
+            if len(errors) == len(start_join):
+                self._give_up(f"cannot join any address of start_join: {'; '.join(errors)}")
+
+        for address in start_join:
+            self.pool.join(address, partial(joined, address))
+        if config.retry_join and config.retry_max:
+            started = self._env.now()
+
+            def expired() -> None:
+                if self.pool.confirmed_at < started or not self.pool.confirmed_at:
+                    self._give_up(
+                        f"cannot join any address of retry_join within retry_max ({config.retry_max}) retries"
+                    )
+
+            self._env.call_at(started + int(config.retry_max * config.retry_interval * 1000) * MILLISECOND, expired)
+
+    def start_local(self, router: Upstream) -> None:
+        """Start a server's own agent. ``router`` is that of the server's agent port."""
+        self._upstream = router
+        self.pool.start_local(LocalTransport(self._env, router))
+
+    def reload(self, config: AgentConfig) -> None:
+        """Use the tokens and intervals of ``config`` from now on, and start a full sync."""
+        self._config = self.syncer.config = self.access.config = config._replace(node_id=self.member.id)
+        self.syncer.sync_fully()
+
+    def forward(self, request: Request) -> Response | Pending:
+        """Send a client's request to a server, with this node's name, and the default token if it has no token."""
+        if not request.path.startswith("/v1/"):
+            # The servers trust an agent more than its clients.
+            return Response(404)
+        headers = {**request.headers, NODE_HEADER: self.member.name}
+        if self._config.acl.default_token and not token_of(request):
+            headers[TOKEN_HEADER] = self._config.acl.default_token
+        return self._upstream(Request(request.method, request.path, request.query, headers, request.body, request.peer))
+
+    def leave(self, done: Callable[[], None]) -> None:
+        """Remove the node from the catalog if a server can be reached, then ``stop`` and call ``done``."""
+        if self._leaving:
+            self._leaving.append(done)
+            return
+        if self._stopped:
+            done()
+            return
+        self._leaving.append(done)
+
+        def finished() -> None:
+            while self._leaving:
+                self._leaving.pop(0)()
+
+        def left(error: str) -> None:
+            if not self._stopped:
+                if error and self.pool.confirmed_at:
+                    log.warning("cannot leave the cluster, so this node will be shown as failed: %s", error)
+                self.stop()
+                self.leave_as_server(finished)
+
+        self._env.call_at(self._env.now() + _LEAVE_TIMEOUT, partial(left, "no server responded in time"))
+        self.syncer.leave(self._process, left)
+
+    def stop(self) -> None:
+        """Stop without leaving. The node turns critical unless an agent resumes its heartbeats within 8 s."""
+        if not self._stopped:
+            self._stopped = True
+            self.syncer.stop()
+            self.pool.stop()
+
+    def _give_up(self, why: str) -> None:
+        if not self._stopped:
+            log.error("%s", why)
+            self._end(1)
+
+    def _heartbeat(self, cluster: str) -> Request:
+        body = {"member": self.member, "datacenter": self._config.datacenter, "cluster": cluster}
+        return protocol.request(protocol.HEARTBEAT, body | {"process": self._process}, self.syncer.agent_token)
+
+    # ---- endpoints
+
+    def endpoints(self) -> dict[str, Endpoint]:
+        """Return the endpoints by path. ``force-leave`` is checked and carried out by a server."""
+        return {
+            "/v1/agent/members": Endpoint("GET", self._list_members),
+            "/v1/agent/join/": Endpoint("PUT", self._join),
+            "/v1/agent/leave": Endpoint("PUT", self._leave),
+            "/v1/agent/force-leave/": Endpoint("PUT", lambda request, rest: self.forward(request), public=True),
+        }
+
+    def describe_member(self) -> dict[str, Any]:
+        """Return this agent's entry of ``/v1/agent/members``, which is also ``Member`` in ``/v1/agent/self``."""
+        return self.member.json(self._config.datacenter, ALIVE, self.access.enabled)
+
+    def _list_members(self, request: Request, rest: str) -> Pending:
+        pending = Pending()
+
+        def listed(response: Response) -> None:
+            if response.status == 200:
+                self._members = json.loads(response.body)
+            others = [one for one in self._members if one["Name"] != self.member.name]
+            shown = [one for one in (self.describe_member(), *others) if request.authorizer.allows("node", one["Name"])]
+            if BOOLEANS.get(request.argument("wan") or ""):
+                servers = [one for one in shown if self.member.server and one["Tags"]["role"] == "consul"]
+                shown = [one | {"Name": f"{one['Name']}.{self._config.datacenter}"} for one in servers]
+            pending.respond(json_response(shown))
+
+        if self.pool.current is None:
+            listed(Response(500))
+        else:
+            self._forwarder.call(
+                protocol.request(protocol.MEMBERS, {}, self.syncer.agent_token), listed, repeatable=True
+            )
+        return pending
+
+    def _join(self, request: Request, rest: str) -> Pending:
+        request.authorizer.require("agent", self.member.name, write=True)
+        if BOOLEANS.get(request.argument("wan") or ""):
+            raise HttpError(500, "cannot join the WAN: several datacenters are not supported")
+        has_port = is_host_port(rest) and not is_address(rest)
+        address, pending = rest if has_port else join_host_port(rest.strip("[]"), _AGENT_PORT), Pending()
+
+        def joined(error: str) -> None:
+            text = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
+            pending.respond(HttpError(500, text).response() if error else Response(200))
+
+        if self.join_as_server is not None:
+            self.join_as_server(address, joined)
+        elif self.member.server:
+            joined("a server joins other servers through retry_join")
+        else:
+            self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, "")))
+        return pending
+
+    def _leave(self, request: Request, rest: str) -> Pending:
+        request.authorizer.require("agent", self.member.name, write=True)
+        pending = Pending()
+
+        def left() -> None:
+            pending.respond(Response(200))
+            self._env.call_soon(partial(self._end, 0))
+
+        self.leave(left)
+        return pending

@@ -1,0 +1,308 @@
+"""Finds the servers, sends the agent's heartbeats, and chooses the server that gets its requests.
+
+Every two seconds a *round* starts with a heartbeat to the current server. If that fails, finds no leader or takes more
+than a second, all servers get one every second, and the first that accepts it becomes the current server. So one
+failed server never costs the agent its ``serfHealth``.
+"""
+
+import json
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from quorate.common.address import is_host_port, split_host_port
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.consul.errors import NO_LEADER
+from quorate.consul.link.protocol import HEARTBEAT_INTERVAL
+from quorate.consul.link.transport import Callback, Cancel, Failure, HttpTransport, Transport
+from quorate.net.http.message import Request, Response
+
+log = logging.getLogger(__name__)
+
+_SECOND: Final = 1000 * MILLISECOND
+_HEDGE_DELAY: Final = _SECOND
+_PROBE_TIMEOUT: Final = 4 * _SECOND
+_REBALANCE_INTERVAL: Final = 120 * _SECOND
+"""An agent moves to a random server after one to two times this long, so that a restarted server gets its share."""
+_ADOPTION_DELAY: Final = 3 * _SECOND
+"""How long the agent's own cluster must be silent before the agent accepts that the servers have lost their data."""
+_SERVERS_MAX: Final = 32
+_HINT: Final = "; the address must be that of a server, because client agents have no agent port"
+
+Joined = Callable[[str], None]
+"""Receives an error text, which is empty on success."""
+
+
+class Server:
+    """One address, and what the agent knows about it."""
+
+    def __init__(self, address: str, transport: Transport) -> None:
+        self.address = address
+        self.transport = transport
+        self.cluster = ""
+        """The cluster ID in its last response."""
+        self.error = ""
+        """Why its last heartbeat failed; empty if it did not."""
+        self.probe: Cancel | None = None
+        """Cancels the heartbeat in flight."""
+        self.probed_at = 0
+        self.joins: list[Joined] = []
+
+    def send(self, request: Request, callback: Callback) -> Cancel:
+        """See ``Transport.send``."""
+        return self.transport.send(request, callback)
+
+
+class ServerPool:
+    """The servers of one agent.
+
+    Args:
+        env: The clock, and the connections to the servers.
+        heartbeat: Returns a heartbeat request, given the ID of the agent's cluster, which is empty at first.
+        save: Receives what ``start`` needs after a restart, whenever that changes.
+    """
+
+    def __init__(
+        self, env: Environment, heartbeat: Callable[[str], Request], save: Callable[[dict[str, Any]], None]
+    ) -> None:
+        self.current: Server | None = None
+        self.healthy = False
+        """Whether the current server has accepted the latest heartbeat. Otherwise it may still serve stale reads."""
+        self.changed_at = env.now()
+        """The time at which ``current`` last changed."""
+        self.confirmed_at = 0
+        """The time at which the current server last responded to a heartbeat."""
+        self.known: list[str] = []
+        """The servers' addresses, as one of them has listed them."""
+        self.acls: bool | None = None
+        """Whether the servers enforce ACLs; None if no server has ever responded."""
+        self.listeners: list[Callable[[], None]] = []
+        """Called after each heartbeat's outcome, and at least once per round."""
+        self.accepted: Callable[[Mapping[str, Any], int], None] = lambda response, sent_at: None
+        """Called with the response to each accepted heartbeat, and the time at which the heartbeat was sent."""
+        self._env = env
+        self._heartbeat = heartbeat
+        self._save = save
+        self._cluster = ""
+        self._saved: dict[str, Any] = {}
+        self._seeds: list[str] = []
+        self._servers: dict[str, Server] = {}
+        self._timer: Timer | None = None
+        self._round_started = 0
+        self._searching = False
+        """True until a server accepts a heartbeat of this round."""
+        self._widened = False
+        """True once all servers have been tried in this round."""
+        self._heard_at = env.now()
+        self._rebalance_at = 0
+        self._stopped = False
+
+    @property
+    def expected(self) -> bool:
+        """Whether a server may be found soon, so that a request should wait for it."""
+        return not self._stopped and (bool(self.known) or any(one.probe for one in self._servers.values()))
+
+    def start(self, seeds: Iterable[str], saved: Mapping[str, Any]) -> None:
+        """Start with the configured "host:port" addresses, and with what ``save`` received last."""
+        self._saved = dict(saved)
+        self._cluster, self.known, self.acls = saved.get("cluster", ""), saved.get("servers", []), saved.get("acls")
+        self._seeds = list(dict.fromkeys(seeds))
+        self._update_servers()
+        self._start_round()
+
+    def start_local(self, transport: Transport) -> None:
+        """Start with the server in this process as the only one."""
+        self._servers[""] = self.current = Server("", transport)
+        self._start_round()
+
+    def join(self, address: str, joined: Joined) -> None:
+        """Try another address now. It is refused if it belongs to another cluster than the current server."""
+        if address not in self._servers:
+            self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
+        self._servers[address].joins.append(joined)
+        self._probe(self._servers[address])
+
+    def check(self) -> None:
+        """Start a round now, because a request to the current server has failed."""
+        if not self._searching and not self._stopped:
+            self._start_round()
+
+    def stop(self) -> None:
+        """Stop the heartbeats and close the connections."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for server in self._servers.values():
+            self._close(server)
+        self._choose(None, healthy=False)
+        self._notify()
+
+    # ---- rounds
+
+    def _start_round(self) -> None:
+        now = self._round_started = self._env.now()
+        self._searching, self._widened = True, False
+        first = self.current
+        if self.known and (first is None or now >= self._rebalance_at):
+            self._rebalance_at = now + _REBALANCE_INTERVAL + self._env.random.randrange(_REBALANCE_INTERVAL)
+            first = self._servers[self._env.random.choice(self.known)]
+        self._schedule(now + _HEDGE_DELAY, self._hedge)
+        if first is None:
+            self._widen()
+        else:
+            self._probe(first)
+        self._maintain()
+
+    def _hedge(self) -> None:
+        self._schedule(self._env.now() + _HEDGE_DELAY, self._hedge)
+        self._maintain()
+        self._widen()
+
+    def _widen(self) -> None:
+        self._widened = True
+        servers = list(self._servers.values())
+        self._env.random.shuffle(servers)
+        for server in servers:
+            self._probe(server)
+
+    def _maintain(self) -> None:
+        for server in list(self._servers.values()):
+            server.transport.close_idle(everything=False)
+            if server.probe is not None and server.address and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
+                server.probe()
+                self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // _SECOND} s", sent=True))
+        self._notify()
+
+    def _schedule(self, when: int, callback: Callable[[], None]) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._env.call_at(when, callback)
+
+    def _probe(self, server: Server) -> None:
+        if self._stopped:
+            return
+        if server.probe is not None and not server.address and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
+            self._close(server)
+        if server.probe is None:
+            server.probed_at = self._env.now()
+            server.probe = server.send(self._heartbeat(self._cluster), partial(self._probed, server))
+
+    # ---- responses
+
+    def _probed(self, server: Server, outcome: Response | Failure) -> None:
+        server.probe = None
+        found = _parse(outcome)
+        if not isinstance(found, str) and self._cluster and found["cluster"] != self._cluster:
+            server.cluster = found["cluster"]
+            if self._may_adopt(server):
+                log.warning("the servers have a new cluster ID, so they have lost their data: registering again")
+                self._cluster = server.cluster
+                self._probe(server)
+                return
+            if server.cluster:
+                found = "it belongs to another cluster than the one that this agent has joined"
+            elif server.address and server.address not in self.known:
+                found = "it has no leader"
+        error = found if isinstance(found, str) else ""
+        if isinstance(found, str):
+            self._failed(server, error)
+        else:
+            self._responded(server, found)
+        joins, server.joins = server.joins, []
+        if joins and not error and server.address not in self._seeds:
+            self._seeds.append(server.address)
+        self._update_servers()
+        if self._searching and not self._widened:
+            self._widen()
+        self._notify()
+        for joined in joins:
+            joined(error)
+
+    def _may_adopt(self, server: Server) -> bool:
+        """Return whether the server's cluster has replaced the agent's, and is not just a neighbor."""
+        if not server.cluster:
+            return False
+        if not server.address or (server.joins and self.current is None):
+            return True
+        return self._env.now() - self._heard_at >= _ADOPTION_DELAY and any(
+            2 * sum(self._servers[address].cluster == server.cluster for address in group) > len(group)
+            for group in (self._seeds, self.known)
+        )
+
+    def _failed(self, server: Server, error: str) -> None:
+        if error != server.error:
+            hint = _HINT if "refused" in error.lower() and not self.known else ""
+            log.warning("cannot join server %s: %s%s", server.address or "in this process", error, hint)
+        server.error = error
+        server.transport.close_idle(everything=True)
+        if server is self.current:
+            self._choose(None if server.address else server, healthy=False)
+
+    def _responded(self, server: Server, found: Mapping[str, Any]) -> None:
+        server.error, server.cluster = "", found["cluster"]
+        if server.cluster:
+            self._cluster, self._heard_at, self.acls = server.cluster, self._env.now(), found["acls"]
+        if server.address and (found["accepted"] or not self.known):
+            self.known = [one for one in found["servers"] if is_host_port(one)][:_SERVERS_MAX] or self.known
+        state = {"cluster": self._cluster, "servers": self.known, "acls": self.acls}
+        if server.address and state != self._saved:
+            self._saved = state
+            self._save(state)
+        if self.current in (None, server):
+            self.confirmed_at = self._env.now()
+        if not found["accepted"]:
+            if self.current in (None, server):
+                self._choose(server, healthy=False)
+            return
+        if self._searching or not self.healthy:
+            self._searching = False
+            self._choose(server, healthy=True)
+            self._schedule(max(self._round_started, server.probed_at) + HEARTBEAT_INTERVAL, self._start_round)
+        if server is self.current:
+            self.accepted(found, server.probed_at)
+
+    def _choose(self, server: Server | None, *, healthy: bool) -> None:
+        if server is not self.current:
+            self.changed_at = self._env.now()
+            if server is not None:
+                log.info("using server %s", server.address)
+        self.current, self.healthy = server, healthy
+
+    def _update_servers(self) -> None:
+        wanted = dict.fromkeys((*self._seeds, *self.known))
+        for address, server in list(self._servers.items()):
+            if address and address not in wanted and server is not self.current and not server.joins:
+                self._close(self._servers.pop(address))
+        for address in wanted:
+            if address not in self._servers:
+                self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
+
+    def _close(self, server: Server) -> None:
+        if server.probe is not None:
+            server.probe()
+            server.probe = None
+        server.transport.close_idle(everything=True)
+
+    def _notify(self) -> None:
+        for listener in self.listeners:
+            listener()
+
+
+def _parse(outcome: Response | Failure) -> Mapping[str, Any] | str:
+    """Return the response to a heartbeat, or the reason why there is none."""
+    if isinstance(outcome, Failure):
+        return outcome.reason
+    if outcome.body == NO_LEADER.encode():
+        # The server has not formed a cluster yet.
+        return {"cluster": "", "servers": [], "acls": None, "accepted": False}
+    if outcome.status != 200:
+        return outcome.body[:500].decode(errors="replace").strip() or f"status {outcome.status}"
+    try:
+        found = json.loads(outcome.body)
+        types = {"cluster": str, "servers": list, "acls": bool, "accepted": bool, "fingerprint": int}
+        if all(isinstance(found[name], kind) for name, kind in types.items()):
+            return dict(found)
+    except (ValueError, TypeError, KeyError, RecursionError):
+        pass
+    return "it is not a Quorate server"
